@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -92,6 +91,7 @@ from quorker.values.typed_values import typed_result
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
+from quorker_core.signatures import signature_of
 
 if TYPE_CHECKING:  # These are imported late, so that worker processes start sooner.
     from pathlib import Path
@@ -460,7 +460,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         name = checked_option("task name", name or own, bounds.TASK)
         runs_in = where_it_runs(function, name, where, self._runs_in)
         refuse_method(function, name, runs_in)
-        kind, signature = task_class(runs_in), inspect.signature(function)
+        kind, signature = task_class(runs_in), signature_of(function)
         task = kind(self, name, function, runs_in, options, signature=signature, filters=tuple(filters))
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)

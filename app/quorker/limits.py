@@ -20,6 +20,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import NewJob, StartOptions
 from quorker_core.packing import UserValue
+from quorker_core.signatures import signature_of
 
 ArgumentKey: TypeAlias = str | Callable[..., object]
 """A format string with arguments of the task, or a function that gets them."""
@@ -342,7 +343,7 @@ class KeyMaker:
 def _keywords_of(function: Callable[..., object]) -> set[str]:
     """Return the parameters of a key function that can be given by name."""
     try:
-        parameters = inspect.signature(function).parameters.values()
+        parameters = signature_of(function).parameters.values()
     except ValueError:  # Some builtins, such as `str`, have no signature.
         return set()
     return {each.name for each in parameters if each.kind in (each.POSITIONAL_OR_KEYWORD, each.KEYWORD_ONLY)}

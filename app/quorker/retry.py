@@ -15,6 +15,7 @@ from quorker.values.failure import Failure, qualified_name
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import RetryPolicy
+from quorker_core.signatures import signature_of
 
 
 def wants_failure(function: UserFunction) -> bool:
@@ -25,7 +26,7 @@ def wants_failure(function: UserFunction) -> bool:
             f"Retry(delays={function!r}): an async function cannot be used here: write it with `def`"
         )
     try:
-        signature = inspect.signature(function)
+        signature = signature_of(function)
     except ValueError:  # some functions written in C have no signature
         return False
     for arguments in ((1,), (1, None)):

@@ -16,6 +16,7 @@ from quorker.values.checks import Duration, checked_option
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.packing import UserValue
+from quorker_core.signatures import signature_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -50,7 +51,7 @@ class Step(Generic[P, R]):
         update_wrapper(self, function, updated=())
         self.function: UserFunction = function
         self.replacement: UserFunction | None = None
-        self.signature = inspect.signature(function)
+        self.signature = signature_of(function)
         self.name = checked_option("step name", options.get("name") or function.__name__, _NAME)
         self.is_async: bool = inspect.iscoroutinefunction(function)
         checked = read_options({"retry": options.get("retry"), "timeout": options.get("timeout")})

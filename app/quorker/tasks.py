@@ -40,6 +40,7 @@ from quorker.values.aliases import CoroutineOf, Options, UserFunction
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands.catalogue import NewJob
+from quorker_core.signatures import signature_of
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -375,7 +376,7 @@ def refuse_method(function: UserFunction, task: str, runs_in: RunsIn | None) -> 
     unbound method, or a method of an instance if the task runs in a worker process."""
     owner = function.__qualname__.rpartition(".")[0]
     is_in_class = bool(owner) and not owner.endswith("<locals>")
-    is_unbound = is_in_class and next(iter(inspect.signature(function).parameters), "") in ("self", "cls")
+    is_unbound = is_in_class and next(iter(signature_of(function).parameters), "") in ("self", "cls")
     is_bound = inspect.ismethod(function) and not inspect.isclass(function.__self__)
     is_elsewhere = runs_in == "process" and is_bound
     if is_unbound or is_elsewhere:

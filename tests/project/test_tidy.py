@@ -204,3 +204,10 @@ def test_payloads_are_never_unpickled_or_executed() -> None:
         if UNSAFE.search(line.split("#")[0]) and not line.lstrip().startswith(('"', "'", "`"))
     ]
     assert not found
+
+
+def test_signatures_of_users_functions_are_read_in_one_place() -> None:
+    """From Python 3.14 on, `inspect.signature` raises `NameError` for a forward reference."""
+    sources = (path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py"))
+    found = [relative(path) for path in sources if "inspect.signature(" in path.read_text()]
+    assert found == ["core/quorker_core/signatures.py"]

@@ -22,6 +22,7 @@ from quorker.values.conversion import is_convertible
 from quorker.values.hints import UNIONS, is_object, item_types, positional
 from quorker_core.errors import InvalidInput, abridged
 from quorker_core.packing import UserValue
+from quorker_core.signatures import signature_of
 
 _CONSTANTS: Final = {"True": True, "False": False, "None": None}
 _BROKEN_JSON: Final = re.compile(r'\s*[\[{]+\s*"')
@@ -37,7 +38,7 @@ def read_call(
     """Parse command line words into a task's positional and keyword arguments. `function` is the
     task's function, or None if the app was not loaded. Raises `InvalidInput`."""
     named = _split_keywords(keywords)
-    signature = inspect.Signature() if function is None else inspect.signature(function)
+    signature = inspect.Signature() if function is None else signature_of(function)
     by_kind = {each.kind: each for each in signature.parameters.values()}
     rest, others = by_kind.get(inspect.Parameter.VAR_POSITIONAL), by_kind.get(inspect.Parameter.VAR_KEYWORD)
     by_index = dict(enumerate(positional(signature)))

@@ -44,6 +44,7 @@ from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.steps.commands import JobEnd, StepKind, StepRecord
 from quorker_core.packing import Decoded, UserValue
 from quorker_core.replay import GATHER
+from quorker_core.signatures import signature_of
 from quorker_core.wire.records import pack
 from quorker_transport.machine import this_machine
 
@@ -370,7 +371,7 @@ class Body:
     async def restart(self, args: Args, kwargs: Kwargs) -> NoReturn:
         self._refuse_branch("restart")
         code = self._run.code
-        encoder = ArgumentEncoder(self._run.grant.task, code.function, inspect.signature(code.function))
+        encoder = ArgumentEncoder(self._run.grant.task, code.function, signature_of(code.function))
         packed = encoder.encode(args, kwargs, code.value_bytes_max)
         self.branch.reach("restart")
         self.branch.require_caught_up("restarts")

@@ -25,6 +25,7 @@ from quorker.values.marks import Marked
 from quorker.values.payload import PAYLOAD_BYTES_MAX, PRIMITIVE_TYPES, encode_result, measure_depth
 from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_core.packing import Decoded, UserValue
+from quorker_core.signatures import signature_of
 
 Arguments: TypeAlias = tuple[Args, Kwargs]
 _UNITS: Final[dict[type, str]] = {
@@ -211,7 +212,7 @@ def _types_of(function: UserFunction) -> _Types:
     wanted = {name: found for name, hint in hints.items() if (found := _wanted(hint)) is not None}
     if not wanted:
         return _NO_OBJECTS
-    signature = inspect.signature(function)
+    signature = signature_of(function)
     parameters = signature.parameters.values()
     rest = next((wanted.get(each.name) for each in parameters if each.kind is each.VAR_POSITIONAL), None)
     others = next((wanted.get(each.name) for each in parameters if each.kind is each.VAR_KEYWORD), None)

@@ -14,6 +14,7 @@ import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
+from quorker_core.signatures import signature_of
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.custom.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
 from quorker_sim.custom.parts import CustomFault, Oracle, Workload
@@ -66,7 +67,7 @@ def _refuse_unusable(part: object) -> None:
 
 
 def _named_parameters(kind: type[Oracle]) -> list[inspect.Parameter]:
-    parameters = inspect.signature(kind).parameters.values()
+    parameters = signature_of(kind).parameters.values()
     return [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
 
 

@@ -26,6 +26,7 @@ from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration
 from quorker_core.errors import ConfigurationError
 from quorker_core.packing import UserValue
+from quorker_core.signatures import signature_of
 
 Function = TypeVar("Function", bound=UserFunction)
 
@@ -100,7 +101,7 @@ def register(app: App, task: AnyTask, defaults: Mapping[str, UserValue]) -> Regi
     if path not in app.tasks:
         options: dict[str, UserValue] = {**defaults, **own}
         options.update(name=path, queue=task.queue_name, priority=task.priority)
-        app.task(**options)(runner_with(_signature_of(task)))
+        app.task(**options)(runner_with(_caller_signature(task)))
     # Apply this task's own options, because it may be a copy from Django's `using` with another
     # queue, priority, start time or backend than the registered task.
     start = task.run_after
@@ -116,14 +117,14 @@ def _own_options(function: UserFunction) -> Mapping[str, UserValue]:
     return getattr(function, _OPTIONS_ATTRIBUTE, {})
 
 
-def _signature_of(task: AnyTask) -> inspect.Signature:
+def _caller_signature(task: AnyTask) -> inspect.Signature:
     """Return the parameters that callers give, which do not include Django's `context`.
 
     A decorator may supply arguments itself, so the outermost function decides which calls are
     valid. But `task_options` can refer to arguments by name, so for a task with these options the
     parameters of the inner function are returned.
     """
-    signature = inspect.signature(task.func, follow_wrapped=bool(_own_options(task.func)))
+    signature = signature_of(task.func, follow_wrapped=bool(_own_options(task.func)))
     parameters = list(signature.parameters.values())
     if task.takes_context and parameters and parameters[0].kind is not inspect.Parameter.VAR_POSITIONAL:
         return signature.replace(parameters=parameters[1:])

@@ -22,6 +22,7 @@ from quorker.testing.faults.simulation import FaultSimulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
 from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker_core.signatures import signature_of
 
 Scenario: TypeAlias = Callable[[World], object]
 RUNS: Final = 300
@@ -279,7 +280,7 @@ def survives(
         return survives()(app)
 
     def decorate(test: Callable[..., object]) -> Callable[..., None]:
-        signature = inspect.signature(test)
+        signature = signature_of(test)
         if inspect.iscoroutinefunction(test):
             raise ConfigurationError(
                 f"{test.__name__}: write def instead of async def, as world.run() has its own event loop"

@@ -223,7 +223,7 @@ def test_two_lost_volumes_need_a_restore_after_which_members_rejoin_again(cluste
         cluster.wait_logged(name, f"{WAITS}: no answer from")
     cluster.kubelet.held.clear()
     for name in ("quorker-1", "quorker-2"):
-        cluster.wait_logged(name, "has lost its data, and rejoins")
+        cluster.wait_logged(name, "waits before it rejoins")
     backup = cluster.pods["quorker-3"].execute("quorker", "backup", "-", "--stale")
     assert not any(cluster.pods[f"quorker-{index}"].is_ready for index in (1, 2, 3))
 

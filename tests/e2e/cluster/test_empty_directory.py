@@ -1,6 +1,7 @@
 """With `rejoin_if_empty`, a member returns from a lost disk, and begins no second cluster."""
 
 import shutil
+from contextlib import asynccontextmanager
 from dataclasses import replace
 
 import pytest
@@ -94,14 +95,72 @@ async def test_two_empty_members_wait_for_the_third_and_found_a_cluster_only_if_
         assert await enqueue(cluster[1])
 
 
-async def test_two_empty_members_do_not_outvote_the_one_with_data(tmp_path):
+async def wait_until_waiting(caplog, *numbers):
+    for number in numbers:
+        await wait_logged(caplog, f"node {number} waits before it rejoins, because the others must be")
+
+
+@asynccontextmanager
+async def waiting_members(*configs):
+    """Run members that must not get past the wait for a majority."""
+
+    async def run(config):
+        async with open_node(config):
+            pytest.fail(f"node {config.node_id} has started")
+
+    async with trio.open_nursery() as nursery:
+        for config in configs:
+            nursery.start_soon(run, config)
+        yield
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("mistake", ["volumes are not mounted", "--rejoin on intact data"])
+async def test_two_members_do_not_give_up_their_votes_and_return_on_their_data(tmp_path, caplog, mistake):
+    async with local_cluster(tmp_path, rejoin_if_empty=True) as cluster:
+        await cluster.elect(3)
+        jobs = await enqueue(cluster[3])
+        await wait_until(lambda: not any(node.status_now().rejoining for node in cluster.nodes), "all vote")
+        await cluster.stop(1, 2)
+        wrong = [
+            replace(cluster.configs[number], rejoin=True)
+            if "--rejoin" in mistake
+            else replace(cluster.configs[number], data_dir=tmp_path / f"mount point {number}")
+            for number in (1, 2)
+        ]
+        async with waiting_members(*wrong):
+            await wait_until_waiting(caplog, 1, 2)
+        assert "1 of 3 members can vote (3), and 2 are needed" in caplog.text
+        assert not list(tmp_path.glob("mount*/IDENT"))
+        await cluster.start(1, 2)
+        await cluster.wait_leader()
+        await cluster.wait_equal()
+        assert set(jobs) <= set(cluster[1].replica.store.jobs)
+
+
+async def test_members_that_wait_to_rejoin_do_not_let_an_empty_member_found_a_cluster(tmp_path, caplog):
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(1)
+        await cluster.stop(1, 2)
+        await lose_disks(cluster, 3)
+        async with waiting_members(*(replace(cluster.configs[number], rejoin=True) for number in (1, 2))):
+            await wait_until_waiting(caplog, 1, 2)
+            async with waiting_members(cluster.configs[3]):
+                await wait_logged(caplog, "node 3 has no data, and waits to learn")
+
+
+async def test_empty_member_rejoins_as_soon_as_the_others_are_a_majority(tmp_path, caplog):
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)
         jobs = await enqueue(cluster[1])
-        await lose_disks(cluster, 2, 3)
-        await cluster.start(2, 3)
-        assert cluster[2].status_now().rejoining == cluster[3].status_now().rejoining == "promises"
-        assert set(jobs) <= set(cluster[1].replica.store.jobs)
+        await cluster.stop(2)
+        await lose_disks(cluster, 3)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.start, 3)
+            await wait_until_waiting(caplog, 3)
+            await cluster.start(2)
+        await wait_until(lambda: not cluster[3].status_now().rejoining, "node 3 votes again")
+        assert set(jobs) <= set(cluster[3].replica.store.jobs)
 
 
 async def test_second_process_with_the_same_node_id_does_not_replace_the_running_member(tmp_path, caplog):

@@ -22,6 +22,7 @@ from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.member import clocks, disk_trouble, silence, store_health
 from quorker_core.member.findings import KINDS
+from quorker_core.raft import rejoin
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_transport import status_log
 from quorker_transport.client.client import open_client
@@ -217,12 +218,12 @@ async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch
     await wait_until(lambda: not three[1].is_connected(3), "member 3 is gone")
     monkeypatch.setattr("quorker_transport.member.node.AGREEMENT_MS", 0)
     await operator.sees("members_disagree")
-    await three.stop(2)
     shutil.rmtree(three.configs[3].data_dir)
     three.configs[3] = replace(three.configs[3], rejoin=True)
-    await three.start(3)
-    await operator.sees("member_rejoining")
-    await three.start(2)
+    with monkeypatch.context() as slow:
+        slow.setattr(rejoin, "_is_complete", lambda *_: False)
+        await three.start(3)
+        await operator.sees("member_rejoining")
     await operator.sees_end("member_rejoining")
     await three.wait_equal()
     await operator.sees_end("members_disagree")

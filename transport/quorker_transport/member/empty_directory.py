@@ -1,4 +1,4 @@
-"""Decides how a member with an empty directory starts, by asking the other members first.
+"""Decides how a member with an empty or outdated directory starts, by asking the others first.
 
 An empty directory means either a first start or a lost disk. A member that has lost its disk must
 rejoin without a vote, and two such members must not begin a second cluster. So with
@@ -7,6 +7,11 @@ rejoin without a vote, and two such members must not begin a second cluster. So 
 * If a member reports that its cluster has run and has this id as a voter, this member rejoins.
 * If *all* other members report that they have no data, this member begins a new cluster with them.
 * Otherwise it waits, because the member that does not answer may have the data.
+
+A rejoin cannot be undone: the directory loses its vote, and the others refuse the member's former
+directory from then on. It ends only if the others elect a leader without this member. So no rejoin
+begins, not even with `rejoin`, before a majority of the voters runs with a vote. Until then nothing
+is written, and an operator can still start the member on a volume that was not mounted.
 
 A member that waits tells this to those who ask, so that the first members of a cluster find each
 other. It also notes the members that dial it, in case it was given no address but its own.
@@ -33,6 +38,7 @@ from quorker_transport.descriptors import PatientListener
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
 from quorker_transport.machine import LockedDirectory
 from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.votes import count_votes
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.network.handshake import (
@@ -52,18 +58,19 @@ ASK_AGAIN_SECONDS: Final = 0.5
 STATUS_SECONDS: Final = 5.0
 # This refusal uses the reason TOO_MANY_CONNECTIONS, because a client then tries another member.
 _WAITING: Final = Refusal(Reason.TOO_MANY_CONNECTIONS, "this member has no data yet")
+# A member that knows of a cluster must not say "no data", or the others could begin a second one.
+WAITING_TO_REJOIN: Final = replace(_WAITING, detail="this member waits for a majority before it rejoins")
 
 Answer: TypeAlias = Status | Literal["no data"] | None
 
 
 async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConfig:
     """Return the configuration to start with. If the directory is empty but the cluster knows this
-    member, the result has `rejoin` set and lists the cluster's members. Raises `ConfigurationError`
-    if the member cannot return to that cluster."""
+    member, the result has `rejoin` set and lists the cluster's members. Waits until a rejoin can
+    succeed. Raises `ConfigurationError` if the member cannot return to that cluster."""
     has_others = len(config.members) > 1 or bool(config.join)
     is_lost = config.rejoin_if_empty and has_others and IDENT not in files.listdir("")
-    must_ask = bool(config.join) if config.rejoin else is_lost
-    if not must_ask:
+    if not (config.rejoin or is_lost):
         return config
     survey = _Survey(config)
     _, listeners = await open_tcp(parse_endpoint(config.listen, listening=True))
@@ -89,6 +96,7 @@ class _Survey:
         tls = None if config.tls is None else Tls(config.tls)
         self._credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
         self._party = PeerIdentity(cluster_id_of(config.cluster), self._own, restore_epoch=None)
+        self._knows_cluster = config.rejoin
         self._logged = ""
 
     async def run(self) -> NodeConfig:
@@ -101,13 +109,17 @@ class _Survey:
     def _decide(self, answers: dict[str, Answer]) -> NodeConfig | None:
         """Return the configuration to start with, or None to ask again."""
         running = [each for each in answers.values() if isinstance(each, Status) and _has_run(each)]
+        self._learn_from(running)
         if any(self._own in (each.node_id, *each.connected) for each in running):
             self._log_waiting(
                 f"another process runs as node {self._own}: stop it, or give this one its own id"
             )
             return None
+        if self._config.rejoin and self._config.members:
+            voters = _newest(running).members if running else ()
+            return self._config if self._has_majority(voters or [*self._config.members], running) else None
         if knowing := [each for each in running if self._own in each.members]:
-            return self._rejoining(max(knowing, key=lambda status: status.applied_index))
+            return self._rejoining(_newest(knowing), running)
         if led := [each for each in running if each.leader != NOBODY]:
             return self._as_new_member(led[0].members)
         silent = [address for address, answer in answers.items() if answer is None]
@@ -117,18 +129,39 @@ class _Survey:
             not isinstance(answer := answers[address], Status) or answer.node_id == node
             for node, address in self._others.items()
         )
-        if self._config.members and is_from_all and not running and not silent:
+        if self._config.members and is_from_all and not self._knows_cluster and not silent:
             return self._config
         self._log_waiting(
             f"no answer from {', '.join(silent)}" if silent else "no other member knows a leader"
         )
         return None
 
-    def _rejoining(self, status: Status) -> NodeConfig:
+    def _learn_from(self, running: Sequence[Status]) -> None:
+        """Remember that the cluster exists, and the addresses of members that were not given."""
+        for status in running:
+            self._knows_cluster = True
+            named = (address for node, address in status.addresses if node not in (self._own, *self._others))
+            self._addresses |= dict.fromkeys(filter(None, named))
+
+    def _has_majority(self, voters: Sequence[NodeId], running: Sequence[Status]) -> bool:
+        """Return whether the others can elect a leader without this member. If not, log why."""
+        votes = count_votes(voters, running)
+        if not votes.is_majority:
+            self._log(
+                f"node {self._own} waits before it rejoins, because the others must be a majority without it: "
+                f"{votes}. It has written nothing. Start the other members on their own data. If the data of "
+                "this member is intact or only not mounted, restart it on that data without --rejoin. "
+                "If a majority has lost its data, follow the plan of `quorker doctor`"
+            )
+        return votes.is_majority
+
+    def _rejoining(self, status: Status, running: Sequence[Status]) -> NodeConfig | None:
         addresses = {**dict(status.addresses), **self._config.members}
         voters = {node: addresses.get(node, "") for node in status.members}
         config = replace(self._config, rejoin=True, join=(), members=voters)
         config.validate()
+        if not self._has_majority(status.members, running):
+            return None
         log.warning("node %s has lost its data, and rejoins the members %s", self._own, list(status.members))
         return config
 
@@ -174,7 +207,7 @@ class _Survey:
 
     def _admit(self, hello: Hello) -> Refusal:
         if hello.role is not DiallerRole.PEER:
-            return _WAITING
+            return WAITING_TO_REJOIN if self._knows_cluster else _WAITING
         if hello.address and self._config.join:
             self._addresses[hello.address] = None
         # Close the connection instead of refusing, because a member stops if too many others refuse
@@ -185,11 +218,19 @@ class _Survey:
         return parse_endpoint(self._others[node]).host if node in self._others else None
 
     def _log_waiting(self, why: str) -> None:
-        if why != self._logged:
-            log.warning(
-                "node %s has no data, and waits to learn whether its cluster exists: %s", self._own, why
-            )
-        self._logged = why
+        if self._knows_cluster:
+            self._log(f"node {self._own} waits before it rejoins: {why}")
+        else:
+            self._log(f"node {self._own} has no data, and waits to learn whether its cluster exists: {why}")
+
+    def _log(self, text: str) -> None:
+        if text != self._logged:
+            log.warning("%s", text)
+        self._logged = text
+
+
+def _newest(statuses: Sequence[Status]) -> Status:
+    return max(statuses, key=lambda status: status.applied_index)
 
 
 def _has_run(status: Status) -> bool:

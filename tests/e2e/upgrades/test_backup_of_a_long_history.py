@@ -52,11 +52,13 @@ async def test_backup_has_every_finished_job_and_the_members_version_restores_it
             await poll(partial(has_history, client), "the level has risen", PROCESS_PATIENCE_SECONDS)
             await client.submit(c.ConfigureHistory(memory_jobs=0))
             for _ in range(JOBS // 500):
-                await client.submit(c.DeleteJobs(await client.submit(c.EnqueueJobs((c.NewJob("t"),) * 500))))
+                ids = await client.submit(c.EnqueueJobs((c.NewJob("t"),) * 500))
+                await client.submit(c.DeleteJobs(tuple(ids)))
             await poll(partial(all_are_archived, client), "all jobs are on disk", PROCESS_PATIENCE_SECONDS)
         await quorker(sys.executable, "backup", backup, "--address", address, "--timeout", 60)
 
     await quorker(python, "restore", backup, tmp_path / "restored")
-    await quorker(python, "backup", tmp_path / "again.backup", "--data", tmp_path / "restored")
-    shown = await quorker(python, "backup", "show", tmp_path / "again.backup", "-o", "json")
+    again = tmp_path / "again.backup"
+    await quorker(python, "backup", again, "--data", tmp_path / "restored", "--cluster", "recorded")
+    shown = await quorker(python, "backup", "show", again, "-o", "json")
     assert json.loads(shown)["history_jobs"] == JOBS

@@ -177,6 +177,38 @@ async def test_certificate_of_another_node_is_refused(
 
 
 @pytest.mark.trio
+@pytest.mark.parametrize(
+    ("known", "announced", "member_since", "name", "reason"),
+    [
+        (None, "new.example.org:7701", 9, "new.example.org", None),
+        (None, "new.example.org:7701", 9, "web.example.org", Reason.UNKNOWN_MEMBER),
+        (None, "", 0, "new.example.org", Reason.UNKNOWN_MEMBER),
+        (None, "not an address", 9, "new.example.org", Reason.UNKNOWN_MEMBER),
+        (None, "new.example.org:7701", 9, "quorker-node-3", Reason.WRONG_CERTIFICATE),
+        ("old.example.org", "new.example.org:7701", 9, "new.example.org", None),
+        ("old.example.org", "new.example.org:7701", 9, "old.example.org", Reason.WRONG_CERTIFICATE),
+        ("old.example.org", "new.example.org:7701", 5, "new.example.org", Reason.WRONG_CERTIFICATE),
+    ],
+)
+async def test_announced_host_counts_only_if_this_node_knows_no_host_or_an_older_one(
+    authority, nursery, monkeypatch, known, announced, member_since, name, reason
+):
+    monkeypatch.setattr("tests.support.loopback.host_of_node", lambda _: known)
+    server = ListeningNode(tls=authority.tls(host_of_node(1)))
+    server.roster.as_of = lambda: 5
+    await server.open(nursery)
+    hello = Hello(DiallerRole.PEER, party_of(2), to=1, address=announced, member_since=member_since)
+    refused = None
+    try:
+        await handshake_dialled(
+            server.memory.connect(), Credentials(tls=authority.tls(name)), hello, host_of_node(1)
+        )
+    except ConnectionRefused as error:
+        refused = error.refusal.reason
+    assert refused is reason
+
+
+@pytest.mark.trio
 async def test_certificate_of_another_authority_is_refused(
     server: ListeningNode, authority: Authority, foreign: Authority
 ) -> None:

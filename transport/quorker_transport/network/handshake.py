@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 import trio
 
+from quorker_core.errors import InvalidInput
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.frames import Frame, FrameReader, FrameWriter, Outgoing, WireLimits
 from quorker_core.wire.handshake import (
@@ -28,6 +29,7 @@ from quorker_core.wire.handshake import (
 from quorker_core.wire.requests import DiallerRole
 from quorker_transport.machine import this_machine
 from quorker_transport.network.credential_files import Secrets
+from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.network.stream import (
     ConnectionLost,
     FrameStream,
@@ -36,6 +38,7 @@ from quorker_transport.network.stream import (
     pipe_over,
 )
 from quorker_transport.network.tls import (
+    NODE_NAME,
     Certificate,
     Tls,
     TlsPipe,
@@ -136,16 +139,17 @@ async def handshake_accepted(
     connection: int,
     admit: Admit,
     host_of: Callable[[NodeId], str | None],
+    as_of: Callable[[], int] = int,
 ) -> FrameStream:
     """Run the handshake as the accepting side. Raises what `handshake_dialled` raises. `host_of`
-    returns the host of a member."""
+    returns the host of a member, and `as_of` the log index up to which the hosts are known."""
     limits = credentials.limits
     with _deadline(limits):
         pipe = pipe_over(stream)
         if credentials.tls is not None:
             pipe = encrypted = TlsPipe(pipe, credentials.tls)
             await _accept_tls(encrypted, limits)
-            admit = _certified(admit, encrypted.peer_certificate(), host_of)
+            admit = _certified(admit, encrypted.peer_certificate(), host_of, as_of)
         nonce = this_machine().random.randbytes(NONCE_BYTES)
         machine = Acceptor(
             party,
@@ -226,16 +230,33 @@ async def _next_frame(pipe: Pipe, reader: FrameReader) -> Frame:
     return frame
 
 
-def _certified(admit: Admit, certificate: Certificate, host_of: Callable[[NodeId], str | None]) -> Admit:
-    """Return `admit`, preceded by a check that a member's certificate names that member."""
+def _certified(
+    admit: Admit, certificate: Certificate, host_of: Callable[[NodeId], str | None], as_of: Callable[[], int]
+) -> Admit:
+    """Return `admit`, preceded by a check that a member's certificate names that member.
+
+    The certificate must name the host at which this node reaches the member. That is the host that
+    the member announces if this node knows none, or knows one from an older configuration. A new
+    member learns of the leader in this way, and so does a member that was down during a change.
+    """
 
     def judge(hello: Hello) -> Refusal | None:
-        node = hello.party.node_id
-        if hello.role is DiallerRole.PEER and not names_node(certificate, node, host_of(node)):
-            names = ", ".join(certificate_names(certificate)) or "nothing"
-            return Refusal(
-                Reason.WRONG_CERTIFICATE, f"the certificate names {names}, which is not node {node}"
-            )
-        return admit(hello)
+        node, known = hello.party.node_id, host_of(hello.party.node_id)
+        announced = _announced_host(hello) if known is None or hello.member_since > as_of() else None
+        if hello.role is not DiallerRole.PEER or names_node(certificate, node, announced or known):
+            return admit(hello)
+        names = certificate_names(certificate)
+        shown = f"the certificate names {', '.join(names) or 'nothing'}"
+        if known is None and not any(name.startswith(NODE_NAME) for name in names):
+            # This refusal is not final: the cluster has no address of a node that waits to join.
+            return Refusal(Reason.UNKNOWN_MEMBER, f"{shown}, and node {node} is not known to be there")
+        return Refusal(Reason.WRONG_CERTIFICATE, f"{shown}, which is not node {node}")
 
     return judge
+
+
+def _announced_host(hello: Hello) -> str | None:
+    try:
+        return parse_endpoint(hello.address).host
+    except InvalidInput:
+        return None

@@ -353,8 +353,9 @@ class Listener:
         credentials = self._credentials
         if admission.private:
             credentials = replace(credentials, secrets=(), tls=None)
-        admit = admission.admit
-        return await handshake_accepted(stream, credentials, self._party, connection, admit, self._host_of)
+        return await handshake_accepted(
+            stream, credentials, self._party, connection, admission.admit, self._host_of, self._roster.as_of
+        )
 
     async def _serve(self, framed: FrameStream, address: str) -> None:
         try:

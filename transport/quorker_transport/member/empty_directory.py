@@ -59,7 +59,7 @@ STATUS_SECONDS: Final = 5.0
 # This refusal uses the reason TOO_MANY_CONNECTIONS, because a client then tries another member.
 _WAITING: Final = Refusal(Reason.TOO_MANY_CONNECTIONS, "this member has no data yet")
 # A member that knows of a cluster must not say "no data", or the others could begin a second one.
-WAITING_TO_REJOIN: Final = replace(_WAITING, detail="this member waits for a majority before it rejoins")
+_WAITING_TO_REJOIN: Final = replace(_WAITING, detail="this member waits for a majority before it rejoins")
 
 Answer: TypeAlias = Status | Literal["no data"] | None
 
@@ -85,6 +85,11 @@ async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConf
     if failure is not None:
         raise failure
     return config
+
+
+def is_waiting(error: str) -> bool:
+    """Return whether the text of a client's error says that the member waits for the others."""
+    return any(refusal.detail in error for refusal in (_WAITING, _WAITING_TO_REJOIN))
 
 
 class _Survey:
@@ -207,7 +212,7 @@ class _Survey:
 
     def _admit(self, hello: Hello) -> Refusal:
         if hello.role is not DiallerRole.PEER:
-            return WAITING_TO_REJOIN if self._knows_cluster else _WAITING
+            return _WAITING_TO_REJOIN if self._knows_cluster else _WAITING
         if hello.address and self._config.join:
             self._addresses[hello.address] = None
         # Close the connection instead of refusing, because a member stops if too many others refuse

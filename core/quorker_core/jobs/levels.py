@@ -117,7 +117,10 @@ LEVEL_6: Final = replace(
     evicts_before_batches=True,
 )
 
-LEVEL_7: Final = next_level(LEVEL_6, since="0.5.0")
+LEVEL_7: Final = replace(
+    next_level(LEVEL_6, since="0.5.0"),
+    has_identity=True,
+)
 
 LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7)}
 NEWEST: Final = max(LEVELS)

@@ -52,6 +52,7 @@ class Level:
     deletes_children: bool = False  # deleting a durable job cancels its children
     # A full store evicts jobs before it adds a batch, whose size could make the eviction fail.
     evicts_before_batches: bool = False
+    has_identity: bool = False  # the entry that raises the level gives the cluster an identity
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

@@ -9,12 +9,15 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import dataclass
-from typing import Any, Final, Literal, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, Literal, Protocol, TypeAlias
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import STRICT_ORDER, Command, JobGrant, PrefetchJobs, SlotAllocation
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
+
+if TYPE_CHECKING:  # Worker processes start sooner without trio.
+    from quorker_transport.client.lock_waits import LockWaits
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
 
@@ -78,6 +81,8 @@ class Status:
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]
 LENT_MAX: Final = 64
+# Held locks are checked this often, because timers stop while the machine is suspended.
+LOCK_WATCH_SECONDS: Final = 0.2
 
 
 class WorkerHandle(Protocol):
@@ -144,6 +149,11 @@ class Connection(Protocol):
     @property
     def lease_seconds(self) -> float:
         """Return how long the session certainly lives, by this process's clock (guarantee T3)."""
+        ...
+
+    @property
+    def locks(self) -> LockWaits:
+        """Return the callers that wait for locks, whom this connection wakes."""
         ...
 
     async def query(

@@ -9,27 +9,28 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import copy_context
 from functools import partial
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from quorker.errors import LockTimeout
 from quorker.runtime.late_imports import trio
-from quorker_core.errors import NotApplied, QuorkerError, Rejected
-from quorker_core.jobs.commands.catalogue import AcquireLock, ReleaseLock
-from quorker_core.jobs.queries.rows import TicketRow
+from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import AcquireLock, KeepAlive, ReleaseLock
+from quorker_core.jobs.queries.rows import LockRow, TicketRow
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.clock import monotonic_ms
-from quorker_transport.connection import Connection, Consistency
+from quorker_transport.connection import LOCK_WATCH_SECONDS, Connection
 
 log = logging.getLogger("quorker.app.lock_line")
+T = TypeVar("T")
 JOIN_SECONDS: Final = 30.0  # The store has this long to reply, even if the lock's timeout is shorter.
-POLL_SECONDS: Final = 0.05
-WATCH_SECONDS: Final = 0.2
+RETRY_SECONDS: Final = 0.05
+WATCH_SECONDS: Final = LOCK_WATCH_SECONDS
 RELEASE_SECONDS: Final = 1.0
 NO_SESSION: Final = 0
 OVER: Final = "its time to live is over"
@@ -119,13 +120,31 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
 async def take_lock(connection: Connection, request: LockRequest) -> GrantedLock:
     """Wait for a lock, or raise `LockTimeout`. After a timeout or a cancellation, no request stays
     in the lock's queue."""
+    if request.timeout == 0:
+        return await _request_lock(connection, request, 0)
+    deadline = math.inf if request.timeout is None else trio.current_time() + request.timeout
+    with suppress(trio.TooSlowError):
+        async with connection.locks.admitted(request.resource, deadline):
+            return await _request_lock(connection, request, max(0.0, deadline - trio.current_time()))
+    raise _not_free(request)
+
+
+def _not_free(request: LockRequest) -> LockTimeout:
+    return LockTimeout(f"{request.resource} did not become free within {request.timeout:g} s")
+
+
+async def _request_lock(connection: Connection, request: LockRequest, seconds: float) -> GrantedLock:
+    """Ask the store for a lock. If the lock is held, wait up to `seconds` in its line."""
     sent_ms = monotonic_ms()
     kind, number = await _Joining(connection, request).answer()
     try:
+        if kind == "granted" and request.ttl_ms:
+            return _with_ttl(number, sent_ms, request.ttl_ms)
         if kind == "granted":
-            return await _held(connection, request, number, sent_ms)
-        token, since_ms = await _wait_turn(connection, request, number)
-        return await _held(connection, request, token, since_ms)
+            return await _of_session(connection, request, number)
+        with trio.move_on_after(seconds):
+            return await _wait_turn(connection, request, number)
+        raise _not_free(request)
     except BaseException:
         await release_lock(connection, request.resource, number, RELEASE_SECONDS)
         raise
@@ -175,48 +194,51 @@ class _Joining:
             self._loop.run_sync_soon(copy_context().run, release)
 
 
-async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> tuple[int, int]:
-    """Wait until the queued request `ticket` gets the lock, or raise `LockTimeout`. Return the
-    lock's token, and the time from which its time to live is counted. That time is the start of the
-    last query that found the request still waiting."""
-    # With a time to live, reads must be linearizable. An outdated "not granted" would make this
-    # process count the time from too late, and believe that it holds a lock that has expired.
-    consistency: Consistency = "linearizable" if request.ttl_ms else "local"
-    args: dict[str, object] = {"resource": request.resource, "ticket": ticket}
+async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> GrantedLock:
+    """Wait until the queued request `ticket` gets the lock."""
+
+    async def read_ticket() -> TicketRow:
+        args = {"resource": request.resource, "ticket": ticket}
+        return TicketRow.of((await connection.query("lock_ticket", args)).value)
+
+    token = await connection.locks.wait_granted(request.resource, ticket, partial(_patiently, read_ticket))
+    if not token:
+        raise NotApplied(f"the session ended while it waited for {request.resource}: try again")
+    if not request.ttl_ms:
+        return await _of_session(connection, request, token)
+    # This process does not know when the lock was granted, because a notice can be late. So it
+    # writes a log entry, and reads how much log time the lock has left after that entry. The entry
+    # was made after `since_ms`, and log time is never much faster than real time (guarantee T1).
     since_ms = monotonic_ms()
-    with trio.move_on_after(math.inf if request.timeout is None else request.timeout):
-        while True:
-            requested_ms = monotonic_ms()
-            found = await _query_ticket(connection, args, consistency)
-            if found.token:
-                return found.token, since_ms
-            if not found.waiting:
-                raise NotApplied(f"the session ended while it waited for {request.resource}: try again")
-            since_ms = requested_ms
-            await trio.sleep(POLL_SECONDS)
-    raise LockTimeout(f"{request.resource} did not become free within {request.timeout:g} s")
+    await _patiently(partial(connection.submit, KeepAlive()))
+    found = await _read_lock(connection, request, token, OVER)
+    return _with_ttl(token, since_ms, found.expires_in_ms or 0)
 
 
-async def _query_ticket(
-    connection: Connection, args: dict[str, object], consistency: Consistency
-) -> TicketRow:
-    """Query whether a request for a lock (a ticket) was granted. Keep asking while the cluster has
-    no majority, because the caller has to wait for the lock in that case anyway."""
+async def _patiently(ask: Callable[[], Awaitable[T]]) -> T:
+    """Keep asking while the cluster has no majority, because the caller has to wait for the lock in
+    that case anyway."""
     while True:
-        with suppress(NotApplied):
-            return TicketRow.of((await connection.query("lock_ticket", args, consistency=consistency)).value)
-        await trio.sleep(POLL_SECONDS)
+        with suppress(NotApplied, Unknown):
+            return await ask()
+        await trio.sleep(RETRY_SECONDS)
 
 
-async def _held(connection: Connection, request: LockRequest, token: int, since_ms: int) -> GrantedLock:
-    """Return the record of a granted lock. For a lock without a time to live, read its
-    session from the store, because this client may have a new session by now."""
-    if request.ttl_ms:
-        return GrantedLock(token, NO_SESSION, since_ms + int(request.ttl_ms * LEASE_SHARE))
+def _with_ttl(token: int, since_ms: int, ttl_ms: int) -> GrantedLock:
+    return GrantedLock(token, NO_SESSION, since_ms + int(ttl_ms * LEASE_SHARE))
+
+
+async def _of_session(connection: Connection, request: LockRequest, token: int) -> GrantedLock:
+    """Return the record of a granted lock without a time to live. Read its session from the store,
+    because this client may have a new session by now."""
+    return GrantedLock(token, (await _read_lock(connection, request, token, "its session ended")).session)
+
+
+async def _read_lock(connection: Connection, request: LockRequest, token: int, why_gone: str) -> LockRow:
     found = (await connection.query("lock", {"resource": request.resource})).value
     if found is None or found["token"] != token:
-        raise NotApplied(f"{request.resource} was granted, but its session ended: try again")
-    return GrantedLock(token, found["session"])
+        raise NotApplied(f"{request.resource} was granted, but {why_gone}: try again")
+    return LockRow.of(found)
 
 
 def why_lost(connection: Connection, held: GrantedLock) -> str:
@@ -237,12 +259,29 @@ def why_over(held: GrantedLock) -> str:
 
 async def _until_lost(connection: Connection, held: GrantedLock, release: trio.Event) -> str:
     """Return why the lock was lost, or "" if it should be released."""
-    while not (reason := why_lost(connection, held)):
-        left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000
-        with trio.move_on_after(max(0.001, min(left, WATCH_SECONDS))):
-            await release.wait()
-            return why_lost(connection, held)
+    holders = connection.locks.holders
+    with holders.place(held._replace(token=0)) as place:  # Without tokens, the locks of a session are equal.
+        while not (reason := why_lost(connection, held)) and not release.is_set():
+            holders.check_within(_seconds_left(connection, held))
+            if await holders.sleep(place, release.wait):
+                _check_holders(connection)
     return reason
+
+
+def _check_holders(connection: Connection) -> None:
+    """Wake the holders whose locks are lost, and plan the next check."""
+    holders = connection.locks.holders
+    different: set[GrantedLock] = {place.subject for place in holders}
+    left = {held: _seconds_left(connection, held) for held in different if not why_lost(connection, held)}
+    holders.check_within(min(left.values(), default=math.inf))
+    for place in holders:
+        if place.subject not in left:
+            place.wake()
+
+
+def _seconds_left(connection: Connection, held: GrantedLock) -> float:
+    left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000
+    return max(0.001, left)
 
 
 async def release_lock(connection: Connection, resource: str, number: int, seconds: float) -> str:

@@ -12,13 +12,22 @@ from enum import IntEnum
 from operator import attrgetter, call
 from typing import Any, Final, TypeAlias
 
-from quorker_core.errors import Busy, NotApplied, OperationError, ProtocolError, Rejected, Unknown
+from quorker_core.errors import (
+    Busy,
+    InvalidInput,
+    NotApplied,
+    OperationError,
+    ProtocolError,
+    Rejected,
+    Unknown,
+)
 from quorker_core.frozen import record
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import InstallSnapshot, Message, NodeId
 from quorker_core.wire import raft_codec
-from quorker_core.wire.frames import Outgoing
+from quorker_core.wire.frames import Outgoing, WireLimits
 from quorker_core.wire.records import (
+    ELEMENTS_MAX,
     INT_MAX,
     checked_bytes,
     checked_int,
@@ -32,7 +41,14 @@ from quorker_core.wire.records import (
 
 TEXT_MAX: Final = 4096  # characters of any text field
 BROADCAST_BYTES_MAX: Final = 768 << 10
-REPLY_ELEMENTS_MAX: Final = 1 << 20  # replies come from members, which are trusted
+# Replies come from members, which are trusted. An element has at least one byte, so each reply that
+# a member may send can be decoded.
+REPLY_ELEMENTS_MAX: Final = WireLimits().frame_answer_bytes
+ARGUMENT_ELEMENTS_MAX: Final = ELEMENTS_MAX + 100  # the longest list of a query, and its other arguments
+UNANSWERED_MAX: Final = 1024  # unanswered reads and waits on one connection
+WAITS_MAX: Final = 800  # A client uses at most this many of them to wait for jobs.
+TOO_MANY_REQUESTS: Final = "too_many_requests"
+_ARGUMENT_BYTES_MAX: Final = WireLimits().frame_client_bytes - 1024  # leaves room for the rest of a `Query`
 
 Group: TypeAlias = bytes
 """Holds an encoded group of commands, whose format `group_names` describes."""
@@ -444,8 +460,31 @@ def _check_group(value: object) -> bytes:
 
 def _check_map(value: object) -> bytes:
     packed = checked_bytes(value)
-    if not isinstance(unpack(packed), dict):
+    unpack_arguments(packed)
+    return packed
+
+
+def unpack_arguments(packed: PackedMap) -> dict[str, Decoded]:
+    """Decode the arguments of a query. Raises `ProtocolError`."""
+    arguments: dict[str, Decoded] = unpack(packed, elements_max=ARGUMENT_ELEMENTS_MAX, finite=False)
+    if type(arguments) is not dict:
         raise ProtocolError("arguments are not a map")
+    return arguments
+
+
+def pack_arguments(name: str, arguments: dict[str, Decoded]) -> PackedMap:
+    """Encode the arguments of a query. Raises `InvalidInput` if a member would not accept them,
+    because it would close the connection without an answer."""
+    packed = pack(arguments)
+    try:
+        if len(packed) > _ARGUMENT_BYTES_MAX:
+            raise ProtocolError(f"they have {len(packed):,} bytes")
+        unpack_arguments(packed)
+    except ProtocolError as error:
+        raise InvalidInput(
+            f"the arguments of the query {name} cannot be sent ({error}): ask for less at once, "
+            f"at most {ELEMENTS_MAX:,} values with {_ARGUMENT_BYTES_MAX:,} bytes"
+        ) from None
     return packed
 
 

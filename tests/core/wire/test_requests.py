@@ -167,9 +167,7 @@ def test_requests_that_would_exhaust_memory_are_refused(kind: int, bomb: bytes) 
         decode(kind, bomb)
 
 
-@pytest.mark.parametrize(
-    "args", [b"", b"\xc1", b"\x90", b"\xc0", pack({"a": float("nan")}), pack({}) + b"\x00"]
-)
+@pytest.mark.parametrize("args", [b"", b"\xc1", b"\x90", b"\xc0", pack({}) + b"\x00"])
 def test_query_arguments_must_be_a_map(args: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode(*encode(Query(1, "job", args, False, 0, 1000)))

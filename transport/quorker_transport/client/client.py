@@ -35,10 +35,12 @@ from quorker_core.session import SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
-from quorker_core.wire.records import list_of, pack, unpack
+from quorker_core.wire.records import list_of, unpack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
     BROADCAST_BYTES_MAX,
+    TOO_MANY_REQUESTS,
+    UNANSWERED_MAX,
     Attach,
     Broadcast,
     Cancel,
@@ -66,6 +68,8 @@ from quorker_core.wire.requests import (
 from quorker_transport.alarm import Alarm
 from quorker_transport.client.answers import error_of_read, grant_in, status_in
 from quorker_transport.client.following import follow_members, start_at_leader
+from quorker_transport.client.job_waits import JobWaits
+from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.client.route import Route
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms
@@ -101,6 +105,12 @@ class _OpenRequest:
     done: trio.Event = field(default_factory=trio.Event)
     result: requests.Answer | Failed | None = None
 
+    @property
+    def is_prompt(self) -> bool:
+        """Return whether an answer is due soon. Waits for a job and membership changes may take
+        long."""
+        return not isinstance(self.record, WaitRequest | ChangeMember)
+
 
 class Client:
     """Implements `Connection` over the network. Create a client with `open_client`.
@@ -126,6 +136,9 @@ class Client:
         self._alarm = Alarm()
         self._next_request = 1
         self._requests: dict[int, _OpenRequest] = {}
+        self._prompt_requests = 0
+        self._places = trio.Semaphore(UNANSWERED_MAX)
+        self._job_waits = JobWaits(self.query)
         self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # the topic prefixes of each listener
         self._received_ms = 0
         self._task_scopes: list[trio.CancelScope] = []
@@ -171,10 +184,14 @@ class Client:
     def lease_seconds(self) -> float:
         return self.driver.lease_seconds
 
+    @property
+    def locks(self) -> LockWaits:
+        return self.driver.locks
+
     async def query(
         self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
     ) -> QueryResult:
-        packed, linearizable = pack(args), consistency == "linearizable"
+        packed, linearizable = requests.pack_arguments(name, args), consistency == "linearizable"
         seconds = self.default_timeout
 
         def query(number: int) -> Query:
@@ -241,7 +258,7 @@ class Client:
             return WaitRequest(number, job_id, int(timeout * 1000), self.seen_index)
 
         with trio.fail_after(timeout):
-            await self._read(wait, timeout + self.default_timeout)
+            await self._job_waits.wait(job_id, partial(self._read, wait, timeout + self.default_timeout))
 
     async def change_member(self, change: MemberChange, *, timeout: float | None = None) -> None:
         """Change the members of the cluster. Returns once the change is in force.
@@ -328,17 +345,44 @@ class Client:
     async def _request(
         self, make: Callable[[int], ClientRequest], seconds: float
     ) -> requests.Answer | Failed | None:
+        """Return the answer to a request, or None after `seconds`. Requests beyond the number that
+        a member allows on one connection wait here, in order."""
+        with trio.move_on_after(seconds):
+            try:
+                self._places.acquire_nowait()
+            except trio.WouldBlock:
+                await self._places.acquire()
+            try:
+                return await self._ask_until_accepted(make)
+            finally:
+                self._places.release()
+        return None
+
+    async def _ask_until_accepted(
+        self, make: Callable[[int], ClientRequest]
+    ) -> requests.Answer | Failed | None:
+        while True:
+            result = await self._ask(make)
+            if not isinstance(result, Failed) or result.reason != TOO_MANY_REQUESTS:
+                return result
+            # The member still counts requests that this client has just cancelled.
+            await trio.sleep(result.retry_after_ms / 1000)
+
+    async def _ask(self, make: Callable[[int], ClientRequest]) -> requests.Answer | Failed | None:
+        while self.route.is_up and not self.route.has_capacity:  # A full send queue drops requests.
+            await self.route.wait_sent()
         number = self._next_request
         self._next_request += 1
         self._start_silence_timer()
         pending = self._requests[number] = _OpenRequest(make(number))
-        self._send(pending)
-        self._alarm.set(self._received_ms + STUCK_MS)
+        self._prompt_requests += pending.is_prompt
         try:
-            with trio.move_on_after(seconds):
-                await pending.done.wait()
+            self._send(pending)
+            self._alarm.set(self._received_ms + STUCK_MS)
+            await pending.done.wait()
         finally:
             del self._requests[number]
+            self._prompt_requests -= pending.is_prompt
             if pending.result is None:
                 self.route.send(Cancel(number))
         return pending.result
@@ -358,13 +402,8 @@ class Client:
 
     @property
     def _is_waiting(self) -> bool:
-        """Return whether an answer is due soon. Waits for a job and membership changes do not
-        count, because they may take long."""
-        if self._awaits_commit:
-            return True
-        return any(
-            not isinstance(pending.record, WaitRequest | ChangeMember) for pending in self._requests.values()
-        )
+        """Return whether an answer is due soon."""
+        return self._awaits_commit or self._prompt_requests > 0
 
     @property
     def _awaits_commit(self) -> bool:
@@ -483,6 +522,7 @@ class Client:
             self._send_listen()
         for pending in self._requests.values():
             self._send(pending)
+        self.locks.wake_all()
         self._flush()
 
     def _forget_former_cluster(self) -> None:
@@ -599,9 +639,10 @@ class Client:
                 self.driver.on_cancel(token, str(reason))
             case "session_closed":
                 self.driver.on_lost(str(payload))
-            case _:
-                # A notice about a granted lock is not needed, because the waiting task polls for
-                # it.
+            case "lock":
+                resource, _, ticket = list_of(payload, 3)
+                self.locks.on_granted(str(resource), ticket)
+            case _:  # a kind of a later version
                 pass
         return []
 

@@ -36,6 +36,7 @@ from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts, Sender
+from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
 from quorker_transport.machine import this_machine
@@ -106,6 +107,7 @@ class SessionDriver:
     ) -> None:
         self.session = ClientSession(config, this_machine().random.getrandbits(NONCE_BITS), monotonic_ms())
         self.worker: JobReceiver | None = None
+        self.locks = LockWaits()
         self.default_timeout = default_timeout
         self.sent = SendCounts()
         # If this callback is set, it is called instead of `wake` when only one command is waiting.
@@ -260,6 +262,7 @@ class SessionDriver:
         """Handle the loss of the session: stop its jobs, and open a new session unless this one was
         closed on purpose."""
         self.session.on_lost(reason)
+        self.locks.wake_all()
         if self.worker is not None:
             self.worker.on_lost(reason)
         if self._closing:

@@ -7,6 +7,7 @@ anything is sent.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Final, Protocol, runtime_checkable
 
@@ -30,6 +31,7 @@ from quorker_core.jobs.commands.catalogue import (
     Unlock,
 )
 from quorker_core.jobs.queries import catalogue as queries
+from quorker_core.jobs.queries.rows import TicketRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection, Consistency
 from quorker_transport.hangfire_api.monitoring import MonitoringApi
@@ -157,6 +159,15 @@ class StorageConnection:
         require(timeout >= 0, "timeout: must not be negative (0 tries once)")
         command = checked(AcquireLock(resource, 0, timeout > 0))
         deadline = trio.current_time() + timeout
+        if not command.wait:
+            return await self._take_lock(command, deadline)
+        with suppress(trio.TooSlowError):
+            async with self.connection.locks.admitted(resource, deadline):
+                return await self._take_lock(command, deadline)
+        raise DistributedLockTimeout(resource)
+
+    async def _take_lock(self, command: AcquireLock, deadline: float) -> DistributedLock:
+        resource = command.resource
         kind, number = await self._request_lock(command)
         try:
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -176,14 +187,13 @@ class StorageConnection:
         return kind, number
 
     async def _wait_lock(self, resource: str, ticket: int, deadline: float) -> int:
+        async def read() -> TicketRow:
+            args = {"resource": resource, "ticket": ticket}
+            return TicketRow.of((await self.connection.query("lock_ticket", args)).value)
+
         with trio.CancelScope(deadline=deadline):
-            while True:
-                answer = await self.connection.query("lock_ticket", {"resource": resource, "ticket": ticket})
-                if answer.value["token"]:
-                    return int(answer.value["token"])
-                if not answer.value["waiting"]:
-                    break
-                await self._wait_change(answer.applied_index)
+            if token := await self.connection.locks.wait_granted(resource, ticket, read):
+                return token
         raise DistributedLockTimeout(resource)
 
     async def try_lock(self, resource: str, owner: str, lease_ms: int) -> int:

@@ -27,7 +27,7 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     encode,
 )
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Notice, Reply
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant, Notice, Reply
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.limits import StoreLimits
@@ -37,6 +37,7 @@ from quorker_core.member.store_health import store_findings
 from quorker_core.packing import Decoded
 from quorker_core.session import check_size
 from quorker_core.session_terms import LEASE_SHARE, Resolve
+from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.client.session_driver import JobReceiver, OnCancel, lend_slot
 from quorker_transport.connection import Consistency, QueryResult, Status
 
@@ -170,6 +171,7 @@ class MemoryConnection:
     def __init__(self, memory: MemoryStore, name: str, ttl_ms: int) -> None:
         self._memory = memory
         self._name = name
+        self.locks = LockWaits()
         self._session_id = memory.open_session(self, name, ttl_ms)
         self._ttl_ms = ttl_ms
         self._renewed_lt = memory.lt
@@ -328,6 +330,7 @@ class MemoryConnection:
         self._memory.forget(self._session_id)
         self._session_id, self._seq = self._memory.open_session(self, self._name, self._ttl_ms), 0
         self._renewed_lt = self._memory.lt
+        self.locks.wake_all()
         if self._receiver is not None:
             self._receiver.on_lost("its session has expired")
             self._receiver.subscribe()
@@ -359,6 +362,8 @@ class MemoryConnection:
         if self._healed is not None:
             self._undelivered.append(notice)
             return
+        if isinstance(notice.payload, LockGrant):
+            self.locks.on_granted(notice.payload.resource, notice.payload.ticket)
         if self._receiver is None:
             return
         if isinstance(notice.payload, JobGrant):

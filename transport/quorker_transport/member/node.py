@@ -38,6 +38,7 @@ from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
 from quorker_core.session import SessionConfig
 from quorker_core.session_terms import Resolve
 from quorker_core.wire.requests import ProposeRefused
+from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
@@ -130,6 +131,10 @@ class Node:
     @property
     def lease_seconds(self) -> float:
         return self.own.lease_seconds
+
+    @property
+    def locks(self) -> LockWaits:
+        return self.own.locks
 
     async def query(
         self, name: str, args: dict[str, Decoded], *, consistency: Consistency = "local"
@@ -411,8 +416,7 @@ class Node:
                 (self.own.on_reply if reply[0] else session.on_reply)(seq, reply)
 
     def _on_notices(self, notices: list[Notice]) -> None:
-        """Handle the notices of one session. Notices about granted locks are ignored, because a
-        task that waits for a lock polls for it."""
+        """Handle the notices of one session."""
         for kind, alike in groupby(notices, _KIND):
             if notices[0].session != self.session_id:
                 return
@@ -422,6 +426,9 @@ class Node:
             elif kind == "cancel":
                 for token, _, reason in payloads:
                     self.own.on_cancel(token, reason)
+            elif kind == "lock":
+                for resource, _, ticket in payloads:
+                    self.locks.on_granted(resource, ticket)
             elif kind == "session_closed":
                 self.own.on_lost(payloads[0])
 

@@ -30,9 +30,11 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
-from quorker_core.wire.records import pack, unpack
+from quorker_core.wire.records import pack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
+    TOO_MANY_REQUESTS,
+    UNANSWERED_MAX,
     Answer,
     Attach,
     Broadcast,
@@ -69,7 +71,6 @@ from quorker_transport.network.reachability import explained
 ROUTE_CHANGED: Final = "LEADER_CHANGED"
 COPY_LOST: Final = "the connection to the member that made the copy ended: begin again"
 NOTICES_MAX: Final = 4096  # notices that may wait for one connection before it is closed
-UNANSWERED_MAX: Final = 1024  # limit of unanswered queries and waits on one connection
 RESPONSES: Final = (AppendResponse, HeartbeatResponse)  # These messages often leave the leader nothing to do.
 
 Start = Callable[[Callable[[], Awaitable[None]]], None]
@@ -230,7 +231,7 @@ class ConnectedClient:
     def _begin(self, number: int, work: Callable[[], Awaitable[Answer]]) -> None:
         if len(self._requests) >= UNANSWERED_MAX:
             detail = f"at most {UNANSWERED_MAX} requests of one connection wait at once"
-            self._link.send(Failed(number, FailureKind.BUSY, "too_many_requests", detail, 100, 0))
+            self._link.send(Failed(number, FailureKind.BUSY, TOO_MANY_REQUESTS, detail, 100, 0))
             return
         self._requests[number] = trio.CancelScope()
         self._start(lambda: self._finish(number, work))
@@ -263,7 +264,7 @@ class ConnectedClient:
             await node.driver.wait(Wait(query.min_index, is_linearizable=query.linearizable))
             while self._link.is_behind:
                 await self._link.wait_sent()
-            answer = await node.query_with_history(query.name, unpack(query.args))
+            answer = await node.query_with_history(query.name, requests.unpack_arguments(query.args))
             age_ms = AGE_UNKNOWN if answer.age_ms == UNKNOWN else answer.age_ms
             return Answer(query.request, answer.applied_index, age_ms, pack(answer.value))
         if node.replica.raft.leader == NOBODY:

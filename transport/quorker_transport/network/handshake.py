@@ -128,7 +128,9 @@ async def handshake_dialled(
     is_peer = hello.role is DiallerRole.PEER
     reader.secure(limits.frame_peer_bytes if is_peer else limits.frame_answer_bytes, established.receive_key)
     send_limit = limits.frame_peer_bytes if is_peer else limits.frame_client_bytes
-    config = StreamConfig(limits, send_limit, limits.queued_messages_max, limits.queued_bytes_max, pings=True)
+    # A client does not repeat a dropped read, so its queue must hold all its open requests.
+    queued = limits.queued_messages_max if is_peer else limits.client_queued_messages_max
+    config = StreamConfig(limits, send_limit, queued, limits.queued_bytes_max, pings=True)
     return FrameStream(pipe, reader, established, config)
 
 

@@ -28,6 +28,7 @@ from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, NewJob
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
 from quorker_core.packing import Decoded
+from quorker_core.wire.requests import WAITS_MAX
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
@@ -41,9 +42,6 @@ CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
 PATIENT_SECONDS: Final = 60.0
 FULL_RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
-# A member allows 1,024 open requests on one connection. At most this many of them may be waiting
-# for a result.
-WAITS_MAX: Final = 800
 
 SCHEME: Final = "quorker://"
 _KEYS: Final = ("cluster", "secret_file", "tls_authority", "tls_certificate", "tls_key")

@@ -54,7 +54,7 @@ async def back_up(
             raise
         why = out_of_reach(status) or "none is elected yet"
         raise NotApplied(
-            f"a backup needs a leader, and member {status.node_id} knows none ({why}): "
+            f"a backup without --stale needs a leader, and member {status.node_id} knows none ({why}): "
             + no_leader_remedy(status)
         ) from error
     except Rejected as error:

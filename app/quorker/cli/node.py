@@ -181,7 +181,7 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
     pages = dashboard_of(options)
     stopping = serving.until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
     async with stopping as stop, trio.open_nursery() as starting:
-        if options.rejoin_if_empty or (options.rejoin and options.join):
+        if options.rejoin_if_empty or options.rejoin:
             starting.start_soon(_stop_waiting, stop, opened, starting.cancel_scope)
         await _serve_member(app, options, member, pages, stop, opened)
 

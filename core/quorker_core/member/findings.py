@@ -18,6 +18,11 @@ from typing import Final, Literal, TypeAlias
 
 Severity: TypeAlias = Literal["error", "warning"]
 FINDINGS_QUERY: Final = "findings"
+DELETES_MORE: Final = "which also deletes the jobs that wait for their success"
+SAVE_ONLY_COPY: Final = (
+    "Its directory may hold the only copy of acknowledged jobs, so save them with "
+    "`quorker backup FILE --data DIRECTORY` before you change it or use --rejoin"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,32 +79,34 @@ class FindingKind:
 NO_LEADER: Final = FindingKind(
     "no_leader",
     "error",
-    "start the missing members, or repair the network; if a majority is lost for good, "
-    "run `quorker backup FILE --stale --address {}`, stop all members, "
-    "run `quorker restore FILE NEW_DIRECTORY`, and start a member with `--data NEW_DIRECTORY`",
+    "start the missing members on their own data, or repair the network; `quorker doctor --address {}` "
+    "asks all members and prints a plan, also for a majority that is lost for good",
     log_after_seconds=4,
 )
 MEMBERS_DISAGREE: Final = FindingKind(
     "members_disagree",
     "error",
-    "start the member that differs with an empty directory and --rejoin; if it is the only member, keep a copy of its data",
+    "move the directory of the member that differs aside, and start that member with --members and --rejoin; "
+    "if it is the only member, keep a copy of its data",
 )
 DISK_FULL: Final = FindingKind(
     "disk_full",
     "error",
-    "free space on that disk, or delete jobs with `quorker queue purge` or `quorker job delete`",
+    "free space on that disk, or delete a queue's waiting jobs with `quorker queue purge QUEUE`, "
+    "which cannot be undone while the disk is full",
 )
 STORE_FULL: Final = FindingKind("store_full", "error", "")  # the remedy depends on the limit
 MEMBER_REJOINING: Final = FindingKind(
     "member_rejoining",
     "error",
-    "keep all other members running until it has caught up",
+    "keep all other members running until it has caught up; `quorker doctor` says what it waits for",
     log_after_seconds=60,
 )
 MEMBER_UNREACHABLE: Final = FindingKind(
     "member_unreachable",
     "warning",
-    "start it or repair the network, or run `quorker member remove {}` if it is gone for good",
+    "start it or repair the network, or run `quorker member remove {}` if it is gone for good, "
+    "after which its id cannot be used again",
     log_after_seconds=10,
 )
 MEMBER_BEHIND: Final = FindingKind(
@@ -122,12 +129,13 @@ STORE_NEARLY_FULL: Final = FindingKind("store_nearly_full", "warning", "", log_a
 FAILED_JOBS_EVICTED: Final = FindingKind(
     "failed_jobs_evicted",
     "warning",
-    "raise --max-jobs or --max-mib with `quorker store set`, or delete the jobs that fill the store",
+    "raise the limit with `quorker store set --max-jobs NUMBER` or --max-mib, or delete the jobs that fill the store",
 )
 HISTORY_GAP: Final = FindingKind(
     "history_gap",
     "warning",
-    "remove no member while it copies them from the others; if none has them, run `quorker history forget-gaps`",
+    "remove no member while it copies them from the others; if none has them, give them up for good "
+    "with `quorker history forget-gaps`",
     log_after_seconds=10,
 )
 RESTORE_PAUSED: Final = FindingKind(
@@ -139,7 +147,7 @@ QUEUE_WITHOUT_WORKER: Final = FindingKind(
 TASK_WITHOUT_WORKER: Final = FindingKind(
     "task_without_worker",
     "warning",
-    "start a worker that has the task, or run `quorker job delete --state scheduled --task {}`",
+    "",  # the remedy names the queue
     log_after_seconds=60,
 )
 QUEUE_PAUSED: Final = FindingKind(
@@ -154,7 +162,7 @@ QUEUE_LATE: Final = FindingKind(
 TENANT_OVER_QUOTA: Final = FindingKind(
     "tenant_over_quota",
     "warning",
-    "start more workers, or raise the quota with `quorker tenant set {} --waiting-max`",
+    "start more workers, or raise the quota with `quorker tenant set {} --waiting-max NUMBER`",
     log_after_seconds=10,
 )
 KEY_HELD: Final = FindingKind("key_held", "warning", "")  # the remedy names the job
@@ -167,7 +175,9 @@ JOBS_QUARANTINED: Final = FindingKind(
     "find the cause with `quorker job ls --state quarantined`, then requeue or delete the jobs",
 )
 SCHEDULE_BROKEN: Final = FindingKind(
-    "schedule_broken", "warning", "fix the cause and declare the schedule again, or run `quorker cron rm {}`"
+    "schedule_broken",
+    "warning",
+    "fix the cause and declare the schedule again, or remove it with `quorker cron rm {}`",
 )
 
 KINDS: Final = {kind.code: kind for kind in list(globals().values()) if isinstance(kind, FindingKind)}

@@ -33,7 +33,10 @@ def _key_held(row: Fields) -> Finding:
     summary = (
         f"{row['state'].lower()} job {job_id} holds the ordered key {key!r}, with {row['waiting']:,} waiting"
     )
-    remedy = f"fix the cause and run `quorker job requeue {job_id}`, or run `quorker job delete {job_id}`"
+    remedy = (
+        f"fix the cause and run `quorker job requeue {job_id}`, or skip the job with "
+        f"`quorker job delete {job_id}`, which also deletes the jobs that wait for its success"
+    )
     return kinds.KEY_HELD.found(summary, key, remedy=remedy)
 
 

@@ -34,8 +34,9 @@ class Silence:
         elif raft.leader != NOBODY:
             expected = (raft.leader,)
         else:
-            # During an election, only a voter can expect messages: nobody asks a learner to vote.
-            expected = raft.conf_state.voters if raft.node_id in raft.conf_state.voters else ()
+            # During an election, only a member that asks for votes can expect messages.
+            campaigns = raft.node_id in raft.conf_state.voters and raft.rejoining is None
+            expected = raft.conf_state.voters if campaigns else ()
         silent_ms = {peer: self._silent_ms.get(peer, 0) + step_ms for peer in expected}
         heard = {peer: min(step_ms, now_ms - at_ms) for peer, at_ms in self.heard_ms.items()}
         self._silent_ms, self.heard_ms = silent_ms | heard, {}

@@ -37,13 +37,13 @@ QUEUES_CHECKED_MAX: Final = 500
 # visits at most this many lines.
 LINES_CHECKED_MAX: Final = 1000
 _REMEDIES: Final = {
-    "jobs": "raise the limit with `quorker store set --max-jobs`",
-    "bytes": "raise the limit with `quorker store set --max-mib` if all members have the memory",
+    "jobs": "raise the limit with `quorker store set --max-jobs NUMBER`",
+    "bytes": "raise the limit with `quorker store set --max-mib NUMBER` if all members have the memory",
     "sessions": "stop some workers or clients",
     "queues": "resume and purge the queues that you do not need",
     "locks": "stop the program that holds them, which `quorker lock ls` names",
-    "schedules": "remove some with `quorker cron rm`",
-    "batches": "let batches finish, or cancel them with `quorker batch cancel`",
+    "schedules": "remove some with `quorker cron rm ID`",
+    "batches": "let batches finish, or delete their unfinished jobs with `quorker batch cancel ID`",
 }
 
 
@@ -145,7 +145,8 @@ def _remedy(store: JobStore, limit: str) -> str:
     if limit not in ("jobs", "bytes") or not store.at_level.makes_room:
         return _REMEDIES[limit]
     retention = ", lower --keep-at-least" if least_retention_ms(store) else ""
-    return f"{_REMEDIES[limit]}{retention}, or delete jobs with `quorker queue purge`"
+    purge = f"delete a queue's waiting jobs with `quorker queue purge QUEUE`, {kinds.DELETES_MORE}"
+    return f"{_REMEDIES[limit]}{retention}, or {purge}"
 
 
 def _job_usage(store: JobStore) -> Iterator[Usage]:
@@ -255,7 +256,13 @@ def _jobs(store: JobStore) -> Iterator[Finding]:
     }
     for task, queue in sorted(postponed.items()):
         if not store.query("has_task", {"task": task, "queue": queue}):
-            yield kinds.TASK_WITHOUT_WORKER.found(f"no worker of queue {queue!r} has the task {task!r}", task)
+            summary = f"no worker of queue {queue!r} has the task {task!r}"
+            remedy = (
+                "start a worker that has the task, or delete its jobs in this queue, delayed ones too, with "
+                f"`quorker job delete --state scheduled --task {shlex.quote(task)} --queue {shlex.quote(queue)}`, "
+                f"{kinds.DELETES_MORE}"
+            )
+            yield kinds.TASK_WITHOUT_WORKER.found(summary, task, remedy=remedy)
 
 
 def _schedules(store: JobStore) -> Iterator[Finding]:

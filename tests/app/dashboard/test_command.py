@@ -87,7 +87,7 @@ async def test_command_that_starts_after_a_lost_majority_shows_the_remedy(tmp_pa
         leader, (survivor, other) = await cluster.wait_followers()
         await cluster.stop(other.node_id)
         await cluster.stop(leader.node_id)
-        remedy = f"quorker backup FILE --stale --address {survivor.address}"
+        remedy = f"quorker doctor --address {survivor.address}"
         with run_dashboard("--address", survivor.address, "--listen", listen) as process:
             try:
                 assert await trio.to_thread.run_sync(process.stdout.readline)

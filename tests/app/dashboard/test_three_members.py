@@ -53,7 +53,7 @@ async def test_without_a_majority_pages_work_and_refusals_name_the_remedy(
     monkeypatch.setattr(sources, "MAJORITY_WAIT_SECONDS", 0)
     async with local_cluster(tmp_path) as cluster:
         leader, (survivor, other) = await cluster.wait_followers()
-        remedy = f"quorker backup FILE --stale --address {survivor.address}"
+        remedy = f"quorker doctor --address {survivor.address}"
         (job_id,) = await survivor.submit(EnqueueJobs((NewJob("send_receipt", b""),)))
         async with open_dashboard_of(survivor.address) as browser:
             browser.headers["Sec-Fetch-Site"] = "same-origin"

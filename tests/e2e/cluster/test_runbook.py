@@ -76,9 +76,10 @@ class Operator:
         await poll(in_doctor, f"doctor shows {code}")
         return await poll(in_status, f"status shows {code}")
 
-    async def follows(self, finding, options=""):
-        """Run the last command that the remedy names."""
-        await self.run(f"{re.findall('`quorker ([^`]+)`', finding['remedy'])[-1]} {options}")
+    async def follows(self, finding, options="", **values):
+        """Run the last command that the remedy names, with `values` for its words in capitals."""
+        words = re.findall("`quorker ([^`]+)`", finding["remedy"])[-1].split()
+        await self.run(" ".join([*(str(values.get(word, word)) for word in words), options]))
 
     async def sees_end(self, code):
         async def is_gone():
@@ -175,7 +176,7 @@ async def test_cluster_that_lost_its_majority_is_restored_from_the_last_member_w
     await three[1].submit(c.SetRecurring("tick", c.NewJob("t", queue="ticks"), every_ms=10**9))
     await operator.run("queue pause mail")
     await three.stop(2, 3)
-    assert "--stale" in (await operator.sees("no_leader"))["remedy"]
+    assert "quorker doctor" in (await operator.sees("no_leader"))["remedy"]
     assert "may be out of date" in (await operator.run("status", (4,))).out
     assert "--stale" in (await operator.run(f"backup {tmp_path}/backup --timeout 2", (4,))).err
 
@@ -323,7 +324,7 @@ async def test_store_filled_by_a_runaway_producer_is_reported(operator, node):
     monitor = Monitor("127.0.0.1:0")
     monitor.watch_member(node)
     assert "degraded: the store is full" in str(monitor._readyz())
-    await operator.follows(finding, "default --yes")
+    await operator.follows(finding, "--yes", QUEUE="default")
     await operator.sees_end("store_full")
     await operator.sees_end("store_nearly_full")
     await enqueue(node)
@@ -336,7 +337,7 @@ async def test_store_filled_by_failed_jobs_is_reported(operator, node):
             await node.submit(c.EnqueueJobs((c.NewJob("t", retry=c.RetryPolicy(0)),)))
             worker.fail_nowait(*await receive(worker, 1), "ValueError", "", "")
             await worker.wait_reported()
-    await operator.follows(await operator.sees("failed_jobs_evicted"), "--max-jobs 100")
+    await operator.follows(await operator.sees("failed_jobs_evicted"), NUMBER=100)
     await operator.sees_end("failed_jobs_evicted")
 
 
@@ -368,7 +369,7 @@ async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_report
     await operator.run("limit pause book")
     start = c.StartOptions("book/ada", tenant="acme", ordered="hold")
     await node.submit(c.EnqueueJobs((c.NewJob("book", retry=c.RetryPolicy(0), start=start),) * 2))
-    await operator.follows(await operator.sees("tenant_over_quota"), "3")
+    await operator.follows(await operator.sees("tenant_over_quota"), NUMBER=3)
     await operator.sees_end("tenant_over_quota")
     await operator.follows(await operator.sees("limit_paused"))
     await operator.sees_end("limit_paused")

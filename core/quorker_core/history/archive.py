@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import islice
 from typing import Final, NamedTuple, TypeVar
 
 from quorker_core.history.database import (
@@ -15,7 +16,8 @@ from quorker_core.history.database import (
     RecordScan,
     size_of,
 )
-from quorker_core.history.ranges import Ranges, contains, union, without
+from quorker_core.history.queries import GAPS_MAX
+from quorker_core.history.ranges import Ranges, contains, outside, union, within, without
 from quorker_core.jobs.commands.bounds import INT64_MAX
 from quorker_core.jobs.history.table import RetentionRule
 from quorker_core.jobs.records.finished import Record
@@ -112,11 +114,11 @@ class Archive:
         """Return whether writing the queued records has failed, or is too slow to keep up."""
         return self._is_stuck or self._added_bytes - self._taken_bytes > UNWRITTEN_BYTES_MAX // 3
 
-    def gaps(self, forgotten: int, last: int) -> Ranges:
-        """Return the record numbers after `forgotten` and up to `last` that this member lacks.
-        Queued records count as missing while they cannot be written."""
+    def gaps(self, forgotten: int, last: int, limit: int | None = None) -> Ranges:
+        """Return the record numbers after `forgotten` and up to `last` that this member lacks, or
+        their first `limit` ranges. Queued records count as missing while they cannot be written."""
         queued = () if self._is_stuck else _numbers_in(records for records, _ in self._unwritten.copy())
-        return without(((forgotten + 1, last + 1),), union([*queued, *self.covered]))
+        return tuple(islice(outside(outside([(forgotten + 1, last + 1)], queued), self.covered), limit))
 
     def perform(self, work: Callable[[Archive], T], as_of: int = INT64_MAX, deleted: int = 0) -> T:
         """Write the queued records up to number `as_of`, and then call `work`. Later records stay
@@ -248,15 +250,17 @@ class Archive:
     def copy(self, wanted: Ranges) -> Copy:
         """Return the first of this member's records in the `wanted` ranges, as many as fit into one
         message."""
-        available = without(wanted, without(wanted, self.covered))
+        available = within(wanted, self.covered)[:GAPS_MAX]
         if not available:
             return Copy((), ())
-        start, stop = available[0]
+        start, stop = available[0][0], available[-1][1]
         found = self.database.scan(RecordScan("number", COPY_RECORDS + 1, above=start - 1, below=stop))
-        hits = up_to_bytes(found[:COPY_RECORDS], COPY_BYTES)
-        part = ((start, found[len(hits)].number if len(hits) < len(found) else stop),)
+        asked = [hit for hit in found[:COPY_RECORDS] if contains(available, hit.number)]
+        hits = up_to_bytes(asked, COPY_BYTES)
+        if left_out := [*asked[len(hits) :], *found[COPY_RECORDS:]]:
+            stop = left_out[0].number
         records = self.read(hits)
-        intact = without(part, without(part, self.covered))
+        intact = within(within(available, ((start, stop),)), self.covered)
         return Copy(records, intact) if intact else self.copy(wanted)
 
     def trim(self, lt: int, max_bytes: int, rules: Mapping[tuple[str, str], RetentionRule]) -> bool:

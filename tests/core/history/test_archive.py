@@ -142,6 +142,24 @@ def test_stalled_disk_causes_a_history_gap_that_is_filled_from_another_member_in
     assert stalled.search() == source.search()
 
 
+@pytest.mark.parametrize("part_bytes", [archives.COPY_BYTES, 2000])
+def test_one_part_fills_many_gaps_and_has_only_the_wanted_records(
+    database, new_database, monkeypatch, part_bytes
+):
+    source, holed = Stored(database), Stored(new_database())
+    holed.archive.perform(lambda archive: archive.uncover([*range(2, 122, 2)]))
+    monkeypatch.setattr(archives, "COPY_RECORDS", 50)
+    monkeypatch.setattr(archives, "COPY_BYTES", part_bytes)
+    assert (len(holed.gaps), holed.archive.gaps(0, 122, limit=1)) == (60, ((2, 3),))
+    parts = []
+    while holed.gaps:
+        parts.append(source.archive.perform(lambda archive: archive.copy(holed.gaps)))
+        holed.archive.store(parts[-1])
+    assert [record.number for part in parts for record in part.records] == [*range(2, 122, 2)]
+    assert len(parts) == 3 if part_bytes > 2000 else 3 < len(parts) < 30
+    assert holed.search() == source.search()
+
+
 def test_sync_that_a_full_disk_prevented_is_done_when_there_is_space_again(database, tmp_path):
     lone = Stored(database)
     lone.archive.has_space = False

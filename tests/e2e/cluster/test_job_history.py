@@ -309,3 +309,19 @@ async def test_file_of_a_large_value_is_kept_while_any_member_has_its_job(tmp_pa
         assert await is_kept()
         await run_out_of_space(cluster[3])
         assert not await is_kept()
+
+
+async def test_new_member_fills_more_gaps_than_one_request_lists(tmp_path, monkeypatch):
+    """Each job that was requeued since the snapshot splits the new member's gap. The first gaps are
+    ones that no member can fill."""
+    monkeypatch.setattr("quorker_transport.member.job_history.GAPS_MAX", 5)
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        ids, first = await fill(cluster), cluster[1]
+        await first.job_history._perform(lambda archive: archive.uncover([*range(1, 21, 2)]))
+        status = (await first.query("history_status", {})).value
+        assert [*map(tuple, status["gaps"])] == [(1, 2), (3, 4), (5, 6), (7, 8), (9, 301)]
+        for job_id in ids[100::2]:
+            await first.submit(c.RequeueJob(job_id))
+        new = await add_member(cluster, 2, tmp_path)
+        await wait_until(lambda: new.job_history.gaps == first.job_history.gaps, "it has copied the rest")
+        assert len(new.job_history.gaps) == 10

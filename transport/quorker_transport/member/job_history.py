@@ -33,7 +33,7 @@ from quorker_core.history.queries import (
     OWN_ANSWER_QUERY,
     STATUS_QUERY,
 )
-from quorker_core.history.ranges import Ranges, count_of, union, without
+from quorker_core.history.ranges import Ranges, count_of, union, within, without
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import Command, ConfigureHistory, ExpireRecords
 from quorker_core.jobs.history.commands import PAUSE_LEVEL
@@ -124,8 +124,15 @@ class HistoryService:
 
     @property
     def gaps(self) -> Ranges:
+        return self._first_gaps(None)
+
+    @property
+    def _has_gaps(self) -> bool:
+        return bool(self._first_gaps(1))
+
+    def _first_gaps(self, limit: int | None, after: int = 0) -> Ranges:
         state = self._replica.store.history
-        return self.archive.gaps(state.forgotten, state.last)
+        return self.archive.gaps(max(state.forgotten, after), state.last, limit)
 
     def findings(self) -> Iterator[Finding]:
         if self._has_looked and (missing := count_of(self.gaps)):
@@ -203,7 +210,8 @@ class HistoryService:
         self, name: str, args: dict[str, Decoded], from_memory: Callable[[], object]
     ) -> object:
         read = reads.plan(self._replica.store, name, args)
-        if read and self.gaps and (job_ids := [args["job_id"]] if "job_id" in args else args.get("job_ids")):
+        job_ids = read and ([args["job_id"]] if "job_id" in args else args.get("job_ids"))
+        if job_ids and self._has_gaps:
             await self._copy_early(job_ids)
             read = reads.plan(self._replica.store, name, args)
         return from_memory() if read is None else await self._perform(read)
@@ -222,6 +230,9 @@ class HistoryService:
     async def _status(self) -> HistoryStatusRow:
         state = self._replica.store.history
         groups = await self._perform(lambda archive: archive.database.groups()) if state.last else []
+        gaps = [*self._first_gaps(GAPS_MAX)]
+        if len(gaps) == GAPS_MAX:  # The last gap stands for all that do not fit into the list.
+            gaps[-1] = gaps[-1][0], state.last + 1
         return HistoryStatusRow(
             member=self._config.node_id,
             members=sorted(self._replica.raft.configuration.members()),
@@ -231,7 +242,7 @@ class HistoryService:
             memory_jobs=state.memory_jobs,
             last=state.last,
             forgotten=state.forgotten,
-            gaps=list(self.gaps[:GAPS_MAX]),
+            gaps=gaps,
             rules=[
                 RetentionRow(scope=scope, name=name, **rule._asdict())
                 for (scope, name), rule in state.rules.items()
@@ -254,7 +265,7 @@ class HistoryService:
         wanted = [job_id for job_id in job_ids if job_id not in self._replica.store.jobs]
         wanted, failure = await _collect(wanted, self._find_here), ""
         for address in self._peers().values():
-            if not wanted or not self.gaps:
+            if not wanted or not self._has_gaps:
                 return
             try:
                 async with self._connect(address) as client:
@@ -281,7 +292,7 @@ class HistoryService:
             if not self._peers():
                 raise
             results = []
-        for address in self._peers().values() if self.gaps or not results else ():
+        for address in self._peers().values() if self._has_gaps or not results else ():
             async with self._connect(address) as client:
                 results.append(await _find_at(client, job_ids, "linearizable"))
         return results
@@ -387,20 +398,19 @@ class HistoryService:
         """Fill gaps from the other members, until cancelled."""
         while True:
             await self._sleep_until(
-                lambda: self._has_looked and self._replica.has_space and self.gaps and self._peers()
+                lambda: self._has_looked and self._replica.has_space and self._has_gaps and self._peers()
             )
             for address in self._peers().values():
                 await self._fill_from(address)
-            if self.gaps:
+            if self._has_gaps:
                 await trio.sleep(REPAIR_SECONDS)
 
     async def _fill_from(self, address: str) -> None:
-        if not self.gaps:
+        if not self._has_gaps:
             return
         try:
             async with self._connect(address) as source:
-                while await self._copy_part(source):
-                    self.archive.trouble = ""
+                await self._copy_gaps(source)
         except Exception as error:  # noqa: BLE001  # no failure of the history may stop the member
             self.archive.trouble = f"copying from {address} failed: {error}"
 
@@ -422,11 +432,13 @@ class HistoryService:
             with suppress(QuorkerError):
                 async with self._connect(address) as client:
                     status = (await client.query(STATUS_QUERY, {})).value
-                gaps[peer] = union([*map(tuple, status["gaps"]), (status["last"] + 1, last + 1)])
+                # The last gap of a full list may include records that the member does have.
+                listed = status["gaps"][: GAPS_MAX - 1] if peer == node else status["gaps"]
+                gaps[peer] = union([*map(tuple, listed), (status["last"] + 1, last + 1)])
         everything = ((1, last + 1),)
         only_there = without(everything, gaps.pop(node, everything))
         for lacking in gaps.values():
-            only_there = without(only_there, without(everything, lacking))
+            only_there = within(only_there, lacking)
         if only_there:
             raise Rejected(
                 "history_not_copied",
@@ -434,11 +446,15 @@ class HistoryService:
                 "`quorker status` shows no history_gap, or lose them with --force",
             )
 
-    async def _copy_part(self, source: Client) -> bool:
-        """Copy some missing records from another member, and return whether that member had any."""
-        copy = Copy.from_wire((await source.query(COPY_QUERY, {"ranges": self.gaps[:GAPS_MAX]})).value)
-        await self._perform(partial(Archive.store, copy=copy))
-        return bool(copy.covered)
+    async def _copy_gaps(self, source: Client) -> None:
+        """Copy all missing records that another member has, the oldest first."""
+        done = 0
+        while wanted := self._first_gaps(GAPS_MAX, after=done):
+            copy = Copy.from_wire((await source.query(COPY_QUERY, {"ranges": wanted})).value)
+            await self._perform(partial(Archive.store, copy=copy))
+            done = (copy.covered or wanted)[-1][1] - 1
+            if copy.covered:
+                self.archive.trouble = ""
 
 
 async def _collect(job_ids: list[str], find: Callable[[list[str]], Awaitable[Found]]) -> list[str]:

@@ -33,6 +33,7 @@ from quorker_core.jobs.queries.search import (
     ROWS_MAX,
     is_like,
 )
+from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.packing import UserValue
 
 TASK_PATTERN: Final = bounds.matching("task", "[A-Za-z0-9_.:*?-]", bounds.TASK_CHARS_MAX)
@@ -219,6 +220,23 @@ def search_page(
         if found or (ahead is not None and is_over()):
             return rows, _cursor_text(cursor)
     return rows, ""
+
+
+def walk_page(search: JobSearch, count: int, after: str = "") -> Operation[tuple[list[JobSummaryRow], str]]:
+    """Like `search_page`, for callers that read all pages. Together, the pages have each job that
+    matched from the first page to the last, once.
+
+    In the order of changes, a job that changes moves to the part that has been read. So the pages
+    are in the order of creation, unless a job cannot change without leaving the only wanted state.
+    """
+    if len(search.states) == 1 and search.states[0] in ENDED:
+        return (yield from search_page(search, count, after))
+    after = after or _cursor_text((CREATED, bounds.INT64_MAX))
+    if search.task or search.tag:
+        return (yield from search_page(search, count, after))
+    # Only tasks and tags have lists in that order. They include jobs that have no state yet.
+    rows, after = yield from search_page(replace(search, task="*"), count, after)
+    return [row for row in rows if row.state], after
 
 
 def reached_wt(search: JobSearch, after: str) -> Operation[int]:

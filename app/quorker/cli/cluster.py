@@ -203,17 +203,20 @@ async def show_task(
 
 
 def _task_fields(found: TaskStatsRow) -> Fields:
+    sample = f"the newest {found.sampled}" if found.sampled < found.total else ""
+    states = ", ".join(f"{count} {name}" for name, count in found.states.items())
+    untimed = f"none of {sample} has succeeded" if sample else "no job has succeeded"
     return {
         "task": found.task,
         "jobs": f"{found.total}, statistics of the newest {found.sampled}",
-        "states": ", ".join(f"{count} {name}" for name, count in found.states.items()),
-        "waited": _percentiles(found.latency_ms),
-        "ran": _percentiles(found.duration_ms),
+        "states": f"{states} (of {sample})" if sample else states,
+        "waited": _percentiles(found.latency_ms) or untimed,
+        "ran": _percentiles(found.duration_ms) or untimed,
     }
 
 
 def _percentiles(found: Mapping[str, int] | None) -> str:
-    return ", ".join(f"{name} {ms} ms" for name, ms in found.items()) if found else "no job has succeeded"
+    return ", ".join(f"{name} {ms} ms" for name, ms in (found or {}).items())
 
 
 # The limits of the store ------------------------------------------------------------------------

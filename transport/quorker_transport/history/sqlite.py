@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections.abc import Generator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import astuple
 from functools import partial
 from itertools import chain
@@ -25,6 +25,7 @@ from quorker_core.member.backup import Origin
 
 FILE: Final = "history/jobs.sqlite"  # relative to the data directory
 ROWS_AT_ONCE: Final = 256
+VERSION_MIN: Final = (3, 15, 0)  # the first version with row values
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CONSTRAINT)
 _SETUP: Final = """
 PRAGMA locking_mode = EXCLUSIVE;
@@ -62,6 +63,21 @@ END;
 COMMIT;
 """
 _LIST: Final = "(SELECT value FROM json_each(?))"
+_ROW: Final = "(?,?,?,?,?,?,?,?,?,?,?,?)"
+
+
+def sqlite_problem() -> str:
+    """Return why the history cannot use the SQLite library of this Python, or "" if it can."""
+    try:
+        with closing(sqlite3.connect(":memory:")) as connection:
+            connection.execute("SELECT json_group_array(value) FROM json_each('[]')")
+        lack = "" if sqlite3.sqlite_version_info >= VERSION_MIN else ", which is too old"
+    except sqlite3.OperationalError:  # JSON is optional before version 3.38.
+        lack = " without JSON functions"
+    return lack and (
+        f"this Python uses SQLite {sqlite3.sqlite_version}{lack}. The history of finished jobs needs SQLite "
+        f"{VERSION_MIN[0]}.{VERSION_MIN[1]} or later with JSON functions: install a newer SQLite or Python"
+    )
 
 
 class SqliteDatabase:
@@ -116,9 +132,12 @@ class SqliteDatabase:
             keys = [(record.state, record.task, record.queue) for record in records]
             groups = {key: _group_id(connection, key) for key in dict.fromkeys(keys)}
             rows = [*map(_row, records, map(groups.__getitem__, keys))]
-            for start in range(0, len(rows), ROWS_AT_ONCE):
-                part = rows[start : start + ROWS_AT_ONCE]
-                places = ",".join(["(?,?,?,?,?,?,?,?,?,?,?,?)"] * len(part))
+            # Before version 3.32, SQLite allows only 999 variables in a statement.
+            variables_max = connection.getlimit(sqlite3.SQLITE_LIMIT_VARIABLE_NUMBER)
+            count = min(ROWS_AT_ONCE, variables_max // _ROW.count("?"))
+            for start in range(0, len(rows), count):
+                part = rows[start : start + count]
+                places = ",".join([_ROW] * len(part))
                 connection.execute(f"INSERT INTO records VALUES {places}", [*chain.from_iterable(part)])
             if removed:
                 connection.execute(f"DELETE FROM records WHERE number IN {_LIST}", (json.dumps(removed),))

@@ -17,7 +17,7 @@ from starlette.types import Receive, Scope, Send
 
 from quorker.admin import reads
 from quorker.admin.events import JobChanges
-from quorker.admin.search import JobSearch, search_page
+from quorker.admin.search import JobSearch, walk_page
 from quorker.admin.search_language import current_search, search_of
 from quorker.admin.text import instant_text, json_text
 from quorker.dashboard.api.responses import document, to_json
@@ -33,7 +33,7 @@ INTERVAL_SECONDS: Final = 1.0
 SILENT_SECONDS: Final = 15.0  # After this silence, an empty event keeps the connection open.
 EVENT_STREAMS: Final = Quota("event streams", 100)
 EXPORTS: Final = Quota("exports", 16)
-ROWS_AT_A_TIME: Final = 100
+ROWS_AT_A_TIME: Final = 250
 CHUNK_BYTES: Final = 256 * 1024  # One chunk of an export has about this many bytes of arguments.
 COLUMNS: Final = (
     *("id", "state", "task", "args", "kwargs", "queue", "priority", "tags"),
@@ -136,7 +136,7 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
     """Send the jobs that match the search as a file. Raises `InvalidInput`."""
     search = await current_search(request.connection, request.parameter("q"))
     # Read the first page before the response begins, while an error can still set the HTTP status.
-    first_page = await request.run(search_page(search, ROWS_AT_A_TIME))
+    first_page = await request.run(walk_page(search, ROWS_AT_A_TIME))
 
     async def chunks() -> AsyncGenerator[str]:
         yield head
@@ -147,7 +147,7 @@ async def _export(request: SiteRequest, media: str, head: str, encode: Encoder) 
                     yield text
             if not after:
                 return
-            rows, after = await request.run(search_page(search, ROWS_AT_A_TIME, after))
+            rows, after = await request.run(walk_page(search, ROWS_AT_A_TIME, after))
 
     return _Stream(EXPORTS, chunks(), media, {"Content-Disposition": "attachment"})
 

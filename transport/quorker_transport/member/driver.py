@@ -60,7 +60,14 @@ from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.directory.disk_thread import POLL_SECONDS, DiskThread
 from quorker_transport.member.events import RecentEvents
 from quorker_transport.member.log_writer import CommitTimer, LogDisk, LogWriter
-from quorker_transport.member.pacing import DEFER_MS, DeferredApplies, EagerFollowers, Outbox, Recipient
+from quorker_transport.member.pacing import (
+    DEFER_MS,
+    SLICE_MS,
+    DeferredApplies,
+    EagerFollowers,
+    Outbox,
+    Recipient,
+)
 from quorker_transport.member.replay_watch import ReplayWatch
 
 CHECKS_MS: Final = 1_000
@@ -408,10 +415,12 @@ class Driver:
         # With `may_defer`, the leader's message has just arrived, so no timer is due.
         if not may_defer:
             self.replica.tick(monotonic_ms(), wall_ms())
-        unwritten = self.writer.unwritten
+        unwritten, until_ms = self.writer.unwritten, self.replica.now_ms + SLICE_MS
         for number in range(PUMP_ROUNDS_MAX):
             # Apply a long log in chunks, so that other tasks can run.
             if number > 1 and self.replica.raft.applying_paused:
+                break
+            if number and self.replica.waits_to_apply and monotonic_ms() > until_ms:
                 break
             has_effects = self._perform_effects()
             if self._outbox.messages:

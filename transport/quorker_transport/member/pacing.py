@@ -1,4 +1,5 @@
-"""Decides what a member does at once and what can wait, to save wake-ups (decision 13).
+"""Decides what a member does at once and what can wait, to save wake-ups (decision 13) and to keep
+each turn of its event loop short.
 
 Nothing here affects safety. To Raft, a postponed message or apply looks like a slow network or a
 slow machine.
@@ -9,6 +10,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from operator import attrgetter
 from typing import Final, Protocol
+
+import trio
 
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.member.member import ClientMessage, Notices, Replies, SendToClient
@@ -22,6 +25,7 @@ DEFER_MS: Final = 25
 DEFERRED_BYTES: Final = 6_000  # limit of unapplied bytes; applying more at once would delay the next append
 EAGER_MS: Final = 250  # for this long after a call, its caller is likely to wait for another commit
 PAUSE_MS: Final = 5  # after this long without a reply to a client, no next command is expected
+SLICE_MS: Final = 20  # for this long, entries or queries may follow each other in one turn of the loop
 _SESSION: Final = attrgetter("session")
 
 
@@ -117,3 +121,18 @@ class Outbox:
         one for a while. That pause is extended by `fsync_ms`, because `_sent_ms` was read before
         the fsync."""
         return caller is self._only_caller or monotonic_ms() > self._sent_ms + fsync_ms + PAUSE_MS
+
+
+class QueryTurns:
+    """Spreads a burst of queries over several turns of the event loop. Each query does bounded
+    work, but a thousand in one turn would delay heartbeats and the renewal of leases."""
+
+    def __init__(self) -> None:
+        self._until_ms = 0
+        self._line = trio.Lock()  # One waiter gets the lock in each turn of the loop.
+
+    async def wait(self) -> None:
+        """Return when a query may be answered."""
+        if monotonic_ms() >= self._until_ms:
+            async with self._line:
+                self._until_ms = monotonic_ms() + SLICE_MS

@@ -337,7 +337,13 @@ class Lists(KeyedTable[ListRow]):
         if found is None:
             return 0
         low, high = _oldest_first(len(found.items), max(start, 0), end + 1)
-        return self._keep(key, found.items[low:high])
+        if not low < high == len(found.items):
+            return self._keep(key, found.items[low:high])
+        if low:  # Only the oldest items go, as in the audit trail, so the others are not measured again.
+            row = self._writable(key, found)
+            self._grow(row, -ListRow.of(row.items[:low]).size)
+            del row.items[:low]
+        return low
 
     def page(self, key: str, start: int, stop: int) -> list[str]:
         """Return the items from index `start` (>= 0) to `stop` (exclusive), newest first."""

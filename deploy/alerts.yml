@@ -194,6 +194,14 @@ groups:
           runbook: Run `quorker status` to see the limit and the remedy. See
             docs/runbook.md#store_full
 
+      - alert: QuorkerSecondCluster
+        expr: max by (job) (quorker_findings{code="second_cluster"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Two clusters have the same name, so jobs may go to the wrong one.
+          runbook: Run `quorker doctor` to see the members of each cluster. See
+            docs/runbook.md#second_cluster
+
       # The findings that no other rule covers.
       - alert: QuorkerFinding
         expr: |

@@ -77,6 +77,8 @@ class Status:
     wall_ms: int = 0  # the member's clock; version 0.1.0 reports neither this nor the next two fields
     disk_free_bytes: int = 0
     settings: tuple[tuple[str, str], ...] = ()  # (name, value) of settings that all members should share
+    # Tells this cluster from others of the same name. It is "" below level 7, and in a new member.
+    cluster_identity: str = ""
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]
@@ -131,6 +133,11 @@ class Connection(Protocol):
 
     @property
     def session_id(self) -> int: ...
+
+    @property
+    def cluster_identity(self) -> str:
+        """Return the last cluster identity that this connection has seen, or ""."""
+        ...
 
     def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Decoded]:
         """Apply one command exactly once; returns its value.

@@ -19,6 +19,10 @@ also repairs what a race or a process of quorker 0.2.0, which knows no versions,
 
 The decision is made for each id, because two services can share the name of an app and declare
 different recurring jobs. For the same reason, nothing is ever removed here.
+
+A cluster that was replaced by an empty one, or restored from a backup, may lack what a running
+process has stored. The process then begins again, as if it had just started. It notices a new
+cluster by its identity, or, below level 7, because the cluster no longer lists its version.
 """
 
 from __future__ import annotations
@@ -57,10 +61,7 @@ async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None
     descriptions of the app's tasks. The block starts without waiting for either, because the
     cluster may not have a leader yet."""
     async with trio.open_nursery() as nursery:
-        nursery.start_soon(_declare, app, connection)
-        nursery.start_soon(
-            _until_answered, lambda: run_operation(publish({**app.tasks}), ConnectionHost(connection))
-        )
+        nursery.start_soon(_declare_in_each_cluster, app, connection)
         yield
         nursery.cancel_scope.cancel()
 
@@ -70,7 +71,24 @@ def vanished(rows: Iterable[RecurringRow], app: AppHost) -> list[str]:
     return [row.id for row in rows if managing_app(row) == app.name and row.id not in app.declared]
 
 
+async def _declare_in_each_cluster(app: AppHost, connection: Connection) -> None:
+    while True:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(
+                _until_answered, lambda: run_operation(publish({**app.tasks}), ConnectionHost(connection))
+            )
+            await _declare(app, connection)
+            nursery.cancel_scope.cancel()
+        logger.warning(
+            "the cluster was replaced or restored, so app %s stores its recurring jobs and the "
+            "descriptions of its tasks again",
+            app.name,
+        )
+
+
 async def _declare(app: AppHost, connection: Connection) -> None:
+    """Keep the app's recurring jobs stored. Return when another cluster has taken this one's
+    place."""
     declarer = Declarer(app, connection)
     try:
         if app.declared:
@@ -80,9 +98,10 @@ async def _declare(app: AppHost, connection: Connection) -> None:
         # removed.
         if app.tasks:
             await _until_answered(declarer.warn_about_vanished)
-        while app.declared:
+        while not declarer.is_in_another_cluster():
             await trio.sleep(CHECK_SECONDS)
-            await _until_answered(declarer.check)
+            if app.declared:
+                await _until_answered(declarer.check)
     finally:
         declarer.version.leave()
 
@@ -114,6 +133,8 @@ class Version:
         # This is the lock's token, or the ticket that identifies this process's waiting request for
         # the lock.
         self._ticket = 0
+        self._was_listed = False
+        self.was_forgotten = False  # whether the cluster has lost its record of this version
 
     async def join(self) -> None:
         """Record in the cluster that this version of the app's recurring jobs is running. A refusal
@@ -126,9 +147,11 @@ class Version:
                 )
             entries = await self._entries()
             if self._entry not in entries:
+                self.was_forgotten |= self._was_listed
                 position = max(entries.values(), default=0.0) + 1
                 await self._connection.submit(AddToSet(self._key, self._entry, position))
                 await self._forget([*entries][:-VERSIONS_KEPT])
+            self._was_listed = True
 
     def leave(self) -> None:
         if self._ticket:
@@ -196,6 +219,13 @@ class Declarer:
         # Maps the id of a recurring job to a revision that is known to match this code.
         self._own_revisions: dict[str, int] = {}
         self._refused: set[str] = set()
+        self._identity = connection.cluster_identity
+
+    def is_in_another_cluster(self) -> bool:
+        """Return whether the cluster has been replaced or restored since the first call."""
+        identity = self._connection.cluster_identity
+        self._identity = self._identity or identity
+        return identity != self._identity or self.version.was_forgotten
 
     async def start(self) -> None:
         await self.version.join()

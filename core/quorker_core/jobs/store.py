@@ -21,7 +21,7 @@ from quorker_core.jobs.history.moving import MOVE_EVERY, move_surplus
 from quorker_core.jobs.kernel.clocks import set_back_ms
 from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.kernel.snapshot import SnapshotView, load, take
-from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX
+from quorker_core.jobs.kernel.state import EPOCH_MAX, IDENTITY_BYTES, INDEX_MAX
 from quorker_core.jobs.levels import LEVELS, carry_over
 from quorker_core.jobs.locks.handlers import release_locks
 from quorker_core.jobs.operators.statistics import count_ended
@@ -179,16 +179,23 @@ class JobStore(Tables):
         if self.at_level.makes_room:
             self.continuations.keep_parents()
 
-    def raise_level(self, index: int, level: int) -> None:
+    def raise_level(self, index: int, level: int, founding: bytes = b"") -> None:
         """Apply the log entry at `index`, which raises the format level to `level`. The level never
-        falls."""
+        falls.
+
+        `founding` is the cluster's identity, followed in a new cluster by the position at which its
+        tokens continue. Only the first identity counts.
+        """
         assert self.applied_index < index <= INDEX_MAX
         self.begin(index, ApplyResult())
         self.applied_index = index
         former = self.at_level
         self.switch_to_level(max(self.level, level))
         carry_over(self, former)
-        self.chain = self.link(bytes([level]))
+        if founding and not self.identity:
+            self.identity = founding[:IDENTITY_BYTES].hex()
+            self.token_offset = max(0, int.from_bytes(founding[IDENTITY_BYTES:], "big") - self.position)
+        self.chain = self.link(bytes([level]) + founding)
 
     # --- time ---
 

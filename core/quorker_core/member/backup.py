@@ -34,7 +34,7 @@ from quorker_core.history.ranges import Ranges, count_of, union, without
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.restore import Position, begin_anew
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
@@ -140,10 +140,10 @@ class BackupEncoder:
 
 def log_tail_chunks(entries: Iterable[Entry]) -> Iterator[bytes]:
     """Encode what these entries do to the job store, as rows of (index, format level, batch of
-    commands)."""
+    commands). An entry that raises the level has its `founding` in place of a batch."""
     buffer = bytearray()
     for entry in entries:
-        buffer += pack((entry.index, level_in(entry), batch_in(entry)))
+        buffer += pack((entry.index, level_in(entry), batch_in(entry) or founding_in(entry)))
         while len(buffer) >= PIECE_BYTES:
             yield bytes(buffer[:PIECE_BYTES])
             del buffer[:PIECE_BYTES]
@@ -191,7 +191,7 @@ def apply_log_tail(store: JobStore, chunks: Iterable[bytes], path: str) -> list[
                 "restore it with a newer version"
             )
         if level:
-            store.raise_level(index, level)
+            store.raise_level(index, level, batch)
         elif batch:
             records += store.apply(index, batch).records
     return records

@@ -83,6 +83,12 @@ NO_LEADER: Final = FindingKind(
     "asks all members and prints a plan, also for a majority that is lost for good",
     log_after_seconds=4,
 )
+SECOND_CLUSTER: Final = FindingKind(
+    "second_cluster",
+    "error",
+    "compare their jobs with `quorker status --address HOST:PORT`, stop the members of the cluster that you do "
+    "not want, and keep their directories, which may hold jobs that the other cluster lacks",
+)
 MEMBERS_DISAGREE: Final = FindingKind(
     "members_disagree",
     "error",

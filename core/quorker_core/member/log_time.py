@@ -48,6 +48,11 @@ def level_in(entry: Entry) -> int:
     return entry.data[0] if entry.kind is LEVEL and entry.data else 0
 
 
+def founding_in(entry: Entry) -> bytes:
+    """Return what `draw_founding` has added to an entry that switches the level, if anything."""
+    return entry.data[1:] if entry.kind is LEVEL else b""
+
+
 def stamp_of(entry: Entry) -> tuple[int, int] | None:
     """Return the (log time, wall time) of an entry, or None if it has no batch of commands."""
     data = batch_in(entry)

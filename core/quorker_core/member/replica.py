@@ -30,8 +30,9 @@ from quorker_core.member.effects import (
     ReplicaEffect,
     SaveSnapshot,
 )
+from quorker_core.member.founding import draw_founding
 from quorker_core.member.job_counts import JobCounts
-from quorker_core.member.log_time import LogClock, batch_in, level_in, stamp_of
+from quorker_core.member.log_time import LogClock, batch_in, founding_in, level_in, stamp_of
 from quorker_core.member.replay_check import ReplayCheck
 from quorker_core.member.snapshot_plan import SnapshotPlan
 from quorker_core.raft import membership
@@ -207,7 +208,8 @@ class Replica:
         leader, before = self.raft.acting_as, self.raft.last_index
         if isinstance(leader, Leader) and leader.transfer_to == NOBODY:
             self._need_level(level)
-            self.raft.propose([bytes([level])], self._next_context, LEVEL)
+            founding = draw_founding(self.store, level, self.config.raft.seed, self.wall_ms)
+            self.raft.propose([bytes([level]) + founding], self._next_context, LEVEL)
             self._next_context += 1
         return self.raft.last_index > before
 
@@ -519,7 +521,7 @@ class Replica:
                 size += len(batch)
                 self._apply_batch(entry, batch)
             elif entry.kind is LEVEL:
-                self.store.raise_level(entry.index, level_in(entry))
+                self.store.raise_level(entry.index, level_in(entry), founding_in(entry))
                 self._agreement.remember(entry.index, self.store.chain)
                 self.replay_check.on_applied(self.store, self.store.outcome)
         last = entries[-1].index

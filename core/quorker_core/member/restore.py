@@ -14,13 +14,15 @@ The founder is therefore the first leader, and to Raft the others are ordinary f
 its snapshot. The snapshot makes them voters.
 
 Both kinds of store carry a `RestoreMark`. Members compare their marks when they connect, and refuse
-members of the old cluster or of another restore.
+members of the old cluster or of another restore. The restored cluster also gets a new identity,
+because the old cluster may still be running.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection
+from hashlib import blake2b
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -29,7 +31,7 @@ from quorker_core.jobs.capacity import ADDRESSES_KEY, MEMBERS_KEY
 from quorker_core.jobs.commands.catalogue import PauseRecurring, SetQueuePaused
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.sessions import end_session
-from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX
+from quorker_core.jobs.kernel.state import EPOCH_MAX, IDENTITY_BYTES, INDEX_MAX
 from quorker_core.jobs.operators.control import set_queue_paused
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
@@ -62,6 +64,11 @@ class Position(NamedTuple):
     epoch: int
     log_index: int
 
+    @property
+    def number(self) -> int:
+        """Return the position in the form of `Kernel.position`."""
+        return self.epoch * (INDEX_MAX + 1) + self.log_index
+
 
 class RestoreMark(NamedTuple):
     """Identifies the restore that began a cluster. Both numbers are 0 if there was no restore.
@@ -80,6 +87,11 @@ def clock_position(now_wt: int) -> Position:
     return Position(FIRST_CLOCK_EPOCH + epochs, PLACEHOLDER_INDEX + 1 + index)
 
 
+def identity_from(*unique: bytes | int) -> str:
+    """Return a cluster identity that differs whenever one of these values differs."""
+    return blake2b(repr(unique).encode(), digest_size=IDENTITY_BYTES).hexdigest()
+
+
 def first_position(backup: JobStore, made_wt: int, now_wt: int, epoch: int | None = None) -> Position:
     """Return the position at which a cluster that is restored from `backup` begins.
 
@@ -92,21 +104,23 @@ def first_position(backup: JobStore, made_wt: int, now_wt: int, epoch: int | Non
             f"the clock of this machine shows about the year {1970 + now_wt // 31_556_952_000}, "
             "which is beyond the last restore epoch: correct the clock"
         )
+    is_behind = now_wt < made_wt - CLOCK_SKEW_MS
     if epoch is None:
-        if now_wt < made_wt - CLOCK_SKEW_MS:
+        if is_behind:
             raise InvalidInput(
                 f"the clock of this machine is {(made_wt - now_wt) // 1000} s before the time when the backup "
                 "was made, so job ids and tokens could repeat: correct the clock, or give an --epoch above "
                 "that of every earlier restore"
             )
-        if clock > (backup.epoch, backup.applied_index):
-            return clock
-        epoch = backup.epoch + 1
-    if not backup.epoch < epoch <= EPOCH_MAX:
+    elif not backup.epoch < epoch <= EPOCH_MAX:
         raise InvalidInput(
             f"epoch {epoch} is not above that of the backup: give {backup.epoch + 1} to {EPOCH_MAX}"
         )
-    return clock._replace(epoch=max(epoch, clock.epoch))
+    # The tokens of a backup may have a higher epoch than the backup itself: see `founding.py`.
+    above = 0 if clock.number > backup.position and not is_behind else backup.position // (INDEX_MAX + 1) + 1
+    if above > EPOCH_MAX:
+        raise InvalidInput(f"the backup has reached the last epoch, {EPOCH_MAX}, so it cannot be restored")
+    return clock._replace(epoch=max(epoch or 0, above, clock.epoch))
 
 
 def begin_anew(store: JobStore, first: Position) -> None:
@@ -117,7 +131,9 @@ def begin_anew(store: JobStore, first: Position) -> None:
     values yet.
     """
     _set_mark(store, RestoreMark(_backup_id(store), first.log_index))
-    store.epoch, store.applied_index = first.epoch, first.log_index - 1
+    store.epoch, store.applied_index, store.token_offset = first.epoch, first.log_index - 1, 0
+    if store.at_level.has_identity:
+        store.identity = identity_from(store.chain, first.number)
     store.begin(store.applied_index, ApplyResult())
     for key in (ADDRESSES_KEY, MEMBERS_KEY, LARGE_VALUES_KEY):
         store.collections.hashes.drop(key)

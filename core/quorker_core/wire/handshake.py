@@ -130,6 +130,9 @@ class PeerIdentity:
 
     `backup_id` and `first_index` identify the restore that began its cluster: see `RestoreMark` in
     `quorker_core.member.restore`. Versions before 0.3.0 send neither field.
+
+    `cluster_id` stands only for the cluster's name. `cluster_identity` tells clusters of one name
+    apart, and is "" until the member has applied the raise to level 7.
     """
 
     cluster_id: bytes = b""
@@ -143,12 +146,17 @@ class PeerIdentity:
     supports: int = 0
     backup_id: int = 0
     first_index: int = 0
+    cluster_identity: str = ""
+
+    def is_of_second_cluster(self, other: PeerIdentity) -> bool:
+        """Return whether the two members are known to belong to different clusters of one name."""
+        return len({self.cluster_identity, other.cluster_identity} - {""}) > 1
 
     def can_share_log(self, other: PeerIdentity) -> bool:
-        """Return whether the data of both members comes from the same restore, and each member can
-        apply the log of the other."""
+        """Return whether the data of both members comes from the same cluster and restore, and each
+        member can apply the log of the other."""
         can_apply = self.supports >= other.state_machine and other.supports >= self.state_machine
-        return can_apply and _compare_restores(other, self) is None
+        return can_apply and not self.is_of_second_cluster(other) and _compare_restores(other, self) is None
 
 
 @dataclass(frozen=True, slots=True)
@@ -495,6 +503,7 @@ def _pack_hello(hello: Hello) -> bytes:
             *(hello.to, hello.name[:NAME_MAX], hello.nonce, party.rejoins),
             *(hello.address[:ADDRESS_MAX], hello.member_since),
             *(party.state_machine, party.restore_epoch, party.supports, party.backup_id, party.first_index),
+            party.cluster_identity,
         )
     )
 
@@ -512,7 +521,7 @@ def _unpack_hello(payload: bytes) -> Hello:
     if role not in tuple(DiallerRole):
         raise ProtocolError(f"role {role} is unknown")
     hello_role = DiallerRole(role)
-    party = _party([*values[4:9], *values[12:13], *values[15:20]], whole=hello_role is DiallerRole.PEER)
+    party = _party([*values[4:9], *values[12:13], *values[15:21]], whole=hello_role is DiallerRole.PEER)
     to, name, nonce = (
         checked_int(values[9]),
         checked_text(values[10], NAME_MAX),
@@ -540,6 +549,7 @@ def _party(values: list[Decoded], *, whole: bool) -> PeerIdentity:
         supports=checked_int(rest[3]) if len(rest) > 3 else needs,
         backup_id=checked_int(rest[4]) if len(rest) > 4 else 0,
         first_index=checked_int(rest[5]) if len(rest) > 5 else 0,
+        cluster_identity=_printable(checked_text(rest[6], NAME_MAX)) if len(rest) > 6 else "",
     )
     allowed = (ID_BYTES,) if whole else (0, ID_BYTES)
     if len(party.cluster_id) not in allowed or len(party.dir_uuid) not in allowed:
@@ -554,7 +564,7 @@ def _pack_welcome(party: PeerIdentity, connection: int) -> bytes:
         (
             *(party.cluster_id, party.node_id, party.dir_uuid, party.incarnation, party.instance),
             *(connection, party.rejoins, party.state_machine, party.restore_epoch, party.supports),
-            *(party.backup_id, party.first_index),
+            *(party.backup_id, party.first_index, party.cluster_identity),
         )
     )
 
@@ -563,7 +573,7 @@ def _unpack_welcome(body: bytes) -> tuple[PeerIdentity, int]:
     values = list_of(unpack(body, depth_max=1))
     if len(values) < 6:
         raise ProtocolError("WELCOME has too few fields")
-    return _party([*values[:5], *values[6:12]], whole=True), checked_int(values[5])
+    return _party([*values[:5], *values[6:13]], whole=True), checked_int(values[5])
 
 
 def _unpack_proofs(payload: bytes) -> list[bytes]:

@@ -50,6 +50,10 @@ WAITS_MAX: Final = 800  # A client uses at most this many of them to wait for jo
 TOO_MANY_REQUESTS: Final = "too_many_requests"
 _ARGUMENT_BYTES_MAX: Final = WireLimits().frame_client_bytes - 1024  # leaves room for the rest of a `Query`
 
+IDENTITY_NOTICE: Final = "identity"
+"""A notice of this kind belongs to no session. It has the cluster's identity and its token offset,
+and precedes all replies and grants that a member sends once it knows them."""
+
 Group: TypeAlias = bytes
 """Holds an encoded group of commands, whose format `group_names` describes."""
 

@@ -14,11 +14,14 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import replace
+from typing import Final
 
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.raft.messages import NodeId
 from quorker_core.wire.handshake import Hello, PeerIdentity, Reason, Refusal
 from quorker_core.wire.requests import DiallerRole
+
+TWO_CLUSTERS: Final = "two clusters have this name"  # begins the detail of that refusal
 
 
 def _ignore(*_: object) -> None:
@@ -52,6 +55,8 @@ class Roster:
         # Called when a member that is ahead of this one connects, with its id, its address and the
         # log index at which it is known to be a member.
         self.on_change: Callable[[NodeId, str, int], None] = _ignore
+        # Called with each refusal, however often the member dials.
+        self.on_refusal: Callable[[Refusal], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
     def set_members(self, members: Iterable[NodeId], removed: Collection[NodeId] = ()) -> None:
@@ -88,6 +93,7 @@ class Roster:
             self._seen[party.node_id] = party
             self._refused.pop(party.node_id, None)
         elif refusal.reason not in (Reason.UNKNOWN_MEMBER, Reason.REMOVED_MEMBER):
+            self.on_refusal(refusal)
             self._report_refused(party.node_id, refusal)
         return refusal
 
@@ -116,6 +122,8 @@ class Roster:
 
     def _judge(self, party: PeerIdentity) -> Refusal | None:
         node = party.node_id
+        if party.is_of_second_cluster(self.local):  # first, because its ids mean nothing here
+            return _second_cluster(party, self.local)
         if node == self.local.node_id:
             return Refusal(
                 Reason.DUPLICATE_NODE, f"this process is node {node} itself: give each member its own id"
@@ -152,6 +160,14 @@ class Roster:
             return recorded
         is_newer = rejoined.dir_uuid != recorded.dir_uuid or rejoined.instance == party.instance
         return rejoined if is_newer else recorded
+
+
+def _second_cluster(party: PeerIdentity, local: PeerIdentity) -> Refusal:
+    return Refusal(
+        Reason.WRONG_CLUSTER,
+        f"{TWO_CLUSTERS}: node {party.node_id} belongs to the one with identity {party.cluster_identity}, "
+        f"node {local.node_id} to {local.cluster_identity}",
+    )
 
 
 def _other_level(party: PeerIdentity, local: PeerIdentity) -> Refusal:

@@ -9,6 +9,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.store import JobStore
 from quorker_core.member.absences import Absences
 from quorker_core.member.effects import LevelNeeded
 from quorker_core.member.replica import Replica
@@ -136,6 +137,12 @@ UPGRADES: Final = (
     bug("snapshots-forget-the-level", "A store that is restored from a snapshot is at the first level.",
         when_restored(lambda store: store.switch_to_level(FIRST_LEVEL)),
         oracles=("replicas are equal [C5]", "store invariant"), case=taken_back, known="scylladb/scylladb 20299"),
+    bug("the-raise-draws-no-identity", "A cluster reaches the newest level without an identity.",
+        after(JobStore, "raise_level", lambda store, *_: setattr(store, "identity", "")),
+        oracles=("one identity",), case=dying_members),
+    bug("new-clusters-count-from-one", "A new cluster repeats the job ids of the cluster that it replaces.",
+        after(JobStore, "raise_level", lambda store, *_: setattr(store, "token_offset", 0)),
+        oracles=("tokens grow [C6]",), case=dying_members),
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),
         oracles=("no job for who is gone [T5]",), case=dying_members),

@@ -20,7 +20,7 @@ from quorker_core.jobs.commands.batch import CommandBatch, decode_entry, decode_
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant, Notice, Reply
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.packing import Decoded
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, Entry, NodeId
@@ -249,7 +249,7 @@ class JobOracles:
             if batch := batch_in(entry):
                 applier.apply(entry.index, batch)
             elif level := level_in(entry):
-                applier.raise_level(entry.index, level)
+                applier.raise_level(entry.index, level, founding_in(entry))
                 self._raised_order = self.store.order
 
     def _pass_raises(self, index: int) -> None:

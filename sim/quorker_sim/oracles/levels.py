@@ -1,12 +1,16 @@
-"""Checks that members of different builds can apply what they get, and agree on their level."""
+"""Checks that members of different builds can apply what they get, and agree on their level and
+on the cluster's identity."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from quorker_core.jobs.kernel.state import IDENTITY_BYTES
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.restore import clock_position
 from quorker_core.raft.messages import NodeId
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.clock import EPOCH_MS
 
 
 class Levels:
@@ -15,6 +19,8 @@ class Levels:
 
     def __init__(self) -> None:
         self._states: dict[int, tuple[int, bytes]] = {}  # the format level and the digest at each index
+        self._identity = ""
+        self._of_new_cluster: set[str] = set()  # the identities that were proposed at the first level
 
     def on_read(self, node_id: NodeId, supports: int, level: int, what: str) -> None:
         """Check that a member supports the format level of the entries or the snapshot that it
@@ -37,9 +43,23 @@ class Levels:
                 "raised when all support it", f"level {level} without {older}; known: {connected}"
             )
 
+    def on_founding(self, founding: bytes) -> None:
+        """Record the identity that a leader proposes for a cluster that was never upgraded."""
+        self._of_new_cluster.add(founding[:IDENTITY_BYTES].hex())
+
     def on_state(self, node_id: NodeId, store: JobStore) -> None:
         found = store.level, store.chain
         known = self._states.setdefault(store.applied_index, found)
         if found != known:
             text = f"n{node_id} is at level {found[0]} and not {known[0]}, or has another chain"
             raise Violation("replicas are equal [C5]", f"{text}, at {store.applied_index}")
+        if store.at_level.has_identity:
+            self._check_identity(node_id, store)
+
+    def _check_identity(self, node_id: NodeId, store: JobStore) -> None:
+        self._identity = self._identity or store.identity
+        if not store.identity or store.identity != self._identity:
+            raise Violation("one identity", f"n{node_id} has {store.identity!r}, not {self._identity!r}")
+        # An earlier cluster of this name may have made any token up to the start of the run.
+        if store.identity in self._of_new_cluster and store.position < clock_position(EPOCH_MS).number:
+            raise Violation("tokens grow [C6]", f"n{node_id} would repeat the ids of an earlier cluster")

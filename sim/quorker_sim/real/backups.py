@@ -91,6 +91,7 @@ def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> N
     for problem, found in (
         ("lacks", lost or (kept[0] != kept[1] and kept[0])),
         ("has the sessions or leases", [*founder.sessions, *founder.leases]),
+        ("keeps the identity", founder.identity == backup.identity and backup.identity),
         ("has the former members", table_in(founder).places),
         ("does not pause", is_paused and sorted(running)),
         ("takes over the pauses of", taken_over),

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.checks import FIRST, Violation
@@ -93,7 +93,7 @@ class CommittedLog:
             self._site.tell(f"n{node}", EventKind.NOTE, f"commits {entry_words(entry) or entry.index}")
         outcome = None
         if level := level_in(entry):
-            self.general.raise_level(entry.index, level)
+            self.general.raise_level(entry.index, level, founding_in(entry))
         elif batch := batch_in(entry):
             outcome = self.general.apply(entry.index, batch)
             if outcome.faults:

@@ -307,7 +307,7 @@ class Operator:
         """Return the log position at which a restored cluster begins. Half of the seeds derive it
         from a correct clock, and the others pass a restore epoch, as `--epoch` does."""
         if self._site.case.seed % 2:
-            return restore.first_position(store, 0, 0, self._deployment.log.store.epoch + 1)
+            return restore.first_position(store, 0, 0, (self._deployment.log.store.position >> 39) + 1)
         return restore.first_position(store, 0, CLOCK_ORIGIN_WT + self._site.now_ns() // MS)
 
     def restore(self, choice: int) -> bool:

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.catalogue import RemoveRecurring, SetQueuePaused
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import FaultKind, Op
 from quorker_sim.clients.client import SimClient
@@ -183,7 +183,7 @@ def recovered(durable: DurableLog, commit_index: int, term: int) -> JobStore | N
             if batch := batch_in(entry):
                 store.apply(entry.index, batch)
             elif level := level_in(entry):
-                store.raise_level(entry.index, level)
+                store.raise_level(entry.index, level, founding_in(entry))
     return store if reached == commit_index else None
 
 

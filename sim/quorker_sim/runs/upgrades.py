@@ -15,7 +15,7 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import level_of
 from quorker_core.member.effects import LevelNeeded
-from quorker_core.member.log_time import level_in
+from quorker_core.member.log_time import founding_in, level_in
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.raft import effects as e
 from quorker_core.raft import membership
@@ -212,6 +212,8 @@ class UpgradableNode(ReplicaNode):
                 members |= {step.node_id for step in change.changes if step.kind is not ChangeKind.REMOVE}
         connected = {peer: supports for peer, (_, supports) in self._connected.items()}
         self._levels.on_raise(level_in(entry), members, {**connected, self.id: self.supports})
+        if self.replica.store.level == FIRST_LEVEL:
+            self._levels.on_founding(founding_in(entry))
 
     def work(self) -> bool:
         self._levels.on_state(self.id, self.replica.store)

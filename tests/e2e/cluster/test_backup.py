@@ -16,7 +16,7 @@ from quorker_core.disk.storage import StorageSettings
 from quorker_core.errors import IdentityMismatch, InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.upgrade import finish
 from quorker_core.wire.handshake import cluster_id_of
 from quorker_jepsen_like.processes import process_cluster
@@ -56,7 +56,7 @@ def replayed(data_dir, index):
             if entry.index <= index and (batch := batch_in(entry)):
                 store.apply(entry.index, batch)
             elif entry.index <= index and (level := level_in(entry)):
-                store.raise_level(entry.index, level)
+                store.raise_level(entry.index, level, founding_in(entry))
         return store
     finally:
         disk.close()

@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_sim.cases.case import SizeKnobs
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.sizes import resized
@@ -24,7 +24,7 @@ def chains(entries, *, restarts):
         if batch := batch_in(entry):
             store.apply(entry.index, batch)
         elif level := level_in(entry):
-            store.raise_level(entry.index, level)
+            store.raise_level(entry.index, level, founding_in(entry))
         yield entry.index, store.chain
     yield store.digest()
 

@@ -35,7 +35,7 @@ from quorker_core.session import SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
-from quorker_core.wire.records import list_of, unpack
+from quorker_core.wire.records import checked_int, checked_text, list_of, unpack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
     BROADCAST_BYTES_MAX,
@@ -131,6 +131,9 @@ class Client:
         self.seen_index = 0  # the newest log index whose effects this client has seen
         # The restore epoch (which rises with each restore from a backup) of the cluster.
         self._epoch: int | None = 0
+        self.cluster_identity = ""
+        self._token_offset = 0  # that of the connected member, which sends it before any grant
+        self._carried_session = 0  # the session that this client had when the connection began
         self._missing, self._missing_known, self._missing_until = "", trio.Event(), 0.0
         self._woken = trio.Event()
         self._alarm = Alarm()
@@ -512,9 +515,9 @@ class Client:
     def on_up(self) -> None:
         """Repeat all unanswered requests on a new connection."""
         session = self.driver.session
-        self._forget_former_cluster()
         self._received_ms = monotonic_ms()
         session.now_ms = self._received_ms
+        self._forget_former_cluster()
         session.on_route_changed()
         if session.state is SessionState.OPEN:
             self.route.send(Attach(session.session_id))
@@ -526,11 +529,29 @@ class Client:
         self._flush()
 
     def _forget_former_cluster(self) -> None:
-        """Reset `seen_index` if the cluster was restored from a backup, because its log begins
-        earlier."""
-        epoch = self.route.remote.restore_epoch if self.route.remote else None
-        if epoch is not None and epoch != self._epoch:
-            self._epoch, self.seen_index = epoch, 0
+        """Reset `seen_index` if the cluster was replaced or restored from a backup, because its log
+        begins earlier."""
+        remote = self.route.remote or PeerIdentity(restore_epoch=None)
+        self._token_offset, self._carried_session = 0, self.session_id
+        if remote.restore_epoch is not None and remote.restore_epoch != self._epoch:
+            self._epoch, self.seen_index = remote.restore_epoch, 0
+        self._on_identity(remote.cluster_identity)
+
+    def _on_identity(self, identity: str) -> None:
+        """Take note of the connected cluster's identity. If it is another one than before, give up
+        the former cluster's session, whose id may belong to another process here."""
+        former, self.cluster_identity = self.cluster_identity, identity or self.cluster_identity
+        if former in ("", self.cluster_identity):
+            return
+        log.warning(
+            "this process has reached a cluster with identity %s, but was connected to %s before. The "
+            "cluster was replaced or restored, or two clusters have the same name: run `quorker doctor`",
+            identity,
+            former,
+        )
+        self.seen_index = 0
+        if self.driver.session.state is SessionState.OPEN and self.session_id == self._carried_session:
+            self.driver.on_lost("the cluster was replaced")
 
     def on_records(self, records: list[WireRecord]) -> None:
         self.driver.session.now_ms = monotonic_ms()
@@ -623,6 +644,10 @@ class Client:
     def _on_notice(self, notice: NoticeMessage) -> list[JobGrant]:
         """Handle a notice from the store. A granted job is returned instead, so that the caller can
         pass all grants that arrived together to the worker at once."""
+        if notice.kind == requests.IDENTITY_NOTICE:
+            identity, offset = list_of(unpack(notice.payload), 2)
+            self._token_offset = checked_int(offset)
+            self._on_identity(checked_text(identity, requests.TEXT_MAX))
         if notice.session != self.session_id:
             return []
         payload: Decoded = unpack(notice.payload, finite=False)
@@ -630,7 +655,7 @@ class Client:
             case "job":
                 grant = grant_in(payload)
                 # The job's reads must not see a state from before it was granted.
-                self._saw(index_of(grant.token))
+                self._saw(index_of(grant.token, self._token_offset))
                 return [grant]
             case "cancel":
                 token, _, reason = list_of(payload, 3)

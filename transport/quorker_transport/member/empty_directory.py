@@ -14,7 +14,9 @@ begins, not even with `rejoin`, before a majority of the voters runs with a vote
 is written, and an operator can still start the member on a volume that was not mounted.
 
 A member that waits tells this to those who ask, so that the first members of a cluster find each
-other. It also notes the members that dial it, in case it was given no address but its own.
+other. It also notes the members that dial it, because its options may be older than the cluster:
+the first member of a cluster that has grown was never given another address. A member that has
+nobody to ask therefore listens for `ALONE_SECONDS` before it begins a cluster.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from quorker_transport.machine import LockedDirectory
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.votes import count_votes
 from quorker_transport.network.credential_files import open_secrets
-from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.network.endpoint import Endpoint, parse_address, parse_endpoint
 from quorker_transport.network.handshake import (
     ConnectionRefused,
     Credentials,
@@ -56,6 +58,7 @@ log = logging.getLogger("quorker.transport.node")
 
 ASK_AGAIN_SECONDS: Final = 0.5
 STATUS_SECONDS: Final = 5.0
+ALONE_SECONDS: Final = 5.0  # members dial a missing member every second, or every three if its host is down
 # This refusal uses the reason TOO_MANY_CONNECTIONS, because a client then tries another member.
 _WAITING: Final = Refusal(Reason.TOO_MANY_CONNECTIONS, "this member has no data yet")
 # A member that knows of a cluster must not say "no data", or the others could begin a second one.
@@ -68,8 +71,7 @@ async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConf
     """Return the configuration to start with. If the directory is empty but the cluster knows this
     member, the result has `rejoin` set and lists the cluster's members. Waits until a rejoin can
     succeed. Raises `ConfigurationError` if the member cannot return to that cluster."""
-    has_others = len(config.members) > 1 or bool(config.join)
-    is_lost = config.rejoin_if_empty and has_others and IDENT not in files.listdir("")
+    is_lost = config.rejoin_if_empty and IDENT not in files.listdir("") and not _is_out_of_reach(config)
     if not (config.rejoin or is_lost):
         return config
     survey = _Survey(config)
@@ -87,6 +89,34 @@ async def settled_config(config: NodeConfig, files: LockedDirectory) -> NodeConf
     return config
 
 
+def rejoin_warning(config: NodeConfig, voters: Sequence[NodeId]) -> str:
+    """Return why `rejoin_if_empty` would not protect a member of these voters, or ""."""
+    if not config.rejoin_if_empty or config.node_id not in voters:
+        return ""
+    if len(voters) < 3:
+        return (
+            f"--rejoin-if-empty cannot bring back the data of node {config.node_id}, because that needs "
+            f"3 members with a vote, and the cluster has {len(voters)}: add members, or take backups"
+        )
+    if _names_others(config):
+        return ""
+    return (
+        f"--rejoin-if-empty does not fully protect node {config.node_id}, because its options name no other "
+        f"member. On an empty directory, it begins a second cluster unless a member dials it within "
+        f"{ALONE_SECONDS:g} s: start it with --join and the addresses of the others, without --members"
+    )
+
+
+def _names_others(config: NodeConfig) -> bool:
+    return len(config.members) > 1 or bool(config.join)
+
+
+def _is_out_of_reach(config: NodeConfig) -> bool:
+    """Return whether this member knows no other member, and has no address that one could know."""
+    listen = parse_address(config.listen, listening=True)
+    return not _names_others(config) and not (isinstance(listen, Endpoint) and listen.port)
+
+
 def is_waiting(error: str) -> bool:
     """Return whether the text of a client's error says that the member waits for the others."""
     return any(refusal.detail in error for refusal in (_WAITING, _WAITING_TO_REJOIN))
@@ -102,9 +132,14 @@ class _Survey:
         self._credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
         self._party = PeerIdentity(cluster_id_of(config.cluster), self._own, restore_epoch=None)
         self._knows_cluster = config.rejoin
+        self._dialled = trio.Event()  # set when a member of an existing cluster has dialled
         self._logged = ""
 
     async def run(self) -> NodeConfig:
+        if not _names_others(self._config):
+            self._log_waiting(f"it was given no other member, and listens for them for {ALONE_SECONDS:g} s")
+            with trio.move_on_after(ALONE_SECONDS):
+                await self._dialled.wait()
         while True:
             answers: dict[str, Answer] = {each: await self._ask(each) for each in list(self._addresses)}
             if (settled := self._decide(answers)) is not None:
@@ -134,7 +169,7 @@ class _Survey:
             not isinstance(answer := answers[address], Status) or answer.node_id == node
             for node, address in self._others.items()
         )
-        if self._config.members and is_from_all and not self._knows_cluster and not silent:
+        if not self._config.join and is_from_all and not self._knows_cluster and not silent:
             return self._config
         self._log_waiting(
             f"no answer from {', '.join(silent)}" if silent else "no other member knows a leader"
@@ -171,7 +206,7 @@ class _Survey:
         return config
 
     def _as_new_member(self, voters: Sequence[NodeId]) -> NodeConfig:
-        if self._config.members:
+        if not self._config.join:
             raise ConfigurationError(
                 f"cluster '{self._config.cluster}' exists already, and node {self._own} is not among its members "
                 f"{list(voters)}: start it with --join and an id that was never used, and run `quorker member add`"
@@ -213,7 +248,11 @@ class _Survey:
     def _admit(self, hello: Hello) -> Refusal:
         if hello.role is not DiallerRole.PEER:
             return _WAITING_TO_REJOIN if self._knows_cluster else _WAITING
-        if hello.address and self._config.join:
+        # The first members of a new cluster dial too, but only those that `members` names.
+        if hello.member_since and hello.party.node_id not in self._others:
+            self._knows_cluster = True
+            self._dialled.set()
+        if hello.address and hello.party.node_id not in self._others:
             self._addresses[hello.address] = None
         # Close the connection instead of refusing, because a member stops if too many others refuse
         # it.

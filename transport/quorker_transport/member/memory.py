@@ -215,6 +215,10 @@ class MemoryConnection:
         return False
 
     @property
+    def cluster_identity(self) -> str:
+        return ""
+
+    @property
     def lease_seconds(self) -> float:
         """Return for how many more seconds the session is certain to live, by the store's clock."""
         return (self._renewed_lt + self._ttl_ms * LEASE_SHARE - self._memory.lt) / 1000

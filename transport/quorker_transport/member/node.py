@@ -53,6 +53,7 @@ from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.membership import Membership
 from quorker_transport.member.pacing import DEFER_MS, Recipient
 from quorker_transport.member.recalls import RecallService
+from quorker_transport.member.second_cluster import SecondCluster
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import explained, out_of_reach
@@ -90,6 +91,8 @@ class Node:
         self.snapshots: SnapshotMover
         self.on_vote_restored: Callable[[], None]
         self.on_level_needed: Callable[[int], None]
+        self.on_check: Callable[[], None]
+        self.second_cluster = SecondCluster()
         name, timing = config.name or f"node-{config.node_id}", config.timing
         session = SessionConfig(name, timing.session_ttl_ms, timing.retransmit_ms)
         self.own = SessionDriver(
@@ -127,6 +130,10 @@ class Node:
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
         self.own.submit_nowait(command, resolve)
+
+    @property
+    def cluster_identity(self) -> str:
+        return self.replica.store.identity
 
     @property
     def lease_seconds(self) -> float:
@@ -265,6 +272,7 @@ class Node:
             wall_ms=wall_ms(),
             disk_free_bytes=self.disk.free_bytes,
             settings=tuple(self.config.shared_settings.items()),
+            cluster_identity=self.cluster_identity,
         )
 
     def findings(self, *, of_jobs: bool = True) -> list[Finding]:
@@ -274,6 +282,7 @@ class Node:
         """
         found = [*member_findings(self.member, self.status_now(), self.config.low_bytes)]
         found += self.job_history.findings()
+        found += self.second_cluster.findings()
         if of_jobs and self.replica.raft.leader != NOBODY:
             found += self._store_findings()
         return merge_findings(found)
@@ -373,6 +382,7 @@ class Node:
             self.submit_kept()
 
     def check(self, now_ms: int) -> None:
+        self.on_check()
         self.snapshots.tick(now_ms)
         self.job_history.check()
         raft = self.replica.raft

@@ -193,6 +193,8 @@ class ConnectedClient:
         self._log_tail_copy: Copy | None = None
         self._history_copy: HistoryDownload | None = None
         self._notices: deque[Notice] = deque()  # notices that wait while the client reads too slowly
+        self._told_identity = ""
+        self._has_caught_up = False  # whether this member has all that the client has seen elsewhere
 
     # ------------------------------------------------------------------ requests
 
@@ -261,7 +263,8 @@ class ConnectedClient:
         with trio.move_on_after(seconds):
             if node.driver.follows and not query.linearizable:
                 await node.driver.catch_up()
-            await node.driver.wait(Wait(query.min_index, is_linearizable=query.linearizable))
+            index = await self._index_to_wait_for(query.min_index)
+            await node.driver.wait(Wait(index, is_linearizable=query.linearizable))
             while self._link.is_behind:
                 await self._link.wait_sent()
             answer = await node.query_with_history(query.name, requests.unpack_arguments(query.args))
@@ -272,6 +275,20 @@ class ConnectedClient:
         else:
             why = f"node {node.node_id} did not catch up with what this client has seen within {seconds:g} s"
         raise explained(NotApplied(why), await node.out_of_reach())
+
+    async def _index_to_wait_for(self, seen_index: int) -> int:
+        """Return the log index from which on this member has everything that the client has seen.
+
+        An index beyond this member's log may never come: it may belong to a cluster that was
+        replaced, and clients before 0.5.0 read it from a token without subtracting the token
+        offset. One linearizable read covers whatever the client has seen before this connection.
+        """
+        if seen_index <= self._node.replica.raft.last_index:
+            return seen_index
+        if not self._has_caught_up:
+            await self._node.driver.wait(Wait(is_linearizable=True))
+            self._has_caught_up = True
+        return 0
 
     async def _copy(self, request: CopyStore) -> Answer:
         """Return the next chunk of a backup. Each chunk needs a request, so a slow client uses no
@@ -344,7 +361,7 @@ class ConnectedClient:
         with trio.fail_after(wait.timeout_ms / 1000):
             if self._node.driver.follows:
                 await self._node.driver.catch_up()
-            await self._node.driver.wait(Wait(wait.min_index, wait.job_id))
+            await self._node.driver.wait(Wait(await self._index_to_wait_for(wait.min_index), wait.job_id))
         return self._done(wait.request)
 
     def _done(self, number: int) -> Answer:
@@ -364,6 +381,10 @@ class ConnectedClient:
 
     def deliver(self, message: ClientMessage) -> None:
         """Send a reply, notice, refusal or change of leader to the client."""
+        store = self._node.replica.store
+        if store.identity != self._told_identity:
+            self._told_identity = store.identity
+            self._send_notice(Notice(0, requests.IDENTITY_NOTICE, (store.identity, store.token_offset)))
         match message:
             case Replies():
                 index = self._node.replica.store_index

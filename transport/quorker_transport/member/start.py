@@ -26,6 +26,7 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import table_in
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
+from quorker_core.member.founding import committed_identity
 from quorker_core.member.machine_store import HostedMachine, store_type
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.restore import is_placeholder, mark_of
@@ -42,7 +43,7 @@ from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
-from quorker_transport.member.empty_directory import settled_config
+from quorker_transport.member.empty_directory import rejoin_warning, settled_config
 from quorker_transport.member.identity import (
     Refusals,
     announcement,
@@ -313,6 +314,7 @@ class _Prepared:
             state_machine=disk.level,
             supports=config.supports,
             restore_epoch=None,
+            cluster_identity=committed_identity(durable, store),
         )
         if durable.snapshot.index:
             self.party = _with_restore_of(store, self.party)
@@ -356,6 +358,8 @@ class _Prepared:
         node.own.wake, node.own.on_alone = node.driver.wake, partial(node.driver.pump_for, node)
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed
+        node.on_check = self.adopt_identity
+        self.roster.on_refusal = node.second_cluster.on_refusal
         self.listener = node.listener = Listener(
             self.party, self.credentials, self.roster, self.handler, self.links.host_of
         )
@@ -392,6 +396,7 @@ class _Prepared:
 
     def on_refused(self, peer: NodeId, refusal: Refusal) -> None:
         raft = self.node.replica.raft
+        self.node.second_cluster.on_refusal(refusal)
         if refusal.reason is Reason.REMOVED_MEMBER:  # removed ids are never reused
             self.leave(refusal.detail)
             return
@@ -422,6 +427,16 @@ class _Prepared:
         self.links.disconnect_unsupported()
         self.listener.disconnect_unsupported()
         self.node.driver.on_state_replaced()
+
+    def adopt_identity(self) -> None:
+        """Advertise the cluster's identity once the store has one, and disconnect the members of
+        any other cluster."""
+        identity = self.node.replica.store.identity
+        if identity and identity != self.party.cluster_identity:
+            log.info("%s has the cluster identity %s", _own_name(self.config), identity)
+            self._set_party(replace(self.party, cluster_identity=identity))
+            self.links.disconnect_unsupported()
+            self.listener.disconnect_unsupported()
 
     def _set_party(self, party: PeerIdentity) -> None:
         self.party = self.roster.local = party
@@ -502,6 +517,7 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
     nursery.start_soon(driver.run_timer)
     nursery.start_soon(_announce, prepared)
     nursery.start_soon(node.membership.run)
+    nursery.start_soon(_warn_if_unprotected, node)
     if prepared.addresses and config.node_id not in prepared.book.places:
         nursery.start_soon(_join, prepared)
     nursery.start_soon(node.job_history.run)
@@ -537,6 +553,19 @@ async def _join(prepared: _Prepared) -> None:
         await joining.run()
     except QuorkerError as error:
         prepared.fail(error)
+
+
+async def _warn_if_unprotected(node: Node) -> None:
+    """Log when `rejoin_if_empty` cannot work with the members that the cluster has."""
+    await node.own.wait_open()  # by then, this member has caught up with the changes of members
+    logged = ""
+    while True:
+        changed = node.driver.changed
+        warning = rejoin_warning(node.config, node.replica.raft.conf_state.voters)
+        if warning and warning != logged:
+            log.warning("%s", warning)
+        logged = warning
+        await changed.wait()
 
 
 async def _announce(prepared: _Prepared) -> None:

@@ -79,7 +79,8 @@ class SnapshotView(NamedTuple):
 def take(kernel: Kernel) -> SnapshotView:
     """Copy the store. This is quick, because the copy shares the chunks of jobs and queues."""
     numbers = kernel.applied_index, kernel.lt, kernel.wt, kernel.order, kernel.epoch
-    head = (FORMAT, *kernel.at_level.mark, *numbers, kernel.chain, kernel.limits.values())
+    founding = (kernel.identity, kernel.token_offset) if kernel.identity else ()
+    head = (FORMAT, *kernel.at_level.mark, *numbers, kernel.chain, kernel.limits.values(), *founding)
     end = (END_ROW, list(kernel.queues.to_dispatch), *kernel.ages)
     return SnapshotView(kernel.applied_index, head, [table.freeze() for table in kernel.all_tables], end)
 
@@ -113,12 +114,15 @@ def load(kernel: Kernel, chunks: Iterable[bytes], levels: Mapping[int, Level]) -
 
 
 def _restore_head(kernel: Kernel, level: int, fields: Row) -> None:
-    kernel.level, (*numbers, digest, limits) = level, fields
+    kernel.level, numbers, (digest, limits, *founding) = level, fields[:5], fields[5:]
     kernel.applied_index, kernel.lt, kernel.wt, kernel.order, kernel.epoch = numbers
     require(all(type(number) is int and number >= 0 for number in numbers), "head")
     require(kernel.applied_index <= INDEX_MAX and kernel.epoch <= EPOCH_MAX, "head")
     require(type(digest) is bytes, "chain")
     kernel.chain = digest
+    kernel.identity, kernel.token_offset = founding or ("", 0)
+    require(type(kernel.identity) is str and type(kernel.token_offset) is int, "identity")
+    require(kernel.token_offset >= 0 and kernel.position >> 39 <= EPOCH_MAX, "identity")
     kernel.limits = StoreLimits.from_values(limits)
     kernel.jobs.numbers_end = kernel.first_future_token
 

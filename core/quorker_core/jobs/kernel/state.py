@@ -18,9 +18,11 @@ from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.records.table import Table
 
 # A token is a unique, increasing number that identifies a lease, for example. It has 8 bits of
-# restore epoch, 39 bits of log index, and a 16-bit ordinal that counts within the log entry.
+# restore epoch, 39 bits of log index, and a 16-bit ordinal that counts within the log entry. The
+# first two form the entry's position, to which a cluster adds its `token_offset`.
 EPOCH_MAX: Final = 255
 INDEX_MAX: Final = 2**39 - 1
+IDENTITY_BYTES: Final = 8
 ORDINALS_MAX: Final = 2**16 - 1
 ORDINALS_FOR_COMMANDS: Final = 60_000  # the remaining ordinals of a log entry are reserved for grants
 TableT = TypeVar("TableT", bound=Table)
@@ -34,6 +36,8 @@ class Kernel(Hooks):
     def __init__(self, level: Level, epoch: int = 0) -> None:
         self.limits = level.add_limits(DEFAULT_LIMITS)
         self.epoch = epoch  # rises with each restore of a backup
+        self.identity = ""  # tells this cluster from others of the same name; see `member/founding.py`
+        self.token_offset = 0  # keeps the tokens above those of an earlier cluster
         self.applied_index = 0
         self.chain = b""  # the digest of all applied entries
         self.lt = self.wt = 0
@@ -101,7 +105,7 @@ class Kernel(Hooks):
         self.outcome = outcome
         self.failed_attempts = []
         self.made_in = []
-        self._token = self.epoch << 55 | index << 16
+        self._token = ((self.epoch << 39 | index) + self.token_offset) << 16
         self._token_end = self._token | ORDINALS_MAX
 
     def allow_takes(self, more: int = 0) -> None:
@@ -134,8 +138,13 @@ class Kernel(Hooks):
         return token < self.first_future_token
 
     @property
+    def position(self) -> int:
+        """Return the upper 47 bits of the tokens that the last applied entry has made."""
+        return (self.epoch << 39 | self.applied_index) + self.token_offset
+
+    @property
     def first_future_token(self) -> int:
-        return self.epoch << 55 | (self.applied_index + 1) << 16
+        return (self.position + 1) << 16
 
     def next_order(self) -> int:
         self.order += 1

@@ -171,9 +171,11 @@ def number_of(job_id: str) -> int:
         return 0
 
 
-def index_of(token: int) -> int:
-    """Return the index of the log entry that made this token."""
-    return token >> 16 & (1 << 39) - 1
+def index_of(token: int, token_offset: int = 0) -> int:
+    """Return the index of the log entry that made this token, in a cluster with this
+    `Kernel.token_offset`. A token below the offset was made before the offset was set."""
+    position = token >> 16
+    return (position - token_offset if position > token_offset else position) & (1 << 39) - 1
 
 
 @lru_cache(maxsize=16)

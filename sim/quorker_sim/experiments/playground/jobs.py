@@ -16,7 +16,7 @@ from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_grou
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Notice
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, level_in
+from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.job_checks import Order, name_in
 
@@ -65,7 +65,7 @@ class JobBoard:
                 self.row(arguments)
         for entry in committed:
             if level := level_in(entry):
-                self.store.raise_level(entry.index, level)
+                self.store.raise_level(entry.index, level, founding_in(entry))
             elif batch := batch_in(entry):
                 self._follow_entry(entry, self.store.apply(entry.index, batch))
 

@@ -62,10 +62,10 @@ class GeneralChecks:
             self._reload()
         return outcome
 
-    def raise_level(self, index: int, level: int) -> None:
-        self.store.raise_level(index, level)
+    def raise_level(self, index: int, level: int, founding: bytes = b"") -> None:
+        self.store.raise_level(index, level, founding)
         if self._reloaded is not None:
-            self._reloaded.store.raise_level(index, level)
+            self._reloaded.store.raise_level(index, level, founding)
         self._on_disk = None
 
     def finish(self) -> None:

@@ -20,9 +20,9 @@ from tests.support.loopback import RawDialler
 pytestmark = pytest.mark.trio
 
 
-def of_entry(index: int) -> int:
-    """Return the id of a session that the entry at `index` would have opened."""
-    return index << 16 | 40_000
+def of_entry(position: int) -> int:
+    """Return the id of a session that the entry at this position would have opened."""
+    return position << 16 | 40_000
 
 
 async def next_ended(dialler: RawDialler) -> int:
@@ -54,7 +54,7 @@ async def test_lagging_member_does_not_report_a_newer_session_as_closed(tmp_path
             async with await dial_tcp(parse_endpoint(node.address)) as stream:
                 dialler = RawDialler(stream, Hello(DiallerRole.CLIENT, PeerIdentity(), b"n" * 32), ())
                 await dialler.greet()
-                ended, next_one = (of_entry(node.replica.store.applied_index + more) for more in (0, 1))
+                ended, next_one = (of_entry(node.replica.store.position + more) for more in (0, 1))
                 await dialler.send(*(encode(Attach(session)) for session in (INT_MAX, next_one, ended)))
                 assert await next_ended(dialler) == ended
                 node.driver.on_state_replaced()  # as after an installed snapshot

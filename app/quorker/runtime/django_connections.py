@@ -1,14 +1,7 @@
-"""Gives each job that runs in the worker itself its own database connections of Django.
+"""Gives each job that runs in the worker itself its own database connections of Django, and closes
+them when the job ends.
 
-An async task that calls Django's sync ORM blocks the event loop. That is a mistake, but released
-programs make it. Two things stand in its way. On asyncio, Django raises `SynchronousOnlyOperation`.
-On trio, Django sees no event loop, and gives all jobs the one connection of their thread. A job
-that awaits inside `atomic` would then roll back the writes of other jobs.
-
-Django has no setting for either problem, except an environment variable that turns the check off
-for the views of the process too. So this module replaces the function with which Django looks for
-an event loop, and the storage of its connections. Both replacements behave like the originals
-outside of `with_own_connections`, and in the threads to which a job hands work.
+This module does not import Django. `django_threads` has the connections of async jobs.
 """
 
 from __future__ import annotations
@@ -16,35 +9,16 @@ from __future__ import annotations
 import logging
 import re
 import sys
-import threading
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
-from contextvars import ContextVar
-from dataclasses import dataclass
-from functools import cache, partial
 from importlib import import_module
-from types import SimpleNamespace
-from typing import Any, Final, TypeVar
+from typing import Any, TypeVar
 
 from quorker.runtime.frameworks import is_django_project
 from quorker.values.aliases import Kwargs
 
 logger = logging.getLogger("quorker.worker")
 T = TypeVar("T")
-
-
-@dataclass(slots=True)
-class _Owner:
-    """The job or hook that owns a set of connections. `thread` becomes None when the owner ends, so
-    that subtasks that outlive it no longer use its connections."""
-
-    name: str
-    thread: int | None
-    connections: SimpleNamespace
-
-
-_owner: Final[ContextVar[_Owner | None]] = ContextVar("quorker_owner_of_connections", default=None)
-_installing: Final = threading.Lock()
 
 
 def uses_django_databases() -> bool:
@@ -92,17 +66,19 @@ async def with_own_connections(
     """
     if not uses_django_databases():
         return await call()
-    _install()
-    owner = _Owner(name, threading.get_ident(), SimpleNamespace(**lent or {}))
-    token = _owner.set(owner)
-    try:
-        return await call()
-    finally:
-        for alias in lent or ():
-            vars(owner.connections).pop(alias, None)
-        close_django_connections()
-        owner.thread = None
-        _owner.reset(token)
+    from quorker.runtime.django_threads import JobConnections
+    from quorker.runtime.pausing import PausableTask, follow_subtasks
+
+    async def call_and_close() -> T:
+        try:
+            return await call()
+        finally:
+            of_job.close()
+
+    follow_subtasks()
+    of_job = JobConnections(name, lent)
+    result: T = await PausableTask(call_and_close(), of_job)
+    return result
 
 
 def open_django_connections() -> list[Any]:
@@ -123,59 +99,3 @@ def has_database_in_memory() -> bool:
 
 def _handler() -> Any:
     return sys.modules["django.db"].connections
-
-
-def _current_owner() -> _Owner | None:
-    owner = _owner.get()
-    return owner if owner is not None and owner.thread == threading.get_ident() else None
-
-
-def _install() -> None:
-    with _installing:
-        if not isinstance(_handler()._connections, _Storage):
-            _handler()._connections = _Storage(_handler()._connections)
-            check: Any = import_module("django.utils.asyncio")
-            check.get_running_loop = partial(_loop_unless_owned, check.get_running_loop)
-
-
-def _loop_unless_owned(get_running_loop: Callable[[], object]) -> object:
-    """Return the running asyncio loop to Django. Inside `with_own_connections`, raise
-    `RuntimeError` as if no loop were running, so that Django allows its sync ORM."""
-    loop = get_running_loop()
-    if (owner := _current_owner()) is None:
-        return loop
-    _warn_once(owner.name)
-    raise RuntimeError("no running event loop")
-
-
-@cache
-def _warn_once(name: str) -> None:
-    logger.warning(
-        "%s calls Django's sync ORM, which blocks the event loop: make it a sync function, or use "
-        "sync_to_async or the async methods of the ORM",
-        name,
-    )
-
-
-class _Storage:
-    """Replaces the object in which Django keeps its database connections as attributes. The current
-    job or hook sees its own connections, and other code sees those of the original object."""
-
-    __slots__ = ("_original",)
-    _original: object
-
-    def __init__(self, original: object) -> None:
-        object.__setattr__(self, "_original", original)
-
-    def _current(self) -> object:
-        owner = _current_owner()
-        return self._original if owner is None else owner.connections
-
-    def __getattr__(self, alias: str) -> object:
-        return getattr(self._current(), alias)
-
-    def __setattr__(self, alias: str, connection: object) -> None:
-        setattr(self._current(), alias, connection)
-
-    def __delattr__(self, alias: str) -> None:
-        delattr(self._current(), alias)

@@ -15,7 +15,7 @@ module does not count. See `import_graph.Need`.
 There are two exceptions, for sync code in an `async def`. A function that starts an asyncio loop of
 its own runs on trio, because asyncio refuses that: see `nested_loops`. So does a function that
 never awaits and may call `asyncio.run` or Django's ORM, so that it does not block the loop of a web
-server. A function that awaits can use that ORM on both loops: see `django_connections`.
+server. A function that awaits can use that ORM on both loops: see `django_threads`.
 
 The choice is made when it is first needed, so a process that only enqueues never reads any source.
 """

@@ -16,10 +16,6 @@ installed, this script installs it: with micromamba from conda-forge, or else fr
 """
 
 import argparse
-import os
-import pwd
-import shutil
-import subprocess
 import sys
 import tempfile
 import threading
@@ -29,106 +25,19 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import psycopg
-from deployment import Deployment, start_bookshop
 
-INSTALLED = Path(sys.prefix) / "postgresql"
+from tests.e2e.examples.deployment import Deployment, start_bookshop
+from tests.support.postgres import Postgres, find_programs, install
+
 CUSTOMERS = 4
 SECONDS_BETWEEN_ORDERS = 0.2
 
 
-# ---------------------------------------- PostgreSQL
-
-
-def find_programs():
-    """Return the directory of `initdb` and `pg_ctl`, or None."""
-    on_path = shutil.which("initdb")
-    candidates = [
-        *Path("/usr/lib/postgresql").glob("*/bin"),
-        *INSTALLED.glob("usr/lib/postgresql/*/bin"),
-        INSTALLED / "bin",
-        *([Path(on_path).resolve().parent] if on_path else []),
-    ]
-    return next((each for each in candidates if (each / "initdb").exists()), None)
-
-
-def install():
-    """Install PostgreSQL into the virtual environment. Neither way needs root."""
-    print(f"installing PostgreSQL into {INSTALLED}", flush=True)
-    if shutil.which("micromamba"):
-        subprocess.run(
-            ["micromamba", "create", "-qy", "-p", INSTALLED, "-c", "conda-forge", "postgresql"], check=True
-        )
-    elif shutil.which("apt-get"):
-        unpack_debian_packages()
-    else:
-        sys.exit("PostgreSQL is missing: install it so that initdb is on the PATH, or install micromamba")
-
-
-def unpack_debian_packages():
-    """Download the server and its missing libraries, without changing the system's packages."""
-    with tempfile.TemporaryDirectory() as folder:
-        for part in ("lists", "archives"):
-            Path(folder, part, "partial").mkdir(parents=True)
-        places = (f"Dir::State::Lists={folder}/lists", f"Dir::Cache={folder}", "Debug::NoLocking=1")
-        apt = ["apt-get", "-qq", *(f"-o{place}" for place in places)]
-        subprocess.run([*apt, "update"], check=True)
-        subprocess.run(
-            [*apt, "install", "--download-only", "--no-install-recommends", "postgresql"], check=True
-        )
-        for package in Path(folder, "archives").glob("*.deb"):
-            subprocess.run(["dpkg", "--extract", package, INSTALLED], check=True)
-
-
-class Postgres:
-    """A server with its data and its socket in `directory`."""
-
-    def __init__(self, programs, directory):
-        self.directory = directory
-        self.user = {}
-        directory.mkdir(0o700)
-        if os.geteuid() == 0:  # PostgreSQL refuses to run as root
-            nobody = pwd.getpwnam("nobody")
-            self.user = {"user": nobody.pw_uid, "group": nobody.pw_gid, "extra_groups": []}
-            os.chown(directory, nobody.pw_uid, nobody.pw_gid)
-        root = Path("/")
-        if programs.is_relative_to(INSTALLED):
-            root = INSTALLED
-            if self.user:  # that user may be unable to read root's home directory
-                root = shutil.copytree(INSTALLED, directory / "programs", symlinks=True)
-                programs = root / programs.relative_to(INSTALLED)
-        self.programs = programs
-        libraries = os.pathsep.join(map(str, root.glob("usr/lib/*-linux-*")))
-        self.environment = {
-            "PATH": os.defpath,
-            "PGDATA": str(directory / "data"),
-            "LD_LIBRARY_PATH": libraries,
-        }
-        self.run("initdb", "--auth=trust", "--username=shop", "--encoding=UTF8", "--no-locale")
-
-    def run(self, program, *words):
-        subprocess.run(
-            [self.programs / program, *words],
-            cwd=self.directory, env=self.environment, stdout=subprocess.DEVNULL, check=True, **self.user,
-        )  # fmt: skip
-
-    def start(self):
-        options = f"-c listen_addresses='' -k {self.directory}"
-        self.run("pg_ctl", "start", "--wait", "--log=postgres.log", f"--options={options}")
-
-    def stop(self, mode):
-        if (self.directory / "data/postmaster.pid").exists():
-            self.run("pg_ctl", "stop", "--wait", f"--mode={mode}")
-
-    def order_ids(self, condition="true"):
-        with psycopg.connect(
-            host=str(self.directory), port=5432, user="shop", dbname="postgres"
-        ) as connection:
-            return {
-                number for (number,) in connection.execute(f"select id from orders_order where {condition}")
-            }
-
-
-# ---------------------------------------- the campaign
+def order_ids(postgres, condition="true"):
+    with psycopg.connect(
+        host=str(postgres.directory), port=5432, user="shop", dbname="postgres"
+    ) as connection:
+        return {number for (number,) in connection.execute(f"select id from orders_order where {condition}")}
 
 
 def place_orders(shop, closing_time):
@@ -148,7 +57,7 @@ def restart_under_load(shop, postgres, restarts, seconds):
                 time.sleep(seconds)
                 mode = "immediate" if number % 2 else "fast"
                 print(
-                    f"restart {number} of {restarts} ({mode}), after {len(postgres.order_ids())} orders",
+                    f"restart {number} of {restarts} ({mode}), after {len(order_ids(postgres))} orders",
                     flush=True,
                 )
                 postgres.stop(mode)
@@ -169,8 +78,8 @@ def all_jobs(app, **search):
 
 
 def find_problems(shop, postgres, responses):
-    shop.wait_until(lambda: not postgres.order_ids("not (is_shipped and has_receipt)"), "all receipts")
-    committed = postgres.order_ids()
+    shop.wait_until(lambda: not order_ids(postgres, "not (is_shipped and has_receipt)"), "all receipts")
+    committed = order_ids(postgres)
     jobs = list(all_jobs(shop.app, task="orders.tasks.ship"))
     from_requests = {job.args[0] for job in jobs if "forgotten" not in job.tags}
     failed = all_jobs(shop.app, state="failed")

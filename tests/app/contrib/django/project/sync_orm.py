@@ -20,6 +20,7 @@ django.setup()
 
 from django.contrib.contenttypes.models import ContentType as Row
 
+sys.modules[sys.argv[2]] = None  # This module cannot be imported.
 app = App("shop", runs_in=sys.argv[1] or None)
 used, facts = {}, {}
 
@@ -70,6 +71,14 @@ async def uses_both_kinds():
     return await Row.objects.acount() == Row.objects.count()
 
 
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def writes_beside_its_block():
+    with suppress(SynchronousOnlyOperation), transaction.atomic():
+        await Row.objects.acreate(app_label="shop", model="escaped")
+        return "written"
+    return "refused"
+
+
 class Counting(Filter):
     async def performing(self, attempt):
         await anyio.sleep(0.001)
@@ -106,5 +115,8 @@ with transaction.atomic():
     write("uncommitted")
     with app.testing():
         facts["a test's data is visible"] = reads.enqueue().result() == ["kept", "uncommitted"]
+        facts["a test refuses what a worker refuses"] = (
+            writes_beside_its_block.enqueue().result() == "refused"
+        )
     facts["a test's connection stays open"] = names() == ["kept", "uncommitted"]
 print(json.dumps({"loop": rolls_back.runs_in, "facts": facts}))

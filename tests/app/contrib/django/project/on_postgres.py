@@ -1,0 +1,367 @@
+"""Async jobs on a real worker and a real PostgreSQL, with Django's pool. `test_sync_orm.py` runs
+these tests."""
+
+import asyncio
+import threading
+import time
+from contextlib import suppress
+
+import anyio
+import django
+import psycopg
+import pytest
+from asgiref.sync import sync_to_async
+from django.conf import settings
+from django.core.exceptions import SynchronousOnlyOperation
+from django.db import IntegrityError, connection, models, transaction
+
+from quorker import NO_RETRY, App, JobFailed, current_job
+
+POOL_SIZE = 4  # This is the default of Django's pool.
+SECONDS = 60
+DATABASE = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "shop"}
+settings.configure(
+    DATABASES={"default": DATABASE | {"OPTIONS": {"pool": True}}}, INSTALLED_APPS=["django.contrib.postgres"]
+)
+django.setup()
+
+
+class Account(models.Model):
+    id = models.IntegerField(primary_key=True)
+    cents = models.IntegerField(default=0)
+
+    class Meta:
+        app_label = "shop"
+
+
+app = App("shop")
+events = {}
+from_start_hook = {}
+
+
+def on_both_loops(function):
+    return {
+        loop: app.task(name=f"{function.__name__}.{loop}", runs_in=loop, retry=NO_RETRY)(function)
+        for loop in ("asyncio", "trio")
+    }
+
+
+def event(name):
+    return events.setdefault(name, threading.Event())
+
+
+async def until(name):
+    while not event(name).is_set():  # noqa: ASYNC110
+        await anyio.sleep(0.005)
+
+
+def add(cents, account=1):
+    Account.objects.filter(pk=account).update(cents=models.F("cents") + cents)
+
+
+@pytest.fixture(scope="module", autouse=True)
+def worker(tmp_path_factory):
+    with connection.schema_editor() as editor:
+        editor.create_model(Account)
+    connection.close()
+    with app.node(tmp_path_factory.mktemp("data"), profile="fast", workers=12):
+        yield
+    connection.close_pool()
+
+
+@pytest.fixture(params=["asyncio", "trio"])
+def loop(request):
+    return request.param
+
+
+class Database:
+    """Looks at the database from outside of Django and its pool."""
+
+    def __init__(self, outside):
+        self.execute = outside.execute
+
+    def balances(self):
+        return [cents for (cents,) in self.execute("select cents from shop_account order by id")]
+
+    def wait_for_lock_waiters(self, count):
+        wait_until(
+            lambda: self.execute("select count(*) from pg_locks where not granted").fetchone()[0] >= count
+        )
+
+
+def wait_until(condition):
+    deadline = time.monotonic() + SECONDS
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.01)
+
+
+def pool_stats():
+    return connection.pool.get_stats()
+
+
+@pytest.fixture(autouse=True)
+def database():
+    events.clear()
+    with psycopg.connect(user="shop", dbname="postgres", autocommit=True) as outside:
+        outside.execute("truncate shop_account; insert into shop_account values (1, 100)")
+        yield Database(outside)
+    wait_until(lambda: pool_stats()["pool_available"] == POOL_SIZE)  # Each job has returned its connection.
+
+
+def refusal_of(task, *args):
+    with pytest.raises(JobFailed, match="SynchronousOnlyOperation") as failed:
+        task.enqueue(*args).result(SECONDS)
+    return str(failed.value)
+
+
+@on_both_loops
+async def ping():
+    await anyio.lowlevel.checkpoint()
+    return "pong"
+
+
+# ---------------------------------------- waiting
+
+
+async def deposit_slowly():
+    with transaction.atomic():
+        add(1)
+        await until("go")
+
+
+@on_both_loops
+async def deposits(in_subtask):
+    if not in_subtask:
+        return await deposit_slowly()
+    async with anyio.create_task_group() as group:
+        group.start_soon(deposit_slowly)
+    return None
+
+
+@pytest.mark.parametrize("in_subtask", [False, True])
+def test_jobs_that_wait_for_a_row_lock_or_the_pool_block_no_other_job(database, loop, in_subtask):
+    jobs = [deposits[loop].enqueue(in_subtask) for _ in range(10)]
+    database.wait_for_lock_waiters(POOL_SIZE - 1)
+    wait_until(lambda: pool_stats()["requests_waiting"] == 10 - POOL_SIZE)
+    assert [each.enqueue().result(SECONDS) for each in ping.values()] == ["pong", "pong"]
+    event("go").set()
+    assert [job.result(SECONDS) for job in jobs] == [None] * 10
+    assert database.balances() == [110]
+
+
+@on_both_loops
+async def waits_with_a_timeout(awaits_inside):
+    with anyio.move_on_after(0.01) as scope, transaction.atomic():
+        add(1)
+        if awaits_inside:
+            await anyio.sleep_forever()
+    await anyio.sleep(0.001)
+    return scope.cancelled_caught
+
+
+@pytest.mark.parametrize("awaits_inside", [False, True])
+def test_cancellation_during_a_query_arrives_at_the_next_await(database, loop, awaits_inside):
+    database.execute("begin; select * from shop_account for update")
+    job = waits_with_a_timeout[loop].enqueue(awaits_inside)
+    database.wait_for_lock_waiters(1)
+    database.execute("select pg_sleep(0.05); commit")
+    assert job.result(SECONDS) == awaits_inside
+    assert database.balances() == [100 if awaits_inside else 101]
+
+
+@on_both_loops
+async def is_deleted_while_it_waits():
+    try:
+        with transaction.atomic():
+            add(1)
+            await anyio.sleep_forever()
+    finally:
+        event("stopped").set()
+
+
+def test_job_that_is_deleted_while_it_waits_for_a_lock_rolls_back(database, loop):
+    database.execute("begin; select * from shop_account for update")
+    job = is_deleted_while_it_waits[loop].enqueue()
+    database.wait_for_lock_waiters(1)
+    job.delete()
+    ping[loop].enqueue().result(SECONDS)
+    database.execute("commit")
+    assert event("stopped").wait(SECONDS)
+    assert database.balances() == [100]
+
+
+# ---------------------------------------- transactions
+
+
+@on_both_loops
+async def writes_in_a_thread():
+    with transaction.atomic():
+        await anyio.to_thread.run_sync(add_and_close)
+
+
+def add_and_close():
+    try:
+        add(-30)
+    finally:
+        connection.close()
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def writes_with_async_method():
+    with transaction.atomic():
+        await Account.objects.aupdate(cents=70)
+
+
+def test_write_that_would_escape_its_block_is_refused(database):
+    for task in (writes_with_async_method, *writes_in_a_thread.values()):
+        assert "would not be in the transaction" in refusal_of(task)
+    assert database.balances() == [100]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def uses_every_kind_in_turn():
+    with transaction.atomic():
+        add(1)
+    await Account.objects.aupdate(cents=models.F("cents") + 1)
+    await sync_to_async(transaction.atomic()(add))(1)
+    return Account.objects.get().cents
+
+
+def test_async_methods_work_outside_of_blocks():
+    assert uses_every_kind_in_turn.enqueue().result(SECONDS) == 103
+
+
+@on_both_loops
+async def writes_in_subtasks(fails):
+    async def create(number):
+        await anyio.lowlevel.checkpoint()
+        Account.objects.get_or_create(pk=number)
+        with suppress(IntegrityError), transaction.atomic():
+            add(1000)
+            Account.objects.create(pk=1)
+
+    with suppress(KeyError), transaction.atomic():
+        transaction.on_commit(lambda: add(1))
+        async with anyio.create_task_group() as group:
+            for number in (2, 3, 3, 4):
+                group.start_soon(create, number)
+        if fails:
+            raise KeyError
+
+
+@pytest.mark.parametrize(("fails", "balances"), [(False, [101, 0, 0, 0]), (True, [100])])
+def test_subtasks_write_in_the_block_that_surrounds_them(database, loop, fails, balances):
+    writes_in_subtasks[loop].enqueue(fails).result(SECONDS)
+    assert database.balances() == balances
+
+
+@on_both_loops
+async def has_blocks_side_by_side():
+    refused = []
+
+    async def first():
+        with suppress(KeyError), transaction.atomic():
+            add(1)
+            event("inside").set()
+            await until("tried")
+            raise KeyError
+
+    async def second():
+        await until("inside")
+        try:
+            add(10)
+        except SynchronousOnlyOperation as error:
+            refused.append(str(error))
+        event("tried").set()
+
+    async with anyio.create_task_group() as group:
+        group.start_soon(first)
+        group.start_soon(second)
+    add(100)
+    return refused
+
+
+def test_subtask_does_not_join_the_transaction_of_another_subtask(database, loop):
+    (refusal,) = has_blocks_side_by_side[loop].enqueue().result(SECONDS)
+    assert "the query would join that transaction" in refusal
+    assert database.balances() == [200]
+
+
+# ---------------------------------------- the rest of the program
+
+
+@on_both_loops
+async def reads_in_every_way():
+    Account.objects.bulk_create(Account(number, number) for number in (2, 3))
+    found = []
+    for account in Account.objects.order_by("pk").iterator(chunk_size=1):
+        found.append(account.cents)
+        await anyio.lowlevel.checkpoint()
+    with connection.cursor() as cursor:
+        cursor.execute("select id from shop_account order by id")
+        return [found, [number for (number,) in cursor], connection.introspection.table_names()]
+
+
+def test_cursors_and_introspection_work(loop):
+    assert reads_in_every_way[loop].enqueue().result(SECONDS) == [[100, 2, 3], [1, 2, 3], ["shop_account"]]
+
+
+@app.on_worker_start(runs_in="asyncio")
+async def open_client():
+    from_start_hook["loop"] = asyncio.get_running_loop()
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def shares_the_loop():
+    async def read():
+        return Account.objects.get().cents
+
+    async with asyncio.timeout(SECONDS):
+        balances = await asyncio.gather(read(), asyncio.wait_for(read(), SECONDS))
+    return balances, asyncio.get_running_loop() is from_start_hook["loop"]
+
+
+def test_job_that_calls_the_sync_orm_can_use_what_a_start_hook_has_opened():
+    assert list(shares_the_loop.enqueue().result(SECONDS)) == [[100, 100], True]
+
+
+@app.step(timeout=SECONDS)
+async def deposit_once():
+    with transaction.atomic():
+        await anyio.lowlevel.checkpoint()
+        add(1)
+
+
+async def deposit_twice():
+    await deposit_once()
+    await current_job.asleep(0.01)
+    await deposit_once()
+
+
+workflows = {
+    loop: app.task(name=f"workflow.{loop}", runs_in=loop, durable=True)(deposit_twice)
+    for loop in ("asyncio", "trio")
+}
+
+
+def test_steps_of_a_durable_job_call_the_sync_orm(database, loop):
+    workflows[loop].enqueue().result(SECONDS)
+    assert database.balances() == [102]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def queries_in_a_callback():
+    def query():
+        with pytest.raises(SynchronousOnlyOperation):
+            add(1)
+        event("refused").set()
+
+    asyncio.get_running_loop().call_soon(query)
+    await until("refused")
+
+
+def test_djangos_own_check_is_still_in_force(database):
+    queries_in_a_callback.enqueue().result(SECONDS)
+    assert django.utils.asyncio.get_running_loop is asyncio.get_running_loop
+    assert database.balances() == [100]

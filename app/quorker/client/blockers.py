@@ -23,10 +23,12 @@ WORKERS_READ_MAX: Final = 500
 _QUEUE: Final = "/queues?name={subject}"
 _LIMIT: Final = "/limits?name={subject}"
 _JOB: Final = "/jobs/{subject}"
-_RUN_NOW: Final = "Wait, or start the job now with `quorker job requeue {job}`."
-_RESOLVE_JOB: Final = (
-    "Fix the cause and run `quorker job requeue {subject}`, or run `quorker job delete {subject}`."
+_RUN_NOW: Final = (
+    "Wait, or start the job now with `quorker job requeue {job}`, which also removes its start deadline."
 )
+_REQUEUE_AWAITED: Final = "Fix the cause and run `quorker job requeue {subject}`."
+_DELETES_MORE: Final = "also deletes the jobs that wait for its success"
+_OVERRIDES: Final = "That overrides the limit in the code until you reset the rule."
 
 _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
     "delay": ("The job is scheduled for {until}.", _RUN_NOW, ""),
@@ -48,10 +50,14 @@ _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
         "Wait for the jobs that `quorker batch jobs {subject}` lists.",
         "/batches/{subject}",
     ),
-    "sleep": ("The job sleeps at {subject} until {until}{others}.", "Wait, or cancel the job.", ""),
+    "sleep": (
+        "The job sleeps at {subject} until {until}{others}.",
+        "Wait, or run `quorker job cancel {job}`, which undoes the job's steps and cancels its children.",
+        "",
+    ),
     "signal": (
         "The job waits for the signal {subject}{timeout}{others}.",
-        "Send it with `quorker job signal {job} {subject}`.",
+        "Send it with `quorker job signal {job} {subject}`, followed by its value if the job expects one.",
         "",
     ),
     "child": ("The job waits for {child}, which is {state}{others}.", "Find out what that waits for.", _JOB),
@@ -63,7 +69,7 @@ _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
     "queue_paused": ("Queue {subject} is paused{reason}.", "Run `quorker queue resume {subject}`.", _QUEUE),
     "tenant": (
         "Tenant {subject} is at its concurrency limit, with {number:,} of {limit:,} jobs running.",
-        "Wait, or raise the limit with `quorker tenant set {subject} --concurrency {higher}`.",
+        "Wait, or let one more job of the tenant run with `quorker tenant set {subject} --concurrency {higher}`.",
         "/tenants?name={subject}",
     ),
     "ordered": (
@@ -71,15 +77,16 @@ _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
         "Wait for that job.",
         _JOB,
     ),
-    "limit_paused": ("The limit {subject} is paused.", "Run `quorker limit resume {paused}`.", _LIMIT),
+    "limit_paused": ("The limit {subject} is paused{group}.", "Run `quorker limit resume {paused}`.", _LIMIT),
     "concurrency": (
         "The concurrency limit or mutex {subject} is full, with {number:,} of {limit:,} jobs running.",
-        "Wait, or if more jobs may safely run at once, run `quorker limit set {subject} --concurrency {higher}`.",
+        "Wait, or if more jobs may safely run at once, run `quorker limit set {subject} --concurrency {higher}`. "
+        + _OVERRIDES,
         _LIMIT,
     ),
     "rate": (
         "The rate limit {subject} allows its next start at {until}.",
-        "Wait, or raise the rate with `quorker limit set {subject} --rate RATE`.",
+        "Wait, or raise the rate with `quorker limit set {subject} --rate RATE`. " + _OVERRIDES,
         _LIMIT,
     ),
     "no_worker": (
@@ -128,12 +135,20 @@ _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
 its remedy and its link."""
 
 _AFTER_FAILURE: Final = {
-    "ordered": _RESOLVE_JOB,
-    "parent": _RESOLVE_JOB,
-    "child": _RESOLVE_JOB,
-    "batch": "Requeue the failed jobs that `quorker batch jobs {subject}` lists, or cancel this job.",
+    "ordered": f"{_REQUEUE_AWAITED} Or skip it with `quorker job delete {{subject}}`, which {_DELETES_MORE}.",
+    "parent": f"{_REQUEUE_AWAITED} If you run `quorker job delete {{subject}}`, this job is deleted too.",
+    "parent_deletion": f"Start this job with `quorker job delete {{subject}}`, which {_DELETES_MORE}.",
+    "child": (
+        f"{_REQUEUE_AWAITED} Or run `quorker job delete {{subject}}`, which {_DELETES_MORE}. "
+        "This job then continues, and finds that the job has failed."
+    ),
+    "batch": (
+        "Requeue the failed and deleted jobs that `quorker batch jobs {subject}` lists. Or give this job up "
+        f"with `quorker job delete {{job}}`, which {_DELETES_MORE}."
+    ),
 }
-"""These remedies apply if the awaited job or batch has failed, because waiting would not help."""
+"""These remedies apply if the awaited job or batch has failed, because waiting would not help.
+Deleting the awaited job has another effect on this job in each case."""
 
 _AWAITED: Final = {"success": "the success", "failure": "the failure", "deleted": "the deletion"}
 
@@ -202,7 +217,8 @@ def _in_words(job: JobDetailRow, facts: BlockerRow) -> Blocker:
     subject, until = facts.subject.removeprefix(BATCH_REFERENCE), instant(facts.until_wt)
     is_batch = facts.code == "batch" or (facts.code == "child" and subject != facts.subject)
     if facts.state in FAILURES:
-        remedy = _AFTER_FAILURE["batch" if is_batch else facts.code]
+        case = "parent_deletion" if (facts.code, facts.detail) == ("parent", "deleted") else facts.code
+        remedy = _AFTER_FAILURE["batch" if is_batch else case]
     until_text = f"{until:%Y-%m-%d %H:%M:%S} UTC" if until else ""
     summary = summary.format_map(
         {
@@ -214,14 +230,16 @@ def _in_words(job: JobDetailRow, facts: BlockerRow) -> Blocker:
             "state": facts.state or "no longer stored",
             "child": f"{'batch' if is_batch else 'job'} {subject}",
             "awaited": _AWAITED.get(facts.detail, "the end"),
+            "group": "" if facts.detail == facts.subject else f", with all keys of the group {facts.detail}",
             "reason": facts.detail and f": {facts.detail}",
             "until": until_text,
             "timeout": until_text and f" until {until_text}",
             "others": f", and has {facts.number - 1:,} more such waits" if facts.number > 1 else "",
         }
     )
+    higher = max(facts.limit, facts.number) + 1  # more jobs may run than a lowered limit allows
     remedy = remedy.format(
-        job=job.id, subject=shlex.quote(subject), paused=shlex.quote(facts.detail), higher=facts.limit + 1
+        job=job.id, subject=shlex.quote(subject), paused=shlex.quote(facts.detail), higher=higher
     )
     link = ("/batches/{subject}" if is_batch else link).format(subject=quote(subject, safe=""))
     return Blocker(facts.code, subject, summary=summary, remedy=remedy, link=link, until_wt=facts.until_wt)

@@ -161,7 +161,7 @@ def test_job_show_says_why_a_job_is_not_running(quorker: Quorker) -> None:
     (job_id,) = waiting(quorker, "delayed", 1)
     shown = ok(quorker("job", "show", job_id))
     assert "why it is not running\n  The job is scheduled for " in shown
-    assert f"    Wait, or start the job now with `quorker job requeue {job_id}`.\n" in shown
+    assert f"    Wait, or start the job now with `quorker job requeue {job_id}`, " in shown
     assert json.loads(ok(quorker("job", "show", job_id, "-o", "json")))["blockers"][0]["code"] == "delay"
 
 

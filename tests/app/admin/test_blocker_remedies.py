@@ -78,8 +78,8 @@ class World:
 
 
 class Way(NamedTuple):
-    """A way out, with all its `effects`. The remedy must contain the words in `says`, which name the
-    effects that a reader would not expect. `by_hand` does what the remedy says in words."""
+    """A way out, with all its `effects`. The remedy must contain the words in `says`, which name
+    the effects that a reader would not expect. `by_hand` does what the remedy says in words."""
 
     effects: dict
     says: str = ""

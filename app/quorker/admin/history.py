@@ -11,7 +11,7 @@ from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import checked_option, shortened
 from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.history.queries import STATUS_QUERY
+from quorker_core.history.queries import FORGET_QUERY, STATUS_QUERY
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import ConfigureHistory, SetRetention
 from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
@@ -53,8 +53,14 @@ def set_retention(
     yield from submit_audited(actor, SetRetention(scope, name, keep_ms, max_bytes), what, PATH)
 
 
-def forget_gaps(actor: str) -> Operation[None]:
-    """Make all members stop looking for the finished jobs that are missing from their history."""
+def forget_gaps(actor: str, *, force: bool = False) -> Operation[None]:
+    """Make all members stop looking for the finished jobs that are missing from their history. That
+    cannot be undone, so without `force` it raises `Rejected` if a member may have the jobs."""
+    if not force and (obstacle := (yield from reads.if_supported(FORGET_QUERY))):
+        advice = (
+            "wait for the copy, and start all members. `quorker history forget-gaps --force` loses the jobs"
+        )
+        raise Rejected("history_not_copied", f"{obstacle}: {advice}")
     what = "Forget the gaps of the history"
     yield from submit_audited(actor, ConfigureHistory(forget_gaps=True), what, PATH)
 

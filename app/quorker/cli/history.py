@@ -85,9 +85,13 @@ async def retain(
 
 
 @history_program.command
-async def forget_gaps(*, client: ClientOptions = ClientOptions()) -> None:
+async def forget_gaps(
+    *,
+    force: Annotated[bool, option("Give the jobs up even if a member has them, or does not answer.")] = False,
+    client: ClientOptions = ClientOptions(),
+) -> None:
     """Accept that the jobs missing from the history are lost. All members stop looking for them."""
-    await _change(client, history.forget_gaps(client.actor))
+    await _change(client, history.forget_gaps(client.actor, force=force))
 
 
 def _checked(flag: str, given: int | None, unit: int = 1) -> int | None:

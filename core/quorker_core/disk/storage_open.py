@@ -88,14 +88,15 @@ def open_directory(
     fs: GuardedFileSystem, identity: Identity, segment_bytes: int, create: bool, trust: Trust
 ) -> DirectoryContents:
     """Create or read a directory. Renames damaged files if `trust` allows it."""
+    notes: list[str] = []
     if trust.rejoin:
-        _open_replaced(fs, identity, segment_bytes)
+        notes = _open_replaced(fs, identity, segment_bytes)
     elif is_unused(fs):
         if not create:
             raise ConfigurationError("the data directory holds no data, but this node should have some")
         make_directory(fs, identity, segment_bytes)
     try:
-        return read_directory(fs, identity)
+        found = read_directory(fs, identity)
     except NotUnderstood:
         raise
     except CorruptionError as damage:
@@ -105,8 +106,9 @@ def open_directory(
         remove_leftovers(fs)
         aside = set_aside.start_empty_log(fs, owner, segment_bytes)
         found = read_directory(fs, identity)
-        found.notes.append(f"{damage}; log and snapshots were renamed to {aside}")
-        return found
+        notes.append(f"{damage}; log and snapshots were renamed to {aside}")
+    found.notes += notes
+    return found
 
 
 def require_known_level(fs: GuardedFileSystem, supported: int) -> None:
@@ -120,18 +122,21 @@ def require_known_level(fs: GuardedFileSystem, supported: int) -> None:
         )
 
 
-def _open_replaced(fs: GuardedFileSystem, identity: Identity, segment_bytes: int) -> None:
+def _open_replaced(fs: GuardedFileSystem, identity: Identity, segment_bytes: int) -> list[str]:
     """Prepare a directory that was wiped or restored, and record in it that the member's last term
-    and vote may be lost."""
+    and vote may be lost. Return a note for the operator if damaged files were renamed."""
+    notes: list[str] = []
     try:
         if not is_unused(fs):
             owner = read_identity(fs)
             require_same_owner(owner, identity, "the data directory")
             set_aside.mark_hard_state_uncertain(fs, owner)
-            return
-    except CorruptionError:
+            return notes
+    except CorruptionError as damage:
         set_aside.rename_all_files(fs)
+        notes.append(f"{damage}; all files were renamed to *{set_aside.ASIDE}-*")
     make_directory(fs, identity, segment_bytes, HardState(forgotten=DataLoss.HARD_STATE))
+    return notes
 
 
 def is_unused(fs: GuardedFileSystem) -> bool:

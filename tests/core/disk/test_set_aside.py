@@ -313,6 +313,7 @@ def test_rejoin_renames_an_unreadable_identity_file_and_takes_a_new_directory_id
     fs = ForgetfulFileSystem(image)
     storage = opened(fs, REJOIN, replace(IDENTITY, dir_uuid=b"a new directory!"))
     assert storage.identity.dir_uuid == b"a new directory!"
+    assert any("damaged at byte" in note and "were renamed to" in note for note in storage.notes)
     assert storage.durable.hard_state == HardState(forgotten=DataLoss.HARD_STATE)
     assert kept(image, dict(fs.image()))
     assert all(image[path] in fs.image().values() for path in lost)

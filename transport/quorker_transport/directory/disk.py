@@ -110,6 +110,10 @@ class Disk(LogStorage):
             raise
         disk._files = files
         disk.notes += files.notes
+        if disk.torn_path is not None:
+            disk.notes += (
+                f"the last write was incomplete, as after a crash, and was moved to {disk.torn_path}",
+            )
         return disk
 
     def bootstrap(self, meta: SnapshotMeta, chunks: Iterable[bytes] = ()) -> None:

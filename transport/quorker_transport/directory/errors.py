@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -53,8 +54,9 @@ def advising(root: str) -> Generator[None]:
         if isinstance(error.__cause__, NotUnderstood):
             raise
         advice = (
-            f"`quorker wal {root}` shows its contents; restore a copy of the directory, or, in a cluster of at "
-            "least three members, start once with --members and --rejoin"
+            f"`quorker wal {shlex.quote(root)}` shows its contents. In a cluster of at least three members, "
+            "start once with --members and --rejoin, also if you put an older copy back. Otherwise restore a "
+            "backup with `quorker restore FILE NEW_DIRECTORY`, which lacks all later jobs"
         )
         raise CorruptionError(error.path, error.offset, f"{error.why}. {advice}") from error
 

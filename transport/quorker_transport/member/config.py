@@ -172,7 +172,7 @@ class NodeConfig:
         if self.rejoin and not self.join and not self.others_help:
             raise ConfigurationError(
                 f"rejoin with {len(self.members) or 1} members: it needs at least 3, so that the others are a "
-                "majority; restore a copy of the data directory instead"
+                "majority; restore a backup instead, which you can take from a surviving member with --stale"
             )
         if not self.cluster or len(self.cluster) > 64:
             raise ConfigurationError(f"cluster name {self.cluster!r} must have 1 to 64 characters")

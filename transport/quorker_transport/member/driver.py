@@ -35,6 +35,7 @@ from quorker_core.errors import EXIT_CORRUPT, QuorkerError
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import EntryApplied, Forward, LevelNeeded, LoadSnapshot, SaveSnapshot
+from quorker_core.member.findings import SAVE_ONLY_COPY
 from quorker_core.member.member import (
     HANDLED,
     Member,
@@ -528,8 +529,10 @@ def _ignore(effect: object) -> None: ...
 
 
 def _raise_fatal(effect: Fatal) -> None:
-    raise InvariantBroken(f"{effect.invariant}: {effect.detail}")
+    raise InvariantBroken(f"{effect.invariant}: {effect.detail}. {SAVE_ONLY_COPY}")
 
 
 def _raise_diverged(effect: Diverged) -> None:
-    raise StateDiverged(f"{effect}. Its files are kept. Restart it with an empty directory and --rejoin")
+    raise StateDiverged(
+        f"{effect}. Its files are kept. Move its directory aside, and start it with --members and --rejoin"
+    )

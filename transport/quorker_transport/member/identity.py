@@ -39,8 +39,9 @@ _REJOINED_LINE: Final = re.compile(
 _MARK: Final = MEMBERS_KEY.encode()
 _NOT_LEFT_BEHIND: Final = re.compile("its directory was replaced|its data directory was restored")
 _REJOIN: Final = (
-    "if it was wiped or restored, start this member once with --members and --rejoin (in code, rejoin=True). "
-    "With --rejoin-if-empty, a member on an empty directory does that by itself"
+    "if it was wiped or restored, start this member once with --members and --rejoin (in code, rejoin=True), "
+    "which waits until the others are a majority. If its volume is only not mounted, mount it and start as "
+    "usual. With --rejoin-if-empty, a member on an empty directory rejoins by itself"
 )
 _VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # strict, because any client can write this value
 

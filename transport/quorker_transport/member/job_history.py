@@ -15,6 +15,7 @@ import threading
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 from functools import partial
+from itertools import permutations
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -24,11 +25,12 @@ from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.history import reads
 from quorker_core.history.archive import Archive, Copy, Found
 from quorker_core.history.backups import HistoryCopy
-from quorker_core.history.database import HistoryUnavailable
+from quorker_core.history.database import HistoryDamaged, HistoryUnavailable
 from quorker_core.history.queries import (
     AT_MEMBER_QUERY,
     COPY_QUERY,
     FIND_QUERY,
+    FORGET_QUERY,
     GAPS_MAX,
     OWN_ANSWER_QUERY,
     STATUS_QUERY,
@@ -120,7 +122,7 @@ class HistoryService:
         self._in_use = threading.Lock()
         # Each waiting task's event, and the condition that it waits for.
         self._sleepers: dict[trio.Event, Callable[[], object]] = {}
-        self._has_looked = self._is_closed = self._has_logged_bug = False
+        self._has_looked = self._is_closed = self._has_logged_bug = self._is_damaged = False
 
     @property
     def gaps(self) -> Ranges:
@@ -165,9 +167,24 @@ class HistoryService:
         try:
             if self._is_closed:
                 raise HistoryUnavailable("the member has stopped")
-            return self.archive.perform(work, as_of, deleted)
+            result = self.archive.perform(work, as_of, deleted)
+        except HistoryDamaged as damage:
+            self._log_damage(damage)
+            raise
+        else:
+            self._is_damaged = False
+            return result
         finally:
             self._in_use.release()
+
+    def _log_damage(self, damage: HistoryDamaged) -> None:
+        if not self._is_damaged:  # each call fails again while the file cannot be renamed
+            log.error(
+                "the history of node %s is damaged (%s), so it is set aside and copied again from the other "
+                "members. Check the disk, and delete %s once no history_gap is reported",
+                *(self._config.node_id, damage, Path(self._config.data_dir, FILE).with_suffix(".damaged")),
+            )
+        self._is_damaged = True
 
     async def sync(self) -> None:
         """Make the history durable, and ignore a failure. Records that a crash then loses become a
@@ -191,6 +208,8 @@ class HistoryService:
             return await self._perform(partial(Archive.copy, wanted=wanted))
         if name == AT_MEMBER_QUERY:
             return await self._ask_member(args)
+        if name == FORGET_QUERY:
+            return await self._obstacle_to_forgetting()
         if name == FIND_QUERY:
             return await self._find_here(_argument(args, "job_ids", _JOB_IDS))
         if name == OWN_ANSWER_QUERY:
@@ -404,6 +423,8 @@ class HistoryService:
                 await self._fill_from(address)
             if self._has_gaps:
                 await trio.sleep(REPAIR_SECONDS)
+            else:
+                log.info("the history of node %s has no gaps any more", self._config.node_id)
 
     async def _fill_from(self, address: str) -> None:
         if not self._has_gaps:
@@ -421,6 +442,28 @@ class HistoryService:
             name=f"history-{config.node_id}", default_timeout=REPAIR_SECONDS, observer=True,
         )  # fmt: skip
 
+    async def _statuses_of_peers(self) -> dict[int, Decoded]:
+        """Return the status of the history of each other member that answers."""
+        statuses: dict[int, Decoded] = {}
+        for peer, address in self._peers().items():
+            with suppress(QuorkerError):
+                async with self._connect(address) as client:
+                    statuses[peer] = (await client.query(STATUS_QUERY, {})).value
+        return statuses
+
+    async def _obstacle_to_forgetting(self) -> str:
+        """Return why the jobs that a member lacks may still be found, or "" if none has them."""
+        gaps = {self._config.node_id: self.gaps}
+        for peer, status in (await self._statuses_of_peers()).items():
+            gaps[peer] = union(map(tuple, status["gaps"]))
+        for (lacking, wanted), (holder, its_gaps) in permutations(gaps.items(), 2):
+            if without(wanted, its_gaps):
+                return f"member {lacking} can still copy finished jobs from member {holder}"
+        silent = [node for node in self._replica.raft.configuration.members() if node not in gaps]
+        if silent and any(gaps.values()):
+            return f"member {silent[0]} does not answer, and may have the missing jobs"
+        return ""
+
     async def check_removal(self, node: int) -> None:
         """Raise `Rejected` if member `node` is running and has history records that no other
         running member has."""
@@ -428,13 +471,10 @@ class HistoryService:
         if not last or not peers:
             return
         gaps = {self._config.node_id: self.gaps}
-        for peer, address in peers.items():
-            with suppress(QuorkerError):
-                async with self._connect(address) as client:
-                    status = (await client.query(STATUS_QUERY, {})).value
-                # The last gap of a full list may include records that the member does have.
-                listed = status["gaps"][: GAPS_MAX - 1] if peer == node else status["gaps"]
-                gaps[peer] = union([*map(tuple, listed), (status["last"] + 1, last + 1)])
+        for peer, status in (await self._statuses_of_peers()).items():
+            # The last gap of a full list may include records that the member does have.
+            listed = status["gaps"][: GAPS_MAX - 1] if peer == node else status["gaps"]
+            gaps[peer] = union([*map(tuple, listed), (status["last"] + 1, last + 1)])
         everything = ((1, last + 1),)
         only_there = without(everything, gaps.pop(node, everything))
         for lacking in gaps.values():

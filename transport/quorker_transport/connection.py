@@ -79,6 +79,7 @@ class Status:
     settings: tuple[tuple[str, str], ...] = ()  # (name, value) of settings that all members should share
     # Tells this cluster from others of the same name. It is "" below level 7, and in a new member.
     cluster_identity: str = ""
+    last_term: int = 0  # the term of the entry at `last_index`; versions before 0.5.0 do not report it
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

@@ -8,16 +8,17 @@ from dataclasses import dataclass
 from typing import Final, Literal, TypeAlias
 
 from quorker.admin.text import count_text
-from quorker.cli.output import Columns, Format, print_note, print_rows
+from quorker.cli.output import Columns, Format, print_line, print_note, print_rows
 
-Result: TypeAlias = Literal["ok", "warning", "error"]
+Result: TypeAlias = Literal["ok", "warning", "error", "plan"]
 
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
     """The result of one check of `quorker doctor`. `remedy` is empty if the check passed. If the
     result shows a problem that the cluster itself reports (a `Finding`), `code` is the code of that
-    finding."""
+    finding. The rows of a plan have the result "plan", and either a fact in `found` or a step in
+    `remedy`."""
 
     result: Result
     check: str
@@ -48,7 +49,13 @@ def judged(
 
 def print_results(output: Format, checks: Sequence[CheckResult]) -> bool:
     """Print the results of the checks and a summary. Return whether any check found an error."""
-    print_rows(output, checks, COLUMNS)
+    plan = [each for each in checks if each.result == "plan"] if output == "table" else []
+    print_rows(output, [each for each in checks if each not in plan], COLUMNS)
+    if plan:
+        print_line("")
+        print_line("PLAN")
+    for each in plan:
+        print_line(each.found or f"  {each.check}: {each.remedy}")
     results = [each.result for each in checks]
     errors, warnings = results.count("error"), results.count("warning")
     if errors or warnings:

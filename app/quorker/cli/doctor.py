@@ -1,7 +1,9 @@
 """`quorker doctor` checks for problems, and says how to fix them.
 
-One member names the others, and the command connects to each of them to check its findings and its
-setup. The checks of this machine are in `machine_checks`.
+The command connects to every given address, and to every member that one of the answers names, to
+check its findings and its setup. No single answer is trusted, because that member may be cut off or
+belong to another cluster. `recovery_plan` makes one plan from all answers. The checks of this
+machine are in `machine_checks`.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from operator import itemgetter
 from pathlib import Path
@@ -22,12 +24,26 @@ import trio
 from quorker.admin.members import findings_of
 from quorker.cli.check_results import CheckResult, judged, print_results
 from quorker.cli.machine_checks import GIB, check_machine
-from quorker.cli.options import DEFAULT_ADDRESS, ClientOptions, DoctorOptions, client_program
+from quorker.cli.options import (
+    DEFAULT_ADDRESS,
+    DESERTED_SECONDS,
+    ClientOptions,
+    DoctorOptions,
+    client_program,
+)
+from quorker.cli.recovery_plan import MemberState, Plan, make_plan
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied, QuorkerError
-from quorker_core.member.findings import MEMBER_UNREACHABLE, Finding, merge_findings
+from quorker_core.member.findings import (
+    MEMBER_UNREACHABLE,
+    NO_LEADER,
+    SAVE_ONLY_COPY,
+    Finding,
+    merge_findings,
+)
 from quorker_transport.client.route import START_ONE
 from quorker_transport.clock import wall_ms
-from quorker_transport.connection import Status
+from quorker_transport.connection import Connection, Status
+from quorker_transport.member.empty_directory import is_waiting
 from quorker_transport.member.health import status_findings
 from quorker_transport.member.node import VERSION
 from quorker_transport.network.endpoint import parse_address
@@ -38,6 +54,8 @@ SAMPLES: Final = 8
 ANSWER_SECONDS: Final = 5.0
 LOOPBACK: Final = "127.0.0.1"
 IN_KUBERNETES: Final = "KUBERNETES_SERVICE_HOST"
+SEE_PLAN: Final = "follow the plan"
+ADD_ONE: Final = "start another one with --join, and run `quorker member add ID=HOST:PORT`"
 CHECK_OF_FINDING: Final = {
     **dict.fromkeys(
         (
@@ -85,7 +103,7 @@ class Probe:
     `hosts` has the IP addresses of its name.
 
     `ahead_ms` is how far the member's wall clock is ahead of this machine's clock, or None if the
-    member does not report its time.
+    member does not report its time. `node` is 0 for an address that belongs to no known member.
     """
 
     node: int
@@ -104,47 +122,76 @@ class Probe:
 
 async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list[CheckResult]:
     """Check all members. Raises errors that waiting cannot fix, such as a wrong secret."""
+    unanswered = "if they run elsewhere, correct --address"
     try:
-        async with client.connect(*addresses) as connection:
-            known = await connection.status()
+        async with client.connect(*addresses):
+            probes = await _probe_all(client, addresses)
     except NotApplied as error:
-        return [CheckResult("error", "members", str(error), "if they run elsewhere, correct --address")]
-    probes = dict[int, Probe]()
+        return [CheckResult("error", "members", str(error), unanswered)]
+    statuses = [each.status for each in probes.values() if each.status is not None]
+    if not statuses:
+        return [
+            CheckResult("error", "members", f"{address}: {probes[address].why}", unanswered)
+            for address in probes
+        ]
+    alike = (each for each in statuses if each.cluster_id == statuses[0].cluster_id)
+    known = max(alike, key=lambda each: (bool(each.leader), each.term, each.applied_index))
+    members = [_of_member(node, address, probes) for node, address in known.addresses]
+    further = [probes[address] for address in probes if all(address != each.address for each in members)]
+    given = [each for each in further if each.status is not None or each.address in addresses]
+    return list(judge_cluster(known, members, given, is_kubernetes=IN_KUBERNETES in os.environ))
 
-    async def probe(node: int, address: str) -> None:
-        probes[node] = await _probe(client, node, address)
+
+async def _probe_all(client: ClientOptions, addresses: Sequence[str]) -> dict[str, Probe]:
+    """Probe these addresses and those that their answers name, each once and all at the same time.
+    The given addresses come first in the result."""
+    probes = {address: Probe(0, address) for address in addresses}
+
+    async def probe(address: str) -> None:
+        found = probes[address] = await _probe(client, address)
+        for _, named in found.status.addresses if found.status else ():
+            if named and named not in probes:
+                probes[named] = Probe(0, named)
+                nursery.start_soon(probe, named)
 
     async with trio.open_nursery() as nursery:
-        for node, address in known.addresses:
-            # A sole member may not know its own address, so the given address is used.
-            is_sole = len(known.addresses) == 1
-            nursery.start_soon(probe, node, address or (addresses[0] if is_sole else ""))
-    members = [probes[node] for node in sorted(probes)]
-    return list(judge_cluster(known, members, is_kubernetes=IN_KUBERNETES in os.environ))
+        for address in tuple(probes):
+            nursery.start_soon(probe, address)
+    return probes
 
 
-async def _probe(client: ClientOptions, node: int, address: str) -> Probe:
+def _of_member(node: int, address: str, probes: Mapping[str, Probe]) -> Probe:
+    """Return the probe of a member. A sole member may not know its own address, so the address at
+    which it has answered is used."""
+    answered = (each for each in probes.values() if each.status and each.status.node_id == node)
+    found = probes.get(address) or next(answered, Probe(0, "", why="no member knows its address"))
+    return replace(found, node=node)
+
+
+async def _probe(client: ClientOptions, address: str) -> Probe:
     try:
         hosts = await _resolve(address)
     except QuorkerError as error:
-        return Probe(node, address, why=str(error))
+        return Probe(0, address, why=str(error))
     try:
-        with trio.fail_after(ANSWER_SECONDS):
-            async with client.connect(address) as connection:
-                samples = [await _sample(connection.status) for _ in range(SAMPLES)]
-                findings = await findings_of(connection, await connection.status())
-    except trio.TooSlowError:
-        return Probe(node, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
+        async with client.connect(address, wait=False) as connection:
+            await connection.route.wait_up(min(ANSWER_SECONDS, client.wait_seconds), DESERTED_SECONDS)
+            with trio.move_on_after(ANSWER_SECONDS):
+                return await _examine(connection, Probe(0, address, hosts=hosts))
     except QuorkerError as error:
-        return Probe(node, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
+        return Probe(0, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
+    return Probe(0, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
+
+
+async def _examine(connection: Connection, probe: Probe) -> Probe:
+    samples = [await _sample(connection.status) for _ in range(SAMPLES)]
+    findings = await findings_of(connection, await connection.status())
     # The fastest answer gives the most exact reading of the clock.
     _, ahead_ms, status = min(samples, key=itemgetter(0))
     usual_ms = median(sample[0] for sample in samples)
-    return Probe(
-        node=node,
-        address=address,
+    return replace(
+        probe,
         status=status,
-        hosts=hosts,
         round_trip_ms=usual_ms,
         ahead_ms=ahead_ms if status.wall_ms else None,
         findings=tuple(findings),
@@ -176,13 +223,25 @@ async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, S
 # What the answers mean --------------------------------------------------------------------------
 
 
-def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: bool) -> Iterator[CheckResult]:
-    """Yield the result of each check. `known` is the status of the member that was asked for the
-    list of members."""
+def judge_cluster(
+    known: Status, members: Sequence[Probe], further: Sequence[Probe] = (), *, is_kubernetes: bool
+) -> Iterator[CheckResult]:
+    """Yield the result of each check, and then the plan. `known` is the status that lists the
+    `members`. `further` has the addresses that are not in that list."""
+    plan = make_plan(known.members, [_state_of(known, each, further) for each in members])
     reported = {each.node: each.status for each in members if each.status is not None}
     leader_first = sorted(members, key=lambda each: each.node != known.leader)
     findings = merge_findings(finding for each in leader_first for finding in each.findings)
-    troubles = [*_results("members", findings), *_members(known, members, findings)]
+    if plan is not None:
+        findings = [
+            replace(each, remedy=SEE_PLAN) if each.code == NO_LEADER.code else each for each in findings
+        ]
+    troubles = [
+        *_lost_commits(members),
+        *_results("members", findings),
+        *_members(known, members, findings),
+        *_strangers(known, further),
+    ]
     yield from _merged("members", troubles, f"{len(members)}, all answer")
     yield from _merged("names", _names(members, is_kubernetes), "each leads to its member")
     yield from _merged("versions", _versions(reported), known.version)
@@ -211,6 +270,23 @@ def judge_cluster(known: Status, members: Sequence[Probe], *, is_kubernetes: boo
         # Do not report "ok". Each member that answered either knows no leader or runs another
         # version, so the store and the jobs may not have been checked.
         yield from (*_results("store", findings), *_results("jobs", findings))
+    if plan is not None:
+        yield from _plan_rows(plan)
+
+
+def _state_of(known: Status, member: Probe, further: Sequence[Probe]) -> MemberState:
+    """Describe a member for the plan. It may answer only at a given address, such as a tunnel."""
+    for each in (member, *further):
+        if each.status and (each.status.node_id, each.status.cluster_id) == (member.node, known.cluster_id):
+            return MemberState(member.node, each.address, each.status)
+    return MemberState(member.node, member.address, is_waiting=is_waiting(member.why))
+
+
+def _plan_rows(plan: Plan) -> Iterator[CheckResult]:
+    for fact in plan.facts:
+        yield CheckResult("plan", "situation", fact)
+    for number, step in enumerate(plan.steps, 1):
+        yield CheckResult("plan", f"step {number}", "", step)
 
 
 def _results(check: str, findings: Iterable[Finding]) -> list[CheckResult]:
@@ -234,22 +310,62 @@ def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding
     machine cannot reach."""
     reported = [each.status for each in members if each.status is not None]
     unreachable = {each.subject for each in findings if each.code == MEMBER_UNREACHABLE.code}
-    if not known.leader and not reported:
+    if not reported:  # the cluster has answered only at other addresses
         yield from _results("members", status_findings(known))
     for status in reported:
         if status.faulted:
             yield CheckResult("error", "members", f"{status.node_id} stops: {status.faulted}", "read its log")
     for each in members:
         if each.status is None and each.hosts and str(each.node) not in unreachable:
-            remedy = "start it, or repair the network from this machine to it"
+            remedy = (
+                SEE_PLAN
+                if is_waiting(each.why)
+                else "start it, or repair the network from this machine to it"
+            )
             yield CheckResult("warning", "members", f"{each.text}: {each.why}", remedy)
     if len(known.members) in (2, 4):
         found = f"{len(known.members)} vote, and survive no more failures than {len(known.members) - 1} would"
-        yield CheckResult("warning", "members", found, "add or remove one with `quorker member`")
+        yield CheckResult("warning", "members", found, ADD_ONE)
     lists = {status.members for status in reported}
     if len(lists) > 1:
         found = f"their lists differ: {' and '.join(sorted(_listed(each) for each in lists))}"
         yield CheckResult("warning", "members", found, "wait for the slower ones, then check again")
+
+
+def _strangers(known: Status, further: Sequence[Probe]) -> Iterator[CheckResult]:
+    """Check the addresses that are not in the list of members."""
+    for each in further:
+        status = each.status
+        if status is None:
+            yield CheckResult("warning", "members", f"{each.address}: {each.why}", "correct --address")
+        elif status.cluster_id != known.cluster_id:
+            found = f"{each.address} belongs to cluster {status.cluster_id!r}, not to {known.cluster_id!r}"
+            yield CheckResult("error", "members", found, "correct --address")
+        elif status.node_id not in dict(known.addresses):
+            found = (
+                f"node {status.node_id} at {each.address} is not among the members {_listed(known.members)}"
+            )
+            remedy = f"if it waits to join, run `quorker member add {status.node_id}={each.address}`; otherwise stop it"
+            yield CheckResult("warning", "members", found, remedy)
+
+
+def _lost_commits(members: Sequence[Probe]) -> Iterator[CheckResult]:
+    """Find members that have committed entries which the leader lacks. That happens if an old copy
+    of a directory was started without --rejoin, and has voted.
+
+    The leader's last entry is of its own term. A member whose entries are all of earlier terms
+    cannot have committed that index, whenever the two statuses were taken.
+    """
+    statuses = [each.status for each in members if each.status is not None]
+    for leader in (each for each in statuses if each.role == "leader" and each.last_term == each.term):
+        for each in statuses:
+            if (
+                0 < each.last_term < leader.term
+                and each.term <= leader.term
+                and each.commit_index >= leader.last_index
+            ):
+                found = f"member {each.node_id} has committed entries that the leader, member {leader.node_id}, lacks"
+                yield CheckResult("error", "members", found, f"stop member {each.node_id}. {SAVE_ONLY_COPY}")
 
 
 def _listed(nodes: Iterable[int]) -> str:

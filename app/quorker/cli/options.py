@@ -144,7 +144,7 @@ class DoctorOptions(ClientOptions):
 
     address: Annotated[
         tuple[str, ...],
-        shared("ADDRESS", "Any member, host:port. It names the others, which are checked too."),
+        shared("ADDRESS", "Any member, host:port. Each given address is checked, and all members."),
     ] = ()
     data: Annotated[
         Path | None,

@@ -207,7 +207,8 @@ def test_problems_of_a_real_cluster_are_found(doctor, members, capsys):
     result, text, remedy = found["members"][0]
     assert (code, result) == (EXIT_REFUSED, "error")
     assert text.startswith("member 1 knows no leader, so calls to it wait (2 of 3 members cannot be reached")
-    assert "--stale" in remedy
+    assert remedy == "follow the plan"
+    assert f"--stale --address {addresses[0]}`" in found["step 3"][0][2]
     assert "member remove" not in str(found), "that command needs a majority"
 
 
@@ -271,13 +272,34 @@ def test_doctor_finds_problems_in_the_status_of_members_and_gives_a_remedy(chang
     ]
     worst = min(found, key=lambda each: each.result, default=None)
     assert (worst and (worst.result, worst.check)) == expected
-    assert all(each.remedy for each in found)
+    assert all(each.remedy for each in found if each.check != "situation")
 
 
 def test_members_with_pod_ip_addresses_cause_a_warning():
     seen = three(address="10.0.0.1:7701")
     found = [each for each in judge_cluster(FINE, seen, is_kubernetes=True) if each.result != "ok"]
     assert [(each.result, each.check) for each in found] == [("warning", "names")]
+
+
+@pytest.mark.parametrize(
+    ("changes", "is_found"),
+    [
+        ({}, True),
+        ({"commit_index": 8}, False),
+        ({"last_term": 2}, False),
+        ({"term": 3}, False),
+        ({"last_term": 0}, False),
+    ],
+)
+def test_committed_entries_that_the_leader_lacks_are_found(changes, is_found):
+    leader, *others = three(
+        status=replace(FINE, **{"node_id": 3, "role": "follower", "last_term": 1, **changes})
+    )
+    seen = [replace(leader, status=replace(FINE, last_term=2)), *others]
+    found = [each for each in judge_cluster(FINE, seen, is_kubernetes=False) if each.result != "ok"]
+    assert [each.found for each in found] == is_found * [
+        "member 3 has committed entries that the leader, member 1, lacks"
+    ]
 
 
 @pytest.mark.parametrize("count", [2, 4])

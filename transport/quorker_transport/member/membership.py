@@ -95,6 +95,13 @@ class Membership:
     def members(self) -> tuple[NodeId, ...]:
         return self._raft.configuration.members()
 
+    @property
+    def presumed_voters(self) -> tuple[NodeId, ...]:
+        """Return the members that this node dials while it rejoins with an empty log, which names
+        no members. Otherwise return nothing. Only the status uses this; Raft never does."""
+        is_empty = self._raft.rejoining is not None and not self.members
+        return tuple(sorted(self._book.known)) if is_empty else ()
+
     def _configuration_index(self) -> int:
         """Return the log index of the current configuration, for `Roster.as_of`. A single voter
         returns the maximum, so that it ignores members of another cluster with the same name."""

@@ -233,7 +233,8 @@ class Node:
 
     def status_now(self) -> Status:
         raft, membership, upgrade = self.replica.raft, self.membership, self.member.upgrade
-        index, members = self.replica.store_index, membership.members
+        index, presumed = self.replica.store_index, membership.presumed_voters
+        members = presumed or membership.members
         troubles = {
             node: self.trouble_with(node) or self.silence.describe(node)
             for node in members
@@ -245,10 +246,11 @@ class Node:
             role=raft.role.value,
             term=raft.term,
             leader=raft.leader,
-            members=raft.conf_state.voters,
+            members=presumed or raft.conf_state.voters,
             commit_index=raft.commit_index,
             applied_index=index,
             last_index=raft.last_index,
+            last_term=raft.log.last_term,
             lag=None if raft.leader == NOBODY else max(raft.commit_index, raft.last_index) - index,
             leader_contact_age_ms=self._contact_age_ms(),
             faulted=self.faulted,

@@ -1,0 +1,129 @@
+"""The plan of `quorker doctor`. tests/e2e/remedies/ carries its steps out on real members."""
+
+import json
+import shutil
+from dataclasses import replace
+
+import pytest
+import trio
+
+from quorker.cli import main
+from quorker.cli.recovery_plan import MemberState, make_plan
+from quorker.members.loopback_addresses import free_addresses
+from quorker_core.raft import rejoin
+from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.connection import Status
+from tests.support.local_cluster import local_cluster
+
+LEADERLESS = Status(1, "shop", "follower", 7, 0, (1, 2, 3), 50, 50, 60, None, None, "", last_term=5)
+
+
+def up(node, **changes):
+    return MemberState(node, f"m{node}:7701", replace(LEADERLESS, node_id=node, **changes))
+
+
+def down(node, **changes):
+    return MemberState(node, f"m{node}:7701", **changes)
+
+
+def plan_of(*members):
+    return make_plan([each.node for each in members], members)
+
+
+def test_cluster_with_a_leader_needs_no_plan():
+    assert plan_of(up(1, leader=1), up(2, leader=1), down(3)) is None
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "newest"),
+    [
+        ({"last_index": 90}, {"last_term": 6}, 2),
+        ({"last_index": 90}, {}, 1),
+        ({"last_index": 90, "last_term": 0}, {"commit_index": 55, "last_term": 0}, 2),
+        ({"last_index": 0, "last_term": 0, "rejoining": "promises"}, {}, 2),
+    ],
+    ids=["later term", "longer log", "older version", "empty"],
+)
+def test_backup_is_taken_from_the_member_with_the_newest_log(first, second, newest):
+    plan = plan_of(up(1, **first), up(2, **second), down(3), down(4), down(5))
+    (backup,) = (step for step in plan.steps if "--stale" in step)
+    assert f"--address m{newest}:7701`" in backup
+    assert ["the newest" in fact for fact in plan.facts[1:3]] == [newest == 1, newest == 2]
+
+
+def test_steps_that_can_be_undone_come_before_the_restore():
+    plan = plan_of(up(1), down(2), down(3, is_waiting=True))
+    assert plan.facts[0] == "There is no leader, because only 1 of 3 members can vote (1), and 2 are needed."
+    assert plan.facts[-1] == "Waiting alone will not help."
+    beginnings = ["Start member 2 ", "If the data of member 3 ", "Stop here if 2 ", "Save the newest log "]
+    assert all(map(str.startswith, plan.steps, beginnings))
+
+
+def test_members_that_have_given_up_their_votes_leave_only_the_restore():
+    plan = plan_of(up(1, rejoining="promises"), up(2, rejoining="promises"), up(3, last_index=61))
+    assert plan.steps[0].endswith("--stale --address m3:7701`.")
+
+
+def test_plan_asks_for_a_backup_file_if_no_member_that_answers_has_data():
+    plan = plan_of(up(1, last_index=0, rejoining="promises"), down(2), down(3))
+    assert "--stale" not in str(plan)
+    assert "Find your newest backup" in plan.steps[2]
+
+
+@pytest.mark.parametrize(
+    ("members", "step"),
+    [
+        ((up(1), up(2), down(3)), "Stop no member. Wait"),
+        ((up(1, unreachable=((2, "no route"),)), up(2), down(3)), "Repair the network from member 1 to member 2."),
+        ((up(1, leader=1), up(2, leader=1), up(3, unreachable=((1, "no route"),))), "Repair the network between"),
+        ((up(1, leader=1), up(2, leader=1), up(3, leader=1, rejoining="promises")), "Stop no member. Wait"),
+        ((up(1, leader=1), up(2, leader=1, rejoining="promises", unreachable=((3, "refused"),)), down(3)), "Start member 3,"),
+    ],
+)  # fmt: skip
+def test_no_restore_is_advised_while_a_majority_can_vote(members, step):
+    plan = plan_of(*members)
+    assert [each[: len(step)] for each in plan.steps] == [step]
+    assert (plan.facts[-1] == "Waiting should help.") == ("Wait" in step)
+
+
+async def run(capsys, *words):
+    code = await trio.to_thread.run_sync(main, words)
+    return code, capsys.readouterr().out
+
+
+@pytest.mark.trio
+@pytest.mark.slow
+async def test_doctor_asks_every_given_address(tmp_path, capsys):
+    async with (
+        local_cluster(tmp_path / "a", 1) as shop,
+        local_cluster(tmp_path / "b", 1, cluster="blog") as blog,
+    ):
+        given = [shop[1].address, blog[1].address, *free_addresses(1)]
+        code, out = await run(capsys, "doctor", *(f"--address={each}" for each in given), "-o", "json")
+    other, silent = (each for each in json.loads(out) if each["check"] == "members")
+    assert (code, other["found"]) == (1, f"{given[1]} belongs to cluster 'blog', not to 'default'")
+    assert (silent["result"], silent["found"].startswith(given[2])) == ("warning", True)
+
+
+@pytest.mark.trio
+@pytest.mark.slow
+async def test_member_without_data_names_the_members_that_it_misses(tmp_path, capsys, monkeypatch):
+    async with local_cluster(tmp_path) as cluster:
+        await cluster.elect(1)
+        await cluster.stop(3)
+        shutil.rmtree(cluster.configs[3].data_dir)
+        cluster.configs[3] = replace(cluster.configs[3], rejoin=True)
+        with monkeypatch.context() as slow:
+            slow.setattr("quorker_transport.network.peers.PeerLinks.send", lambda *_: None)
+            slow.setattr(rejoin, "_is_complete", lambda *_: False)
+            await cluster.start(3)
+            await cluster.stop(2)
+            await wait_until(lambda: not cluster[1].is_leader and cluster[3].is_connected(1), "1 steps down")
+            _, status = await run(capsys, "status", "--address", cluster[3].address)
+            _, doctor = await run(capsys, "doctor", "--address", cluster[3].address)
+        assert "1, 2, 3: 3 vote" in status
+        assert f"1 of 3 members cannot be reached: 2 at {cluster[2].address}" in status
+        assert f"--address {cluster[3].address}" in status
+        assert "has no data. It rejoins, and has no vote. It waits for a leader and member 2." in doctor
+        assert "\n  step 1: Start member 2 on the same data" in doctor
+        assert f"--stale --address {cluster[1].address}`" in doctor

@@ -106,8 +106,17 @@ groups:
 
   - name: quorker-members
     rules:
+      # A cluster that is wholly down has no series. It is known by its targets, or by its series of
+      # the last day, because service discovery drops the targets of pods that are gone.
       - alert: QuorkerNoLeader
-        expr: max by (job) (quorker_raft_has_leader) == 0 or absent(quorker_raft_has_leader)
+        expr: |
+          max by (job) (quorker_raft_has_leader) == 0
+            or max by (job) (up{job=~".*quorker.*"}) == 0
+            or (
+              group by (job) (present_over_time(quorker_raft_has_leader[1d]))
+                unless on (job) quorker_raft_has_leader
+            )
+            or on () absent(quorker_raft_has_leader)
         for: 1m
         labels: {severity: critical}
         annotations:
@@ -201,6 +210,22 @@ groups:
           summary: Two clusters have the same name, so jobs may go to the wrong one.
           runbook: Run `quorker doctor` to see the members of each cluster. See
             docs/runbook.md#second_cluster
+
+      - alert: QuorkerBackupOld
+        expr: max by (job) (quorker_findings{code="backup_old"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: For 5 minutes, the last complete backup has been older than the cluster allows.
+          runbook: Read the log of the backup job, and take a backup. See docs/runbook.md#backup_old
+
+      - alert: QuorkerNoBackup
+        expr: max by (job) (last_over_time(quorker_last_backup_timestamp_seconds[15m])) == 0
+        for: 26h
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster has run for over a day, and has never recorded a backup.
+          runbook: Schedule backups. See docs/operations.md#schedule-and-monitor-backups
 
       # The findings that no other rule covers.
       - alert: QuorkerFinding

@@ -160,6 +160,46 @@ tests:
         eval_time: 2m
         exp_samples: [{value: 1}]
 
+  - name: QuorkerNoLeader, when a whole cluster is down beside a healthy one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="quorker-healthy", instance="a"}', values: 1x9}
+      - {series: 'quorker_raft_has_leader{job="quorker-healthy", instance="a"}', values: 1x9}
+      - {series: 'up{job="quorker-never-up", instance="b"}', values: 0x9}
+      - {series: 'up{job="quorker-pods-gone", instance="c"}', values: 1 1 stale}
+      - {series: 'quorker_raft_has_leader{job="quorker-pods-gone", instance="c"}', values: 1 1 stale}
+      - {series: 'up{job="quorker-only-workers-left", instance="worker"}', values: 1x9}
+      - {series: 'quorker_raft_has_leader{job="quorker-only-workers-left", instance="d"}', values: 1 1 stale}
+    promql_expr_test:
+      - expr: count by (job, severity) (ALERTS{alertname="QuorkerNoLeader", alertstate="firing"})
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{job="quorker-never-up", severity="critical"}', value: 1}
+          - {labels: '{job="quorker-pods-gone", severity="critical"}', value: 1}
+          - {labels: '{job="quorker-only-workers-left", severity="critical"}', value: 1}
+
+  - name: QuorkerBackupOld
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="backup_old"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="backup_old"}', values: 0x10}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerBackupOld", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerBackupOld", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
+  - name: QuorkerNoBackup
+    interval: 10m
+    input_series:
+      - {series: 'quorker_last_backup_timestamp_seconds{job="quorker", instance="a"}', values: 0x170}
+      - {series: 'quorker_last_backup_timestamp_seconds{job="quorker-b", instance="b"}', values: 0x144 86400x25}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerNoBackup", alertstate="firing"}', eval_time: 25h, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerNoBackup", alertstate="firing"})
+        eval_time: 27h
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
   - name: QuorkerProcessDown
     interval: 1m
     input_series:

@@ -23,7 +23,7 @@ DOCKERFILES = [*ROOT.glob("deploy/*Dockerfile"), *ROOT.glob("examples/*/Dockerfi
 COMPOSE = [*ROOT.glob("deploy/compose*.yaml"), *ROOT.glob("examples/*/compose*.yaml")]
 MANIFESTS = [*ROOT.glob("deploy/kubernetes/*/*.yaml"), *ROOT.glob("examples/*/kubernetes/*.yaml")]
 OVERLAYS = [path.parent for path in MANIFESTS if path.name == "kustomization.yaml"]
-UNITS = [*DEPLOY.glob("systemd/*.service")]
+UNITS = [*DEPLOY.glob("systemd/*.service"), *DEPLOY.glob("systemd/*.timer")]
 OTHERS = {"alerts.yml", "alerts_test.yml", "dashboard.json", "quorker.toml"}  # their own tests use them
 
 BIN = Path(sys.executable).parent
@@ -80,7 +80,8 @@ def test_manifests_are_valid(overlay, tmp_path):
 def test_pods_have_restricted_security_settings_and_empty_members_rejoin(overlay):
     """`make deploy-test` shows with a real API server that these settings are enough."""
     objects = yaml.safe_load_all(rendered(overlay))
-    workloads = {each["metadata"]["name"]: each["spec"] for each in objects if "template" in each["spec"]}
+    specs = [(each["metadata"]["name"], each["spec"].get("jobTemplate", each)["spec"]) for each in objects]
+    workloads = {workload: spec for workload, spec in specs if "template" in spec}
     pods = {workload: spec["template"]["spec"] for workload, spec in workloads.items()}
     for pod in pods.values():
         assert pod["securityContext"]["runAsNonRoot"] is True
@@ -88,6 +89,9 @@ def test_pods_have_restricted_security_settings_and_empty_members_rejoin(overlay
         for container in (*pod.get("initContainers", ()), *pod["containers"]):
             assert container["securityContext"]["allowPrivilegeEscalation"] is False
             assert container["securityContext"]["capabilities"] == {"drop": ["ALL"]}
+    if overlay.name == "backups":
+        assert [*pods] == ["quorker-backup"]
+        return
     assert {"name": "QUORKER_REJOIN_IF_EMPTY", "value": "true"} in pods["quorker"]["containers"][0]["env"]
     assert "replicas" not in workloads["worker"]
 
@@ -122,12 +126,10 @@ def test_plain_manifests_are_valid_without_kubectl():
 def test_systemd_unit_is_valid(unit, tmp_path):
     if shutil.which("systemd-analyze") is None:
         pytest.skip("there is no systemd-analyze")
-    copy = tmp_path / unit.name
-    copy.write_text(
-        re.sub(r"^ExecStart=\S+", f"ExecStart={BIN}/quorker", unit.read_text(), flags=re.MULTILINE)
-    )
+    for each in UNITS:  # A timer needs its service.
+        (tmp_path / each.name).write_text(re.sub(r"/[\w/.]+/bin/quorker", f"{BIN}/quorker", each.read_text()))
     # systemd-analyze exits with 0 for settings that it does not know.
-    assert output_of("systemd-analyze", "verify", copy) == (0, "")
+    assert output_of("systemd-analyze", "verify", tmp_path / unit.name) == (0, "")
 
 
 @pytest.mark.parametrize("path", [*DOCKERFILES, *COMPOSE, *MANIFESTS, *UNITS], ids=name)
@@ -145,8 +147,8 @@ def test_grace_periods_are_30_seconds_longer_than_the_shutdown_timeout():
     for file in ("members.yaml", "workers.yaml"):
         text = (DEPLOY / "kubernetes/base" / file).read_text()
         assert f"terminationGracePeriodSeconds: {grace:g}\n" in text
-    for unit in UNITS:
-        assert f"TimeoutStopSec={grace:g}\n" in unit.read_text()
+    for unit in ("quorker.service", "quorker-worker.service"):
+        assert f"TimeoutStopSec={grace:g}\n" in (DEPLOY / "systemd" / unit).read_text()
 
 
 def test_documented_memory_rule_covers_the_benchmarks_and_the_manifest_follows_it():

@@ -140,6 +140,8 @@ def cluster(tmp_path_factory):
         started.enqueue("fail", wait=True)
         subprocess.run([*COMMAND, "queue", "pause", "mail", "--address", started.members[0]], check=True)
         started.enqueue("send", "7")
+        backup = ["backup", started.folder / "shop.backup", "--address", started.members[0]]
+        subprocess.run([*COMMAND, *backup], check=True)
         until(lambda: len(started.query("up == 1")) == 4, "four scraped processes")
         yield started
     finally:

@@ -1,4 +1,4 @@
-"""Backs up a running cluster, and ends the pause of a restored one.
+"""Backs up a running cluster, records its last backup, and ends the pause of a restored one.
 
 Restoring is not in this package, because only the command line offers it. A restore writes a new
 data directory while the members are stopped, so no running member could perform it for another
@@ -11,10 +11,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import NamedTuple, TypeAlias
 
 from quorker.admin import changes, kinds, reads
+from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.history.archive import Copy
+from quorker_core.jobs.commands.catalogue import SetRangeInHash
 from quorker_core.member.backup import BackupEncoder, Origin
+from quorker_core.member.last_backup import BACKUP_KEY, LastBackup
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
@@ -30,12 +33,19 @@ SendPart: TypeAlias = Callable[[Copy], Awaitable[None]]
 
 class Saved(NamedTuple):
     """Describes a backup that was written. `missing` is the number of finished jobs that the backup
-    may lack, because the member's history of finished jobs has gaps."""
+    may lack, because the member's history of finished jobs has gaps. `began_wt` is the time
+    on the member's clock, or 0 for a backup that may be stale."""
 
     origin: Origin
     log_index: int
     size: int
     missing: int
+    began_wt: int = 0
+
+    @property
+    def is_complete(self) -> bool:
+        """Return whether the backup has everything that was acknowledged before it began."""
+        return bool(self.began_wt) and not self.missing
 
 
 async def back_up(
@@ -70,7 +80,8 @@ async def back_up(
 async def _copy(
     connection: Client, send: Send, warn: Warn, *, stale: bool, history: bool | SendPart
 ) -> Saved:
-    origin, size = Origin((await connection.status()).cluster_id, wall_ms()), 0
+    status = await connection.status()
+    origin, size = Origin(status.cluster_id, wall_ms()), 0
 
     async def write(data: bytes) -> None:
         nonlocal size
@@ -96,7 +107,8 @@ async def _copy(
         async for part in on_disk.parts():
             await (history(part) if callable(history) else write(encoder.history(part)))
     await write(encoder.footer())
-    return Saved(origin, piece.applied_index, size, on_disk.missing if on_disk else 0)
+    missing = on_disk.missing if on_disk else 0
+    return Saved(origin, piece.applied_index, size, missing, 0 if stale else status.wall_ms)
 
 
 async def _log_tail(connection: Client, warn: Warn) -> AsyncIterator[Answer]:
@@ -110,6 +122,21 @@ async def _log_tail(connection: Client, warn: Warn) -> AsyncIterator[Answer]:
             "this backup may lack acknowledged jobs, because the member runs an older version of quorker "
             "that cannot send the end of its log. Restart the member with this version and repeat the backup"
         )
+
+
+def record(saved: Saved, warn_after_ms: int | None = None) -> Operation[None]:
+    """Tell the cluster of a backup that is safely written, unless it is incomplete. The cluster
+    keeps its `warn_after_ms` if none is given."""
+    values: dict[str, int] = {} if warn_after_ms is None else {"warn_after_ms": warn_after_ms}
+    if saved.is_complete:
+        values |= {"made_wt": saved.began_wt, "log_index": saved.log_index, "bytes": saved.size}
+    if values:
+        yield SubmitOne(SetRangeInHash(BACKUP_KEY, tuple((name, str(each)) for name, each in values.items())))
+
+
+def last_backup() -> Operation[LastBackup]:
+    """Return the last complete backup that the cluster was told of."""
+    return LastBackup.of((yield QueryRequest("hash_entries", {"key": BACKUP_KEY})))
 
 
 def resume_restored(actor: str) -> Operation[tuple[list[str], list[str]]]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections import deque
 from contextlib import nullcontext
@@ -12,17 +13,19 @@ from typing import Annotated
 import trio
 from cyclopts import App as Program
 
-from quorker.admin.backups import Saved, SendPart, back_up, resume_restored
+from quorker.admin.backups import Saved, SendPart, back_up, record, resume_restored
+from quorker.admin.reads import run
 from quorker.admin.text import count_text, instant_text
 from quorker.cli import resources
 from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_input, open_output, read_input
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import print_note, print_one, print_result
 from quorker.cli.status import jobs_text
-from quorker.cli.values import option, read_members
-from quorker_core.errors import InvalidInput
+from quorker.cli.values import DurationOption, option, read_members
+from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.history.archive import Archive
 from quorker_core.history.ranges import union
+from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.queries.monitoring import state_counts, statistics
 from quorker_core.member.backup import PIECE_BYTES, Backup, BackupEncoder
 from quorker_core.member.restore import clock_position, first_position, pause_all, placeholder_for
@@ -47,19 +50,29 @@ async def backup(
         Path | None, option("Put the finished jobs on disk into this second file instead.")
     ] = None,
     no_history: Annotated[bool, option("Leave out the finished jobs on disk.", negative="")] = False,
+    verify: Annotated[
+        bool, option("Read FILE again and check it, as `backup show` does.", negative="")
+    ] = False,
+    warn_after: Annotated[
+        DurationOption,
+        option("From now on, the cluster warns if its last backup is older. At first 26h; 0 means never."),
+    ] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Back up the running cluster to FILE, to a pipe, or to standard output with -.
 
     The backup contains the arguments and results of all jobs, including the history on disk. A file
     gets its name when it is complete. In a pipeline, use `set -o pipefail`, or the shell hides a
-    failure of this command.
+    failure of this command. The cluster remembers its last complete backup.
     """
     if history and no_history:
         raise InvalidInput("--history and --no-history contradict each other: give one of them")
     if history and await trio.Path(history).resolve() == await trio.Path(file).resolve():
         raise InvalidInput(f"{history} is given twice: --history needs a file of its own")
     uses_standard_output = is_standard_output(file)
+    if verify and (uses_standard_output or await trio.Path(file).is_fifo()):
+        raise InvalidInput("--verify cannot read a pipe again: check the result with `quorker backup show`")
+    warn_after_ms = _warn_after_ms(warn_after, has_leader=data is None and not stale)
     # Open the output before connecting, so that the reader of a pipe gets end-of-file if connecting
     # fails.
     with open_output(file) as write, new_database(history) if history else nullcontext() as database:
@@ -70,13 +83,43 @@ async def backup(
             saved = _copy_directory(data, client.cluster, write, where)
         if database is not None:
             database.set_origin(saved.origin)
+    if verify:
+        _verify(file, history)
     if saved.missing:
         _warn(f"{_lack_text(saved.missing)}: back up a member without the finding history_gap")
+    if saved.began_wt:
+        await _record(client, saved, warn_after_ms)
     text = f"backup as of log index {saved.log_index}: {saved.size / 2**20:.1f} MiB"
     if uses_standard_output:
         print_note(text)
     else:
         print_result(client.output, {"file": str(file), "index": saved.log_index, "bytes": saved.size}, text)
+
+
+def _warn_after_ms(seconds: float | None, *, has_leader: bool) -> int | None:
+    if seconds is None:
+        return None
+    if not has_leader:
+        raise InvalidInput("--warn-after changes a running cluster: give it without --stale and --data")
+    if seconds * 1000 > DURATION_MAX:
+        raise InvalidInput(f"--warn-after {seconds:g} is longer than 34 years: give 0 for no warning")
+    return math.ceil(seconds * 1000)
+
+
+def _verify(file: Path, history: Path | None) -> None:
+    """Read the files as a restore would. Raises `CorruptionError` or `InvalidInput`."""
+    with open_input(file) as (source, _):
+        for parts in (source.parts(), read_history_file(history, source, _warn) if history else ()):
+            deque(parts, maxlen=0)
+
+
+async def _record(client: ClientOptions, saved: Saved, warn_after_ms: int | None) -> None:
+    """Tell the cluster of the backup. The backup is usable even if that fails."""
+    try:
+        async with client.connect(writes=True) as connection:
+            await run(connection, record(saved, warn_after_ms))
+    except QuorkerError as error:
+        _warn(f"the backup was written, but the cluster may not have recorded it: {error}")
 
 
 def _warn(text: str) -> None:

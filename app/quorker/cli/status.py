@@ -8,6 +8,7 @@ from dataclasses import asdict
 from typing import Final
 
 from quorker.admin import reads
+from quorker.admin.backups import last_backup
 from quorker.admin.members import read_findings
 from quorker.admin.reads import run
 from quorker.admin.rows import QueueView
@@ -18,6 +19,7 @@ from quorker.values.printable import printable
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_OK, NotApplied
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.findings import MEMBER_REJOINING, MEMBER_UNREACHABLE, NO_LEADER, Finding
+from quorker_core.member.last_backup import LastBackup
 from quorker_core.member.restore import PLACEHOLDER_INDEX
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.connection import Status
@@ -52,6 +54,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         stored = await run(connection, reads.state_counts())
         queues = (await run(connection, reads.queues(limit=100))).items
         untaken = {} if client.output == "table" else await run(connection, reads.untaken_tasks())
+        backup = await run(connection, last_backup())
         findings = await read_findings(connection, client)
         found = await connection.status()
     if client.output != "table":
@@ -61,11 +64,12 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
             "queues": [dict(row) for row in queues],
             "untaken_tasks": untaken,
             "stored_jobs": _counts_shown(stored),
+            "last_backup": backup._asdict() if backup.made_wt else None,
             "findings": [asdict(each) for each in findings],
         }
         print_json(document, client.output)
     else:
-        print_status(found, stored, queues, findings)
+        print_status(found, stored, queues, findings, backup)
     return EXIT_OK if found.leader != NOBODY else EXIT_NO_QUORUM
 
 
@@ -109,7 +113,11 @@ def _spare_voters(found: Status, findings: Sequence[Finding]) -> int:
 
 
 def print_status(
-    found: Status, stored: Mapping[str, int], queues: Sequence[QueueView], findings: Sequence[Finding]
+    found: Status,
+    stored: Mapping[str, int],
+    queues: Sequence[QueueView],
+    findings: Sequence[Finding],
+    backup: LastBackup,
 ) -> None:
     age_ms, spare = found.leader_contact_age_ms, _spare_voters(found, findings)
     rejoining = (
@@ -132,6 +140,7 @@ def print_status(
             f"behind by {behind}",
             "others": ", ".join(f"{node} behind by {lacks}" for node, lacks in found.followers),
             "jobs": jobs_text(stored) + ("" if found.leader else " (may be out of date)"),
+            "backup": f"{age_text(backup.made_wt)} ago" if backup.made_wt else "none recorded",
         }
     )
     if queues:

@@ -109,6 +109,9 @@ RUNNING: Final = _gauge("queue_running_jobs", "Jobs of the queue that workers ha
 PAUSED: Final = _gauge("queue_paused", "1 while the queue is paused.", "queue")
 JOBS: Final = _gauge("jobs", "Stored jobs.", "state")
 STORE_USAGE: Final = _gauge("store_usage_ratio", "Share of a limit of the store that is used.", "limit")
+LAST_BACKUP: Final = _gauge(
+    "last_backup_timestamp_seconds", "When the last complete backup began; 0 if none is recorded."
+)
 ENQUEUED: Final = _counter("jobs_enqueued", "New jobs.", "queue")
 ENDED: Final = _counter("jobs_ended", "Jobs that ended, by final state.", "queue", "task", "state")
 ATTEMPTS_FAILED: Final = _counter(

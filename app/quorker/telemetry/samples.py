@@ -23,6 +23,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.member.clocks import clock_differences
 from quorker_core.member.findings import KINDS
 from quorker_core.member.job_counts import JobCounts
+from quorker_core.member.last_backup import last_backup_in
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
@@ -149,6 +150,7 @@ def _store(tables: Tables) -> Iterator[Sample]:
     }
     for limit, share in shares.items():
         yield Sample(m.STORE_USAGE, share, (limit,))
+    yield Sample(m.LAST_BACKUP, last_backup_in(tables).made_wt / 1000)
 
 
 # Clients and workers, also in a process that is not a member ------------------------------------

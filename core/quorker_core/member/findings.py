@@ -147,6 +147,9 @@ HISTORY_GAP: Final = FindingKind(
 RESTORE_PAUSED: Final = FindingKind(
     "restore_paused", "warning", "delete the jobs that must not run again, then run `quorker restore resume`"
 )
+BACKUP_OLD: Final = FindingKind(
+    "backup_old", "warning", "find out why the scheduled backups fail, and run `quorker backup FILE --verify`"
+)
 QUEUE_WITHOUT_WORKER: Final = FindingKind(
     "queue_without_worker", "warning", "start a worker with `--queues {}`", log_after_seconds=60
 )

@@ -24,6 +24,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding, first_findings
+from quorker_core.member.last_backup import last_backup_in
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.rule_health import rule_findings
 
@@ -98,6 +99,7 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
     return [
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
         *rule_findings(store, SUBJECTS_MAX),
+        *_backup(store, now_wt),
     ]
 
 
@@ -279,6 +281,14 @@ def _restore(store: JobStore, queues: int, *, is_exact: bool) -> Iterator[Findin
     if queues or schedules:
         paused = f"{_counted(queues, 'queue')} and {_counted(schedules, 'schedule')}"
         yield kinds.RESTORE_PAUSED.found(f"the restore has paused {'' if is_exact else 'at least '}{paused}")
+
+
+def _backup(store: JobStore, now_wt: int) -> Iterator[Finding]:
+    last = last_backup_in(store)
+    if last.is_old(now_wt):
+        minutes = (now_wt - last.made_wt) // 60_000
+        age = _counted(minutes, "minute") if minutes < 120 else _counted(minutes // 60, "hour")
+        yield kinds.BACKUP_OLD.found(f"the last complete backup is {age} old")
 
 
 def _counted(count: int, noun: str) -> str:

@@ -39,6 +39,7 @@ def test_only_administrators_download_backups_and_change_the_history(shop, tmp_p
         assert answer.status_code == 200, answer.text
         file.write_bytes(answer.data)
         (entry,) = browser.get("/q/api/v1/audit").json["entries"]
+        assert "The last complete backup is" in browser.get(f"/q{PAGE}").text
     assert (entry["user"], entry["what"]) == ("ada", "Download: backup from member 1")
     assert job.id in read_input(file)[1].jobs
 

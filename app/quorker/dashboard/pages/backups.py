@@ -7,6 +7,7 @@ A backup has everything in the store, including hidden arguments. So it is reque
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Sequence
 from functools import partial
 from typing import Final
@@ -15,16 +16,18 @@ import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from quorker.admin.backups import back_up, resume_restored
+from quorker.admin.backups import back_up, last_backup, record, resume_restored
 from quorker.client import audit
 from quorker.dashboard.forms import read_node
 from quorker.dashboard.pages.rendering import page, redirect
 from quorker.dashboard.routing import Quota, SiteRequest, route
-from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_transport.client.client import Client
 from quorker_transport.client.route import text_of
 from quorker_transport.connection import Connection
 from quorker_transport.member.node import Node
+
+logger = logging.getLogger("quorker.dashboard")
 
 
 async def show(request: SiteRequest) -> Response:
@@ -32,7 +35,7 @@ async def show(request: SiteRequest) -> Response:
     member's own data, which may be stale. The member with the longest log is listed first."""
     reports = await request.sources.reports.get(None)
     members = sorted((each.status for each in reports.values()), key=lambda it: (-it.last_index, it.node_id))
-    return await page(request, "backup.html", members=members)
+    return await page(request, "backup.html", members=members, last=await request.run(last_backup()))
 
 
 MEDIA_TYPE: Final = "application/octet-stream"
@@ -104,7 +107,11 @@ class _Download(Response):
                 if (await member.status()).node_id != self._node:
                     raise NotApplied(f"another member answered for member {self._node}: check its address")
                 write = partial(self._send, send)
-                await back_up(member, write, _abort, stale=self._stale, history=self._has_history)
+                saved = await back_up(member, write, _abort, stale=self._stale, history=self._has_history)
+        try:
+            await self._request.run(record(saved))
+        except QuorkerError as error:
+            logger.warning("a backup was downloaded, but the cluster may not have recorded it: %s", error)
         await send({"type": "http.response.body", "body": b""})
 
     async def _send(self, send: Send, data: bytes) -> None:

@@ -1,0 +1,4 @@
+# Daily backups. List this folder beside the overlay of your cluster.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+resources: [backups.yaml]

@@ -14,7 +14,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker.context import JobContext
 from quorker.limits import with_tenant
-from quorker.options import read_options
+from quorker.options import joined_headers, read_options
 from quorker.retry import (
     RETRIES_ASKED_FOR,
     DelayFunction,
@@ -124,7 +124,7 @@ class Enqueuing:
         if "retry_headers" in found:
             kept = found.pop("retry_headers") + tuple([pair for pair in kept if pair[0] == HIDDEN_HEADER])
         own = found.pop("headers", tuple(self.headers.items()))
-        self.job = self.job._replace(**found, headers=kept + own)
+        self.job = self.job._replace(**found, headers=joined_headers(kept, own))
 
 
 @record

@@ -35,6 +35,7 @@ from quorker.values.checks import (
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.bounds import Headers
 from quorker_core.jobs.commands.catalogue import (
     STRICT_ORDER,
     NewJob,
@@ -115,8 +116,19 @@ class JobSettings(NamedTuple):
         """Return the job of an encoded call."""
         fields: Options = dict(zip(_SHARED, _shared_values(self), strict=True))
         hidden = ((HIDDEN_HEADER, " ".join(self.hide)),) if self.hide else ()
-        fields["headers"] = self.retry_headers + hidden + self.headers
+        fields["headers"] = joined_headers(self.retry_headers + hidden, self.headers)
         return NewJob(task, args, **fields)
+
+
+def joined_headers(ours: Headers, users: Headers) -> Headers:
+    """Return the headers that quorker adds to a job, followed by those of the user. Raises
+    `InvalidInput` if the store would refuse so many."""
+    if len(ours) + len(users) > bounds.HEADERS_MAX:
+        raise InvalidInput(
+            f"the job has {len(users)} headers, and quorker adds {len(ours)} for `retry` and `hide`, but a job has "
+            f"at most {bounds.HEADERS_MAX}: put several values into one header"
+        )
+    return ours + users
 
 
 _DURABLE: Final = ("version", "children", "deadline")

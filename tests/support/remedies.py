@@ -9,10 +9,8 @@ from typing import Any, Final
 
 from quorker_core.jobs.store import JobStore
 
-READING: Final = re.compile(
-    r"quorker (status|doctor|wal|upgrade status|job steps|batch jobs|\w+ (ls|show))\b"
-)
-"""Matches the commands that only read."""
+ACTION: Final = re.compile(r"`(quorker|--|chmod)[^`]*`|(without )?--rejoin(?!-)|--join")
+"""Matches what advice tells an operator to type."""
 
 # `state_of` describes these tables by what they mean, or leaves them out: every command opens a
 # session and writes the audit trail, and the rest follows from the states of the jobs.

@@ -1,33 +1,29 @@
 """Each section of docs/runbook.md on real members: cause the situation, see the finding in every
 place that shows findings, follow the remedy, and see the finding end."""
 
-import json
 import re
-import shlex
-import shutil
 import time
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import fields, replace
 from pathlib import Path
+from unittest.mock import ANY, AsyncMock
 
 import pytest
 import trio
+import trio.lowlevel
 
 from quorker.admin.members import read_findings
-from quorker.cli import main
-from quorker.telemetry.metrics import FINDINGS
 from quorker.telemetry.monitor import Monitor
-from quorker.telemetry.samples import member_samples
 from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import clocks, disk_trouble, silence, store_health
 from quorker_core.member.findings import KINDS
 from quorker_core.raft import rejoin
-from quorker_jepsen_like.waiting import poll, wait_until
-from quorker_transport import status_log
+from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import RealFileSystem
-from quorker_transport.member import health
+from quorker_transport.member import health, job_history
 from quorker_transport.member.request_handler import RequestHandler
 from tests.app.dashboard.conftest import dashboard_of
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
@@ -36,72 +32,6 @@ from tests.support.local_cluster import local_cluster
 ROOT = Path(__file__).parents[3]
 MIB = 1 << 20
 pytestmark = pytest.mark.trio
-
-
-class Operator:
-    """Runs commands against the running member with the lowest id."""
-
-    def __init__(self, capsys, caplog):
-        self.cluster = None
-        self._capsys, self._caplog = capsys, caplog
-
-    async def run(self, line, codes=(0,), *, connects=True):
-        words = shlex.split(line)
-        if connects:
-            words += ["--address", self.cluster.nodes[0].address]
-            words += [] if "--timeout" in line else ["--timeout", "30"]
-        code = await trio.to_thread.run_sync(main, words)
-        printed = self._capsys.readouterr()
-        assert code in codes, printed
-        return printed
-
-    async def status(self):
-        return json.loads((await self.run("status -o json", (0, 4))).out)["findings"]
-
-    def metric(self, code):
-        samples = [sample for node in self.cluster.nodes for sample in member_samples(node) if sample]
-        return sum(each.value for each in samples if each.metric is FINDINGS and each.labels[0] == code)
-
-    async def sees(self, code):
-        """Return the finding when the metrics, the log, `status` and `doctor` have shown it."""
-
-        async def in_status():
-            return next((each for each in await self.status() if each["code"] == code), None)
-
-        async def in_doctor():
-            return f"[{code}]" in (await self.run("doctor --timeout 0.5", (0, 1))).out or None
-
-        await wait_until(lambda: self.metric(code), f"the metrics show {code}")
-        await wait_until(lambda: f"[{code}]" in self._caplog.text, f"the log shows {code}")
-        await poll(in_doctor, f"doctor shows {code}")
-        return await poll(in_status, f"status shows {code}")
-
-    async def follows(self, finding, options="", **values):
-        """Run the last command that the remedy names, with `values` for its words in capitals."""
-        words = re.findall("`quorker ([^`]+)`", finding["remedy"])[-1].split()
-        await self.run(" ".join([*(str(values.get(word, word)) for word in words), options]))
-
-    async def sees_end(self, code):
-        async def is_gone():
-            return all(each["code"] != code for each in await self.status()) or None
-
-        await wait_until(lambda: not self.metric(code), f"the metrics no longer show {code}")
-        await poll(is_gone, f"status no longer shows {code}")
-
-
-@pytest.fixture
-def operator(capsys, caplog, monkeypatch):
-    at_once = {code: replace(kind, log_after_seconds=0) for code, kind in KINDS.items()}
-    monkeypatch.setattr(status_log, "KINDS", at_once)
-    monkeypatch.setattr("quorker_transport.member.driver.CHECKS_MS", 50)
-    monkeypatch.setattr(RealFileSystem, "free_bytes", lambda _: 1 << 40)
-    return Operator(capsys, caplog)
-
-
-@pytest.fixture
-async def three(operator, cluster):
-    operator.cluster = cluster
-    return cluster
 
 
 @pytest.fixture
@@ -145,7 +75,8 @@ async def test_store_that_is_full_of_succeeded_jobs_is_reported_as_healthy(
 
 async def test_unreachable_member_is_reported_and_the_suggested_remedy_ends_the_report(operator, three):
     await three.stop(3)
-    await operator.follows(await operator.sees("member_unreachable"))
+    finding = await operator.sees("member_unreachable")
+    await operator.carries_out(finding, "run `quorker member remove {}` if it is gone", {"members": (1, 2)})
     await operator.sees_end("member_unreachable")
 
 
@@ -176,7 +107,8 @@ async def test_cluster_that_lost_its_majority_is_restored_from_the_last_member_w
     await three[1].submit(c.SetRecurring("tick", c.NewJob("t", queue="ticks"), every_ms=10**9))
     await operator.run("queue pause mail")
     await three.stop(2, 3)
-    assert "quorker doctor" in (await operator.sees("no_leader"))["remedy"]
+    plan = await operator.carries_out(await operator.sees("no_leader"), "`quorker doctor --address {}` asks")
+    assert "--stale" in plan
     assert "may be out of date" in (await operator.run("status", (4,))).out
     assert "--stale" in (await operator.run(f"backup {tmp_path}/backup --timeout 2", (4,))).err
 
@@ -195,7 +127,9 @@ async def test_cluster_that_lost_its_majority_is_restored_from_the_last_member_w
         finding = await operator.sees("restore_paused")
         assert finding["summary"] == "the restore has paused 3 queues and 1 schedule"
         assert store.jobs[waiting].state == "Enqueued"
-        await operator.follows(finding)
+        resumed = {f"queue {name} paused": None for name in ("default", "later", "ticks")}
+        changes = {**resumed, "recurring": "changed", waiting: "Processing"}
+        await operator.carries_out(finding, "then run `quorker restore resume`", changes)
         assert [grant.job_id for grant in await receive(worker, 1)] == [waiting]
     await operator.sees_end("restore_paused")
     assert [name for name, queue in store.queues.items() if queue.paused] == ["mail"]
@@ -212,19 +146,29 @@ async def test_member_that_gets_no_entries_is_reported_as_behind(operator, three
 
 
 @pytest.mark.slow
-async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch):
+@pytest.mark.parametrize("source", ["finding", "exit"])
+async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch, tmp_path, source):
     three[3].replica.store.chain = bytes(16)
     while 3 in three.running:
         await count_up(three[1])
     await wait_until(lambda: not three[1].is_connected(3), "member 3 is gone")
     monkeypatch.setattr("quorker_transport.member.node.AGREEMENT_MS", 0)
-    await operator.sees("members_disagree")
-    shutil.rmtree(three.configs[3].data_dir)
-    three.configs[3] = replace(three.configs[3], rejoin=True)
+    finding, failure = await operator.sees("members_disagree"), await three.wait_failed(3)
+    three.configs[3].data_dir.rename(tmp_path / "aside")
     with monkeypatch.context() as slow:
         slow.setattr(rejoin, "_is_complete", lambda *_: False)
-        await three.start(3)
-        await operator.sees("member_rejoining")
+        if source == "finding":
+            await operator.carries_out(
+                finding, "aside, and start that member with --members and --rejoin", member=3
+            )
+        else:
+            await operator.carries_out(
+                str(failure), "aside, and start it with --members and --rejoin", member=3
+            )
+        plan = await operator.carries_out(
+            await operator.sees("member_rejoining"), "`quorker doctor` says what"
+        )
+        assert "It rejoins, and has no vote." in plan
     await operator.sees_end("member_rejoining")
     await three.wait_equal()
     await operator.sees_end("members_disagree")
@@ -278,10 +222,17 @@ async def test_disk_that_jobs_have_filled_is_freed_by_deleting_them(operator, no
     while node.replica.has_space:
         with suppress(OutOfSpace):
             await enqueue(node, 4, args=bytes(100_000), timeout=2)
-    assert "new jobs are refused" in (await operator.sees("disk_full"))["summary"]
+    finding = await operator.sees("disk_full")
+    assert "new jobs are refused" in finding["summary"]
     await operator.run("store set --keep-succeeded 1h")
     await operator.run("queue pause default")
-    await operator.run("queue purge default --yes")
+    await operator.carries_out(
+        finding,
+        "`quorker queue purge QUEUE`, which cannot be undone",
+        ANY,
+        options="--yes",
+        values={"QUEUE": "default"},
+    )  # the jobs are deleted, and may be removed at any moment
     await operator.sees_end("disk_full")
     await enqueue(node)
     volume_bytes = 1 << 40
@@ -315,16 +266,24 @@ async def test_leader_with_a_slow_disk_transfers_its_leadership(operator, tmp_pa
 
 async def test_store_filled_by_a_runaway_producer_is_reported(operator, node):
     await operator.run("store set --max-jobs 100")
-    await enqueue(node, 81)
+    jobs = await enqueue(node, 81)
     assert "81 of 100 jobs" in (await operator.sees("store_nearly_full"))["summary"]
-    await enqueue(node, 19)
+    await enqueue(node, 18, queue="other")
+    jobs += await node.submit(c.EnqueueJobs((c.NewJob("t", queue="other", parent_id=jobs[0]),)))
     with pytest.raises(Rejected, match=r"store_full: .*`quorker status`"):
         await enqueue(node)
     finding = await operator.sees("store_full")
     monitor = Monitor("127.0.0.1:0")
     monitor.watch_member(node)
     assert "degraded: the store is full" in str(monitor._readyz())
-    await operator.follows(finding, "--yes", QUEUE="default")
+    await operator.carries_out(
+        finding,
+        "`quorker queue purge QUEUE`, {}",
+        dict.fromkeys(jobs, "Deleted"),
+        options="--yes",
+        values={"QUEUE": "default"},
+    )
+    assert "also deletes the jobs that wait" in finding["remedy"]
     await operator.sees_end("store_full")
     await operator.sees_end("store_nearly_full")
     await enqueue(node)
@@ -337,8 +296,82 @@ async def test_store_filled_by_failed_jobs_is_reported(operator, node):
             await node.submit(c.EnqueueJobs((c.NewJob("t", retry=c.RetryPolicy(0)),)))
             worker.fail_nowait(*await receive(worker, 1), "ValueError", "", "")
             await worker.wait_reported()
-    await operator.follows(await operator.sees("failed_jobs_evicted"), NUMBER=100)
+    await operator.carries_out(
+        await operator.sees("failed_jobs_evicted"),
+        "`quorker store set --max-jobs NUMBER` or --max-mib",
+        {"limit max_jobs": 100},
+        values={"NUMBER": 100},
+    )
     await operator.sees_end("failed_jobs_evicted")
+
+
+async def fill(node, **limits):
+    await node.submit(c.SetLimits(tuple(limits.get(each.name) for each in fields(StoreLimits))))
+
+
+async def free_jobs(operator, node):
+    await enqueue(node, 10)
+    await fill(node, max_jobs=10)
+    finding, changes = await operator.sees("store_full"), {"limit max_jobs": 99}
+    await operator.carries_out(
+        finding, "raise the limit with `quorker store set --max-jobs NUMBER`", changes, values={"NUMBER": 99}
+    )
+
+
+async def free_bytes(operator, node):
+    await enqueue(node, 11, args=bytes(100_000))
+    await fill(node, max_state_bytes=MIB)
+    finding, changes = await operator.sees("store_full"), {"limit max_state_bytes": 9 * MIB}
+    await operator.carries_out(finding, "`quorker store set --max-mib NUMBER`", changes, values={"NUMBER": 9})
+
+
+async def free_sessions(operator, node):
+    async with open_client([node.address]) as client:
+        await fill(client, max_sessions=2)
+        assert (await operator.sees("store_full"))["remedy"] == "stop some workers or clients"
+
+
+async def free_queues(operator, node):
+    await operator.run("queue pause unused")
+    await enqueue(node, queue="unused")
+    await fill(node, max_queues=1)
+    assert (await operator.sees("store_full"))["remedy"].startswith("resume and purge")
+    await operator.run("queue resume unused")
+    await operator.run("queue purge unused --yes")
+
+
+async def free_locks(operator, node):
+    async with open_client([node.address], name="holder") as client:
+        await client.submit(c.AcquireLock("report"))
+        await fill(node, max_locks=1)
+        assert "holder" in await operator.carries_out(
+            await operator.sees("store_full"), "`quorker lock ls` names"
+        )
+
+
+async def free_schedules(operator, node):
+    await node.submit(c.SetRecurring("tick", c.NewJob("t"), every_ms=10**9))
+    await fill(node, max_recurring=1)
+    finding, changes = await operator.sees("store_full"), {"recurring": "changed"}
+    await operator.carries_out(
+        finding, "`quorker cron rm ID`", changes, options="--yes", values={"ID": "tick"}
+    )
+
+
+async def free_batches(operator, node):
+    batch, (job,), _ = await node.submit(c.EnqueueBatch("import", (c.NewJob("t"),)))
+    await fill(node, max_batches=1)
+    finding, changes = await operator.sees("store_full"), {job: "Deleted"}
+    await operator.carries_out(
+        finding, "`quorker batch cancel ID`", changes, options="--yes", values={"ID": batch}
+    )
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("limit", store_health._REMEDIES)
+async def test_remedy_frees_each_limit_of_the_store(operator, node, limit):
+    await globals()[f"free_{limit}"](operator, node)
+    await operator.sees_end("store_full")
 
 
 # Jobs ---------------------------------------------------------------------------------------------
@@ -348,17 +381,20 @@ async def test_store_filled_by_failed_jobs_is_reported(operator, node):
 async def test_queue_is_reported_as_paused_then_without_a_worker_then_with_too_few_workers(
     operator, node, monkeypatch
 ):
-    await enqueue(node, 2)
+    first, _ = await enqueue(node, 2)
     await operator.run("queue pause default")
-    await operator.follows(await operator.sees("queue_paused"))
+    finding = await operator.sees("queue_paused")
+    await operator.carries_out(finding, "run `quorker queue resume {}`", {"queue default paused": None})
     await operator.sees_end("queue_paused")
-    await operator.sees("queue_without_worker")
-    async with working(node):
+    option = await operator.carries_out(await operator.sees("queue_without_worker"), "with `--queues {}`")
+    async with node.worker(option.split()[1:], 1, ignore_cancel):
         await operator.sees_end("queue_without_worker")
         await operator.run("workers pause node-1")
-        await operator.follows(await operator.sees("queue_without_worker"))
+        finding = await operator.sees("queue_without_worker")
+        await operator.carries_out(finding, "run `quorker workers resume {}`", {"paused_workers": "changed"})
         monkeypatch.setattr(store_health, "LATE_MS", 1)
-        await operator.sees("queue_late")
+        finding = await operator.sees("queue_late")
+        assert first in await operator.carries_out(finding, "`quorker job ls --state processing`")
         async with open_client([node.address]) as other, working(other):
             await operator.sees_end("queue_late")
 
@@ -368,26 +404,49 @@ async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_report
     await operator.run("tenant set acme --waiting-max 2")
     await operator.run("limit pause book")
     start = c.StartOptions("book/ada", tenant="acme", ordered="hold")
-    await node.submit(c.EnqueueJobs((c.NewJob("book", retry=c.RetryPolicy(0), start=start),) * 2))
-    await operator.follows(await operator.sees("tenant_over_quota"), NUMBER=3)
+    first, second = await node.submit(
+        c.EnqueueJobs((c.NewJob("book", retry=c.RetryPolicy(0), start=start),) * 2)
+    )
+    (later,) = await node.submit(c.EnqueueJobs((c.NewJob("t", parent_id=first),)))
+    finding, new_rule = await operator.sees("tenant_over_quota"), {"run_rules": "changed"}
+    await operator.carries_out(
+        finding, "`quorker tenant set {} --waiting-max NUMBER`", new_rule, values={"NUMBER": 3}
+    )
     await operator.sees_end("tenant_over_quota")
-    await operator.follows(await operator.sees("limit_paused"))
+    await operator.carries_out(await operator.sees("limit_paused"), "run `quorker limit resume {}`", new_rule)
     await operator.sees_end("limit_paused")
     async with working(node) as worker:
         worker.fail_nowait(*await receive(worker, 1), "OSError", "", "")
-        await operator.follows(await operator.sees("key_held"))
+        changes = {first: "Processing", f"{first} failures": 0}
+        await operator.carries_out(
+            await operator.sees("key_held"), "run `quorker job requeue {}`, or skip", changes
+        )
+        worker.fail_nowait(*await receive(worker, 1), "OSError", "", "")
+        changes = {first: "Deleted", later: "Deleted", second: "Processing"}
+        await operator.carries_out(
+            await operator.sees("key_held"), "`quorker job delete {}`, which also deletes", changes
+        )
         await operator.sees_end("key_held")
 
 
 async def test_task_that_no_worker_has_is_reported(operator, node):
     job = c.EnqueueJobs((c.NewJob("new"),))
     async with working(node, tasks=("old",)):
-        await node.submit(job)
-        await operator.follows(await operator.sees("task_without_worker"), "--yes")
+        delayed = c.NewJob("new", delay_ms=10**9)
+        *ours, _ = await node.submit(
+            c.EnqueueJobs((c.NewJob("new"), delayed, delayed._replace(queue="other")))
+        )
+        await operator.carries_out(
+            await operator.sees("task_without_worker"),
+            "delayed ones too, with `quorker job delete --state scheduled --task {} --queue {}`",
+            dict.fromkeys(ours, "Deleted"),
+            options="--yes",
+        )
         await operator.sees_end("task_without_worker")
         await operator.run("store set --wait-for-task 1ms")
-        await node.submit(job)
-        await operator.sees("jobs_quarantined")
+        (job_id,) = await node.submit(job)
+        finding = await operator.sees("jobs_quarantined")
+        assert job_id in await operator.carries_out(finding, "`quorker job ls --state quarantined`")
     async with working(node, tasks=("new",)) as worker:
         await operator.run("job requeue --state quarantined --yes")
         await receive(worker, 1)
@@ -396,7 +455,8 @@ async def test_task_that_no_worker_has_is_reported(operator, node):
 
 async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, node):
     await node.submit(c.SetRecurring("nightly", c.NewJob("t"), cron="0 3 * * *", zone="Mars/Olympus"))
-    await operator.follows(await operator.sees("schedule_broken"), "--yes")
+    finding = await operator.sees("schedule_broken")
+    await operator.carries_out(finding, "`quorker cron rm {}`", {"recurring": "changed"}, options="--yes")
     await operator.sees_end("schedule_broken")
 
 
@@ -428,5 +488,39 @@ async def test_history_gap_that_no_member_can_fill_is_reported_and_can_be_forgot
             (action,) = re.findall('action="(.*forget-gaps)"', (await browser.get("/store/history")).text)
             await browser.post(action, headers={"Sec-Fetch-Site": "same-origin"})
     else:
-        await operator.follows(finding)
+        await operator.carries_out(
+            finding, "for good with `quorker history forget-gaps`", {"history": "changed"}
+        )
     await operator.sees_end("history_gap")
+
+
+@pytest.mark.slow
+async def test_damaged_history_is_logged_and_its_gap_is_not_forgotten_while_a_member_may_have_the_jobs(
+    operator, three, monkeypatch, caplog
+):
+    await operator.run("history set --memory-jobs 0")
+    await three[1].submit(c.DeleteJobs(await three[1].submit(c.EnqueueJobs((c.NewJob("task"),) * 300))))
+    await wait_until(
+        lambda: all(each.job_history.archive.covered for each in three.nodes), "all have a history"
+    )
+    three[3].replica.request_snapshot()
+    await three.wait_compacted()
+    await three.stop(3)
+    (three.configs[3].data_dir / "history/jobs.sqlite").write_bytes(b"damage" * 1000)
+    caplog.set_level("INFO")
+    with monkeypatch.context() as slow:
+        slow.setattr(job_history.HistoryService, "_fill_from", AsyncMock())
+        await three.start(3)
+        await operator.sees("history_gap")
+        assert (
+            "member 3 can still copy finished jobs" in (await operator.run("history forget-gaps", (1,))).err
+        )
+    await wait_until(lambda: "the history of node 3 has no gaps any more" in caplog.text, "it is copied")
+    assert caplog.text.count("the history of node 3 is damaged") == 1
+    assert f"delete {three.configs[3].data_dir}/history/jobs.damaged" in caplog.text
+
+    await three.stop(3)
+    for node in three.nodes:
+        monkeypatch.setattr(node.job_history.archive, "gaps", lambda *_, **__: ((1, 2),))
+    assert "member 3 does not answer" in (await operator.run("history forget-gaps", (1,))).err
+    await operator.run("history forget-gaps --force")

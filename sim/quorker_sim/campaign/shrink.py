@@ -46,7 +46,7 @@ REFINED: Final = 4
 EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of the first run
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
-LISTS: Final = ("plan", "traps", "ops", "custom")
+LISTS: Final = ("plan", "traps", "ops", "custom", "moves")
 STRIDE: Final = 2  # Shrinking tries durations that grow by a factor of 2 ** STRIDE.
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
@@ -109,7 +109,8 @@ def shrink(
 
     Raises NothingToShrink if it breaks none, and Interrupted on Ctrl-C.
     """
-    return _Shrinker(case, run, runs_max, reseeds, on_step).run()
+    # Each move of a store has its own random numbers, so another seed would only lose the failure.
+    return _Shrinker(case, run, runs_max, 0 if case.store else reseeds, on_step).run()
 
 
 @dataclass
@@ -179,7 +180,7 @@ class _Shrinker:
                 )
         for knob in _unusual_knobs(self.case):
             self._first_of(_milder(self.case, *knob), reseeds)
-        for smaller, what in _less_chaos(self.case):
+        for smaller, what in () if self.case.store else _less_chaos(self.case):
             self._try(smaller, what, reseeds)
 
     # ------------------------------------------------------------------ trying
@@ -239,7 +240,7 @@ class _Shrinker:
     def _cut_short(self) -> Case:
         """Return the case without the faults and operations that come after the violation."""
         end = self.report.true_ns
-        if end >= self.case.chaos_ns:
+        if end >= self.case.chaos_ns or self.case.store:
             return self.case
         return replace(
             self.case,
@@ -270,7 +271,7 @@ def size_of(case: Case) -> tuple[int, ...]:
     ]
     return (
         len(case.plan) + len(case.traps),
-        len(case.ops) + len(case.custom),
+        len(case.ops) + len(case.custom) + len(case.moves),
         case.voters + case.spares,
         jobs.clients + jobs.colocated if jobs is not None else 0,
         len(knobs) + sum(clock != ClockKnobs() for clock in case.clocks),
@@ -467,6 +468,8 @@ def _put(case: Case, name: str, place: int, item: object) -> Case:
 
 def describe(case: Case) -> str:
     """Return one line with the case's faults, its traps and the number of its operations."""
+    if case.store:
+        return f"{len(case.moves)} moves of a store at level {case.store.level}"
     steps = [f"{count} of {name}" for name, count in Counter(step.name for step in case.custom).items()]
     network = _troubles(case.network) if case.simulation else []
     operations = [f"{len(case.ops)} operations"] if case.ops or not steps else []

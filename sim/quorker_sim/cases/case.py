@@ -291,6 +291,15 @@ class CustomStep:
     draw: int = within(0, 0, DRAW_MAX)  # its random choices are drawn from this number
 
 
+@dataclass(frozen=True, slots=True)
+class Move:
+    """One move of a run with `[store]`. Its `name` is that of a command, such as `EnqueueJobs`, or
+    `wait`, `deadline`, `set-clock`, `repeat`, `raise-level` or `read`."""
+
+    name: str
+    draw: int = within(0, 0, DRAW_MAX)  # its fields are drawn from this number and the store's state
+
+
 # ---------------------------------------------------------------------- the world
 
 
@@ -422,6 +431,14 @@ class JobsKnobs:
 
 
 @dataclass(frozen=True, slots=True)
+class StoreKnobs:
+    """Settings for a run in which one job store applies `[[moves]]`, without Raft or a network."""
+
+    level: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the format level at the start
+    model: bool = False  # compare with the reference model, and send only what the model knows
+
+
+@dataclass(frozen=True, slots=True)
 class Case:
     """Describes one simulated run completely, so that it can be repeated."""
 
@@ -450,6 +467,8 @@ class Case:
     prompt: bool = False  # check that members and clients act as soon as they should, and not without need
     simulation: str = ""  # your own simulation, as FILE.py or FILE.py:NAME, relative to the scenario file
     custom: tuple[CustomStep, ...] = ()
+    store: StoreKnobs | None = None
+    moves: tuple[Move, ...] = ()
 
     @property
     def nodes(self) -> range:

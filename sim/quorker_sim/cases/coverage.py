@@ -169,7 +169,7 @@ NOTED: Final = frozenset(
 def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
     """Return the rare situations that a campaign over these profiles must reach, each with its
     description."""
-    chosen = [PROFILES[name] for name in profiles if not PROFILES[name].real]
+    chosen = [PROFILES[name] for name in profiles if not (PROFILES[name].real or PROFILES[name].store_alone)]
     wanted: dict[str, str] = {}
     for group, is_possible in SITUATION_GROUPS:
         if any(map(is_possible, chosen)):

@@ -17,7 +17,7 @@ from typing import Any, Final, TypeAlias, TypeVar, cast, get_args, get_origin, g
 
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import DRAW_MAX, ClockKnobs, FieldValues, JobsKnobs, Op, OpKind
+from quorker_sim.cases.case import DRAW_MAX, ClockKnobs, FieldValues, JobsKnobs, Op, OpKind, StoreKnobs
 from quorker_sim.cases.fault_rules import rule_of
 from quorker_sim.cases.numbered_ops import FORMER_KEYS, op_from_number, parts_of
 from quorker_sim.cases.units import (
@@ -105,6 +105,8 @@ def to_table(item: object, form: bool = READABLE) -> Table:
     table = {slot.key: _write(getattr(item, slot.attribute), _unit(slot, kind, form), form) for slot in given}
     if isinstance(item, JobsKnobs):
         table |= {"supports": item.supports, "upgrades_to": item.upgrades_to}
+    if isinstance(item, StoreKnobs):
+        table["level"] = item.level
     return table
 
 

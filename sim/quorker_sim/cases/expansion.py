@@ -53,6 +53,7 @@ from quorker_sim.cases.expansion_settings import with_settings
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.store_moves import store_case
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -86,6 +87,7 @@ class Profile:
     durable_ppm: int = 0  # Among the runs with `drawn_ops_max`, this share may have durable jobs.
     real: bool = False  # the real members and clients run
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
+    store_alone: bool = False  # one job store runs without a cluster, and makes up to `ops_max` moves
     # A renamed profile seeds its random draws with this former name, so that its cases stay the
     # same.
     drawn_as: str = ""
@@ -187,6 +189,7 @@ WORKFLOWS: Final = replace(
 STEPS: Final = replace(WORKFLOWS, name="steps", sizes=(1,), actions=application.STEPS)
 """These runs have one member, so that their time is spent on running the code of durable tasks."""
 HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=application.HISTORY)
+STORE: Final = Profile("store", (1,), (0, 0), 0, 300, 0, store_alone=True)
 PROFILES: Final = {
     profile.name: profile
     for profile in (
@@ -210,6 +213,7 @@ PROFILES: Final = {
         PRODUCT,
         WORKFLOWS,
         HISTORY,
+        STORE,
     )
 }
 
@@ -229,6 +233,8 @@ OF_WORK: Final = (
 
 def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
+    if profile.store_alone:
+        return store_case(seed, profile.ops_max)
     case = expand_plain(seed, profile)
     if profile.drawn_ops_max:
         case = after_warm_up(with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm))

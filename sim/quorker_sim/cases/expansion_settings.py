@@ -79,6 +79,12 @@ def with_settings(case: Case, *, may_fill_store: bool) -> Case:
     return case
 
 
+def small_sizes(seed: int) -> SizeKnobs:
+    """Return the sizes for a job store that runs alone."""
+    draw = Stream(seed, "sizes")
+    return _lowered(SizeKnobs(), draw, draw.choice((0, 500_000, 900_000)))
+
+
 def _real_raft(knobs: RaftKnobs, draw: Stream) -> RaftKnobs:
     """Return the settings with the values of real members, except those that the seed lowered."""
     real, usual = RaftConfig(node_id=1), RaftKnobs()

@@ -21,6 +21,7 @@ from quorker_sim.cases.case import (
     CustomStep,
     Fault,
     FaultKind,
+    Move,
     Op,
     OpKind,
     Trap,
@@ -28,6 +29,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cases.store_moves import COMMANDS, OTHER_MOVES
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.world.kernel import MS
 
@@ -35,6 +37,7 @@ ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch u
 # A generated case may enqueue a duplicate job up to this long after the chaos phase.
 AFTER_CHAOS_NS: Final = 50 * MS
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
+OF_CLUSTERS: Final = ("plan", "traps", "ops", "clocks", "jobs", "real", "simulation", "spares", "steady")
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -69,11 +72,12 @@ def is_meaningful(case: Case) -> bool:
 def _problems(case: Case) -> Iterator[str]:
     yield from _out_of_range(case)
     yield from _of_size(case)
-    for section in ("raft", "network", "disk", "machine", "jobs", "sizes"):
+    for section in ("raft", "network", "disk", "machine", "jobs", "sizes", "store"):
         if (knobs := getattr(case, section)) is not None:
             yield from (f"{section}.{each}" for each in _out_of_range(knobs))
     yield from _of_knobs(case)
     yield from _of_small_limits(case)
+    yield from _of_store(case)
     if case.simulation:
         yield from _of_simulation(case)
     if case.real:
@@ -88,6 +92,7 @@ def _problems(case: Case) -> Iterator[str]:
         "traps": _of_trap,
         "ops": lambda op: _of_op(op, case),
         "custom": lambda step: _of_custom_step(step, case),
+        "moves": _of_move,
     }
     for name, check in checks.items():
         for number, item in enumerate(getattr(case, name)):
@@ -194,6 +199,20 @@ def _of_custom_step(step: CustomStep, case: Case) -> Iterator[str]:
     yield from _out_of_range(step)
     if case.jobs is not None and step.client > case.jobs.clients:
         yield f"client: {step.client} must be one of the clients 1 to {case.jobs.clients}"
+
+
+def _of_store(case: Case) -> Iterator[str]:
+    if case.store is None and case.moves:
+        yield "moves: they need a job store that runs alone; add [store]"
+    for name in OF_CLUSTERS if case.store else ():
+        if getattr(case, name):
+            yield f"{name}: a run with [store] has no cluster; leave one of the two out"
+
+
+def _of_move(move: Move) -> Iterator[str]:
+    if move.name not in COMMANDS and move.name not in OTHER_MOVES:
+        yield f"name: {move.name!r} must be a command, such as EnqueueJobs, or one of: {', '.join(OTHER_MOVES)}"
+    yield from _out_of_range(move)
 
 
 def _of_simulation(case: Case) -> Iterator[str]:

@@ -277,7 +277,7 @@ class DrawnRequests(Requests):
 
         job = build(c.NewJob, completed((*options, *always)), value_of)
         if job.start is not None and self.client.oracles.model is not None:
-            job = job._replace(start=_with_own_key(job.start))
+            job = job._replace(start=with_own_key(job.start))
         named, order = self.client.new_job(Op(0, OpKind.ENQUEUE if job.retry else OpKind.SEND, 0))
         order.shared, order.brief = bool(job.unique_key), bool(job.retention_ms)
         is_durable = swarm.durable_kind is not None and (kind == swarm.durable_kind or draw.chance(100_000))
@@ -382,7 +382,7 @@ class DrawnRequests(Requests):
         return jobs[-draw.log_uniform(1, len(jobs))] if jobs else None
 
 
-def _with_own_key(options: c.StartOptions) -> c.StartOptions:
+def with_own_key(options: c.StartOptions) -> c.StartOptions:
     """Return the start options with a limit key that only jobs with the same limits share.
 
     If the jobs of a key differ in their limits and tenants, the order in which tenants take turns

@@ -504,6 +504,8 @@ class ModelCommands:
         return self._report(command, lambda job: complete(self.state, job, command.token))
 
     def _complete_all(self, command: c.CompleteJobs) -> Reply:
+        if len(command.tokens) != len(command.results):
+            return (1, "bad_command", "")
         refused: list[int] = []
         for token in command.tokens:
             job_id = next((job.id for job in self.state.jobs.values() if job.token == token), "")

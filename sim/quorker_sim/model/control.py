@@ -120,6 +120,9 @@ def _requeue(state: ModelState, command: c.RequeueJob) -> Reply:
         revive(state, job)
         enqueue(state, job)
 
+    job = state.jobs.get(command.job_id)
+    if command.from_step and job and job.state in (command.expected_states or (job.state,)):
+        return (1, "wrong_state" if job.token else "no_such_step", "")  # The model has no durable jobs.
     is_there = state.is_queued(command.job_id)
     return _moved(state, command, lambda job: is_there and job.state == "Enqueued", requeue)
 

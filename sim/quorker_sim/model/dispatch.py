@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_sim.model.lifecycle import enter, expire_if_late, remove_from_queues, resolve, schedule_in
@@ -123,9 +123,8 @@ def session_with_task(state: ModelState, session: ModelSession, queue: str, task
 def defer(state: ModelState, job: ModelJob) -> None:
     """Postpone a job whose task no worker has, or quarantine it if it has waited too long.
     Postponing the job again adds nothing to its transitions."""
-    index, since = job.deferred
-    if index and job.transitions[-2:-1] == [("Scheduled", index)]:
-        job.transitions = job.transitions[:-2]
+    if index := _postponed_at(job, job.deferred):
+        job.transitions, since = job.transitions[:-2], job.deferred[index]
     else:
         since = state.lt
     remove_from_queues(state, job.id)
@@ -134,7 +133,12 @@ def defer(state: ModelState, job: ModelJob) -> None:
         enter(state, job, "Quarantined")
         return
     schedule_in(state, job, min(max(waited, 1000), 30_000))
-    job.deferred = state.index, since
+    job.deferred[state.index] = since
+
+
+def _postponed_at(job: ModelJob, indexes: Container[int]) -> int:
+    """Return the index of the job's previous transition if it is such a postponement, or 0."""
+    return next((at for name, at in job.transitions[-2:-1] if name == "Scheduled" and at in indexes), 0)
 
 
 def is_suspect(state: ModelState, job: ModelJob) -> bool:
@@ -156,11 +160,11 @@ def _without_suspect(
 def _isolate(state: ModelState, job: ModelJob) -> None:
     """Delay a job that is suspected of killing workers by one second. Repeated delays add nothing
     to the job's transitions."""
-    if job.transitions[-2:-1] == [("Scheduled", job.isolated_at)]:
+    if _postponed_at(job, job.isolated_at):
         job.transitions = job.transitions[:-2]
     remove_from_queues(state, job.id)
     schedule_in(state, job, 1000)
-    job.isolated_at = state.index
+    job.isolated_at.add(state.index)
 
 
 def next_offer(state: ModelState) -> tuple[ModelSession, str] | None:

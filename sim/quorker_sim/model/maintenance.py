@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorker_sim.model.eviction import all_held, drop
-from quorker_sim.model.leases import lose_fetched, spend_attempt, withdraw
+from quorker_sim.model.leases import lose_fetched, revoke, spend_attempt
 from quorker_sim.model.lifecycle import delete_children, enqueue, expire_if_late, resolve
 from quorker_sim.model.state import CLOCK_ERROR_MS, ModelState
 
@@ -29,7 +29,7 @@ def time_out(state: ModelState) -> int:
     due = [entry for entry in late[: state.chunk_size] if entry[0] <= state.lt]
     for _, token, job_id in due:
         job = state.jobs[job_id]
-        withdraw(state, job)
+        revoke(state, job)
         spend_attempt(state, job, token, final=False)
     return len(due)
 

@@ -52,10 +52,11 @@ class ModelJob:
     # The job's `start_by` before its last start, and whether it then held its unique key.
     gave_up: tuple[int, bool] = (0, False)
     taken_from: str = ""  # the queue that it was last granted from
-    # If no worker has the job's task: the log index of its last postponement, and the log time of
-    # its first.
-    deferred: tuple[int, int] = (0, 0)
-    isolated_at: int = 0  # the log index at which it was last delayed as a suspected worker killer
+    # If no worker has the job's task: the log index of each postponement, and the log time of the
+    # first one.
+    deferred: dict[int, int] = field(default_factory=dict[int, int])
+    # the log indexes at which it was delayed as a suspected worker killer
+    isolated_at: set[int] = field(default_factory=set[int])
     # This is true if the storage API has added a transition without changing the job's state.
     has_extra_transition: bool = False
     former_due: tuple[int, int] = (0, 0)  # `due_wt` and `due_lt` of its previous state

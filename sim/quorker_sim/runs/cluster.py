@@ -30,6 +30,7 @@ from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases, Phases, Recovery
+from quorker_sim.store.run import StoreRun
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named
@@ -86,6 +87,8 @@ def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
     """Return the simulated cluster for a case, without starting it."""
     if case.simulation:
         raise InvalidInput(f"{case.simulation} cannot be stopped and inspected: use its story or timeline")
+    if case.store:
+        raise InvalidInput("a run with [store] has no cluster to stop and inspect: use `quorker sim explain`")
     if case.jobs is None:
         return Cluster(case, trace)
     return JobsCluster(case, trace)
@@ -118,25 +121,31 @@ def run_case(
         from quorker_sim.real.cluster import RealCluster  # imported late, because the playground has no trio
 
         return report_of_real(RealCluster(case, trace))
+    if case.store:
+        return report_of_store(StoreRun(case, trace))
     return replace(report_of(build(case, trace)), case=case)
 
 
-def report_of(cluster: AnyPhases) -> RunReport:
-    """Run a cluster of the fast simulator through all its phases."""
-    case, trace = cluster.case, cluster.world.trace
-    story = trace.story
+def _violation_in(run: Callable[[], None], story: Story | None) -> Violation | None:
+    """Call `run`, and return the violation that ends it, if any. It also ends the story."""
+    violation = None
     with collection_paused():
-        violation = None
         try:
-            cluster.run()
+            run()
         except Violation as found:
             violation = found
         except BUGS as error:
             violation = Violation("exception", f"{type(error).__name__}: {error}")
             violation.__cause__ = error
-    world = cluster.world
     if violation is not None and story is not None:
         story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
+    return violation
+
+
+def report_of(cluster: AnyPhases) -> RunReport:
+    """Run a cluster of the fast simulator through all its phases."""
+    case, trace = cluster.case, cluster.world.trace
+    violation, world = _violation_in(cluster.run, trace.story), cluster.world
     trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
     return RunReport(
         case=case,
@@ -146,6 +155,20 @@ def report_of(cluster: AnyPhases) -> RunReport:
         true_ns=world.kernel.now,
         committed=world.oracles.commit_index - FIRST,
         sometimes=dict(sorted(world.sometimes.items())),
+    )
+
+
+def report_of_store(run: StoreRun) -> RunReport:
+    """Run a job store alone through all its moves."""
+    violation = _violation_in(run.run, run.trace.story)
+    return RunReport(
+        case=run.case,
+        digest=run.trace.digest(),
+        violation=violation,
+        events=run.trace.events,
+        true_ns=run.traffic.lt * MS,
+        committed=run.store.applied_index,
+        sometimes=dict(sorted(run.sometimes.items())),
     )
 
 

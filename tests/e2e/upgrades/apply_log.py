@@ -1,8 +1,8 @@
 """Applies logs to new job stores, and prints all that each entry led to.
 
 Runs in any build, so it uses the module names of 0.1.0. Standard input is msgpack
-`{name: [limits, [entry, ...]]}`, standard output `{name: [[what it led to], ...]}`. An argument
-names a level other than the first one.
+`{name: [level, has_history, [entry, ...]]}`, standard output `{name: [[what it led to], ...]}`. An
+entry `[level, founding]` raises the format level.
 """
 
 import sys
@@ -12,8 +12,8 @@ import msgpack
 from quorker.core.jobs.commands.new_job import grant_to_wire
 from quorker.core.jobs.store import JobStore
 
-Limits = type(JobStore().limits)  # The module of this class differs between versions.
-LATER_MS = (0, 10_000, 40 * 24 * 3600 * 1000)
+LATER_MS = (0, 10_000)
+DIGEST_EVERY = 3  # A snapshot costs as much as several entries, and a wrong record stays for a while.
 
 
 def as_sent(notice):
@@ -21,13 +21,22 @@ def as_sent(notice):
     return notice._replace(payload=grant_to_wire(notice.payload)) if notice.kind == "job" else notice
 
 
-def outcomes(limits, entries):
-    store = JobStore(Limits(*limits), 0, *map(int, sys.argv[1:]))
+def outcomes(level, has_history, entries):
+    store = JobStore(None, 0, level) if level > 3 else JobStore()
     for index, entry in enumerate(entries, start=1):
+        if isinstance(entry, list):
+            level = entry[0]
+            store.raise_level(index, *filter(None, entry))
+            yield store.chain, store.digest()
+            continue
+        if level >= 5 and not has_history:
+            store.history.assume_empty()
         found = store.apply(index, entry)
-        due = [store.due(store.lt + later, store.wt + later) for later in LATER_MS]
-        told = (found.replies, [*map(as_sent, found.notices)], found.finished, found.claims)
-        yield store.chain, store.digest(), found.faults, due, store.next_due(), told
+        told = found.replies, [*map(as_sent, found.notices)], found.finished, found.claims, found.faults
+        moved = (found.records, found.deferred) if level >= 5 else ()
+        due = [store.due(store.lt + later, store.wt + later) for later in LATER_MS], store.next_due()
+        is_compared = not index % DIGEST_EVERY or index == len(entries)
+        yield told, moved, due, store.chain, store.digest() if is_compared else None
 
 
 def main():

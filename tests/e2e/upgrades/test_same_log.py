@@ -1,8 +1,15 @@
 """The releases and this build apply the same logs to the same states, entry by entry.
 
-The logs hold made-up traffic, broken batches, and for each command the values on both sides of
-every bound. Bounds are found by asking the decoder where its answer changes, so a new command or
-bound needs no test of its own.
+A released format level never changes, so each release is an oracle for all the levels that it has.
+Any different reply, notice or snapshot would split a cluster during an upgrade.
+
+The *drawn* logs come from the store's fuzzer, for the seeds in `corpus.txt`. This shows one:
+
+    quorker sim replay --profile store --seed SEED --trace
+
+The *edge* logs hold broken batches, and for each command the values on both sides of every bound.
+Bounds are found by asking the decoder where its answer changes, so a new command or bound needs no
+test of its own.
 """
 
 import os
@@ -10,10 +17,9 @@ import shutil
 import subprocess
 import sys
 from dataclasses import MISSING, fields, is_dataclass
-from functools import partial
-from itertools import pairwise
+from functools import cache, partial
+from itertools import pairwise, takewhile
 from pathlib import Path
-from random import Random
 from types import NoneType, UnionType
 from typing import Annotated, Literal, Union, get_args, get_origin, get_type_hints
 
@@ -23,7 +29,7 @@ import pytest
 import quorker_core
 from quorker_core.jobs.commands import basic, bounds, job_log
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
-from quorker_core.jobs.commands.bounds import INSTANT_MAX, INT64_MAX, SEQUENCE_MAX, BadCommand
+from quorker_core.jobs.commands.bounds import FIRST_LEVEL, INSTANT_MAX, INT64_MAX, SEQUENCE_MAX, BadCommand
 from quorker_core.jobs.commands.catalogue import (
     COMMANDS,
     CreateJob,
@@ -38,18 +44,24 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.kernel.state import ORDINALS_FOR_COMMANDS
 from quorker_core.jobs.kernel.store import WINDOW
-from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
+from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.store import JobStore
-from tests.core.jobs.test_combinations import apply_any_commands
-from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
+from quorker_jepsen_like.released import python_with
+from quorker_sim.cases.expansion import STORE
+from quorker_sim.cases.store_moves import store_case
+from quorker_sim.store.traffic import Raise, applied_log
 
 pytestmark = pytest.mark.slow
 
 APPLY_LOG = Path(__file__).with_name("apply_log.py")
-SEEDS = 3
-TRAFFIC_ENTRIES = 300
+CORPUS = Path(__file__).with_name("corpus.txt")
+WHEELS = {path.name.split("-")[1]: path for path in (Path(__file__).parents[2] / "released").rglob("*.whl")}
+RELEASED = {each.since: number for number, each in LEVELS.items() if each.since in WHEELS}
+"""Maps each release that added a format level to that level."""
+LAST_RELEASED = max(RELEASED.values())
+MORE_SEEDS = int(os.environ.get("QUORKER_SEEDS", "0"))  # for a longer search
 
 # Values around bounds ---------------------------------------------------------------------------
 
@@ -223,76 +235,91 @@ def full_entry():
     return encode_entry(0, 0, [encode_group(0, 0, numbered)])
 
 
-@pytest.fixture(scope="module")
-def logs():
-    """Return the store limits and the entries of each log, by name."""
+@cache
+def edge_entries():
     bounded = {each.__name__: list(record_cases(each, lambda command: command)) for each in COMMANDS.values()}
     bounded["limits"] = list(limit_cases())
     bounded["unknown commands"] = [[number] for number in range(300)]
     entries = {name: log_of(commands) for name, commands in bounded.items()}
-    entries |= {"broken batches": list(broken_entries()), "full entry": [full_entry()]}
-    found = {name: [DEFAULT_LIMITS.values(), each] for name, each in entries.items()}
-    for seed in range(SEEDS):
-        traffic = [entry for entry, _ in StoreTraffic(seed, level=3).entries(TRAFFIC_ENTRIES)]
-        found[f"traffic {seed}"] = [SMALL_LIMITS.values(), traffic]
-    return found
+    return entries | {"broken batches": list(broken_entries()), "full entry": [full_entry()]}
+
+
+def up_to(level, entries):
+    """Return the entries before the first one that raises the store above this format level."""
+    return [*takewhile(lambda entry: not isinstance(entry, Raise) or entry.level <= level, entries)]
+
+
+@cache
+def drawn_logs():
+    """Return the logs of the corpus. A seed of a later level runs at the last released one."""
+    listed = [int(line) for line in CORPUS.read_text().splitlines() if not line.startswith("#")]
+    logs = {}
+    for seed in (*listed, *range(10**6, 10**6 + MORE_SEEDS)):
+        case = store_case(seed, STORE.ops_max)
+        level = min(case.store.level, LAST_RELEASED)
+        entries = up_to(LAST_RELEASED, applied_log(case, JobStore(level=level)))
+        logs[f"seed {seed} at level {level}"] = level, not case.store.model, entries
+    return logs
+
+
+def shared_with(level, logs):
+    """Return the parts of the logs that a release with this newest format level can apply."""
+    return {
+        name: (first, has_history, up_to(level, entries))
+        for name, (first, has_history, entries) in logs.items()
+        if first <= level
+    }
 
 
 # Builds -----------------------------------------------------------------------------------------
 
 
-def applied(logs, python=sys.executable, path="", options=()):
+def applied(logs, python=sys.executable, path=""):
     """Return the outcome of each entry of each log in the version that this Python has
     installed."""
     environment = {**os.environ, "PYTHONPATH": str(path)}
     done = subprocess.run(
-        [python, APPLY_LOG, *options], input=pack(logs), stdout=subprocess.PIPE, env=environment, check=True
+        [python, APPLY_LOG], input=pack(logs), stdout=subprocess.PIPE, env=environment, check=True
     )
     return msgpack.unpackb(done.stdout, unicode_errors="surrogatepass")
 
 
 def differences(old, new):
-    """Return the first difference in each log."""
+    """Yield the first difference in each log. A log of `old` may end earlier, with a snapshot that
+    `new` has not taken."""
     for name, outcomes in old.items():
-        for index, (before, after) in enumerate(zip(outcomes, new[name], strict=True), start=1):
-            if before != after:
-                yield f"{name}, entry {index}: was {before!r:.2000}, is {after!r:.2000}"
+        for index, (before, after) in enumerate(zip(outcomes, new[name], strict=False), start=1):
+            parts = [
+                pair for pair in zip(before, after, strict=True) if pair[0] != pair[1] and None not in pair
+            ]
+            if parts:
+                yield f"{name}, entry {index}: was {parts[0][0]!r:.2000}, is {parts[0][1]!r:.2000}"
                 break
 
 
-@pytest.fixture(scope="module")
-def released(logs, released_python):
-    return applied(logs, released_python)
+def newest_level_of(version):
+    number = [*map(int, version.split("."))]
+    return max(level for since, level in RELEASED.items() if [*map(int, since.split("."))] <= number)
 
 
-def test_released_and_current_code_give_the_same_outcome_for_every_entry(logs, released):
-    assert list(differences(released, applied(logs))) == []
+def test_every_release_gives_the_same_outcome_for_every_drawn_entry():
+    new = applied(drawn_logs())
+    for version, wheel in sorted(WHEELS.items(), reverse=True):
+        logs = shared_with(newest_level_of(version), drawn_logs())
+        assert list(differences(applied(logs, python_with(wheel)), new)) == [], version
 
 
-def test_released_and_current_code_give_the_same_outcome_at_level_4(logs, python_of_0_2):
-    old, new = (applied(logs, python, options=["4"]) for python in (python_of_0_2, sys.executable))
-    assert list(differences(old, new)) == []
+def test_drawn_logs_begin_at_every_released_level_and_raise_the_store_to_each():
+    logs = drawn_logs().values()
+    assert {level for level, _, _ in logs} == {*RELEASED.values()}
+    raised_to = {entry.level for _, _, entries in logs for entry in entries if isinstance(entry, Raise)}
+    assert raised_to == {*RELEASED.values()} - {FIRST_LEVEL}
 
 
-class LoggingStore(LoneStore):
-    def __init__(self):
-        self.entries = []
-        super().__init__(careful=False, level=5)
-
-    def apply(self, data):
-        self.entries.append(data)
-        return super().apply(data)
-
-
-def test_released_and_current_code_agree_on_tenants_debounce_and_durable_jobs_at_level_5(python_of_0_3):
-    """This includes the quota that 0.3.0 widens with each wake-up."""
-    stores = {f"mix {seed}": LoggingStore() for seed in range(4)}
-    for name, lone in stores.items():
-        apply_any_commands(Random(name), lone, 100)
-    assert any(lone.store.queues.tenants.miscounts for lone in stores.values())
-    mixes = {name: [DEFAULT_LIMITS.values(), lone.entries] for name, lone in stores.items()}
-    old, new = (applied(mixes, python, options=["5"]) for python in (python_of_0_3, sys.executable))
-    assert list(differences(old, new)) == []
+@pytest.mark.parametrize("version", RELEASED)
+def test_release_that_added_a_level_gives_the_same_outcome_at_every_bound(version):
+    logs = {name: (RELEASED[version], True, entries) for name, entries in edge_entries().items()}
+    assert list(differences(applied(logs, python_with(WHEELS[version])), applied(logs))) == []
 
 
 CHANGES = {
@@ -303,9 +330,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_comparison_with_the_released_code_detects_a_deliberate_change_of_behavior(
-    change, logs, released, tmp_path
-):
+def test_comparison_with_the_released_code_detects_a_deliberate_change_of_behavior(change, tmp_path):
     """The change affects only the outcome of jobs."""
     shutil.copytree(Path(quorker_core.__file__).parent, tmp_path / "quorker_core")
     was, changed = CHANGES[change]
@@ -313,5 +338,6 @@ def test_comparison_with_the_released_code_detects_a_deliberate_change_of_behavi
     assert sources
     for path in sources:
         path.write_text(path.read_text().replace(was, changed))
-    few = {name: logs[name] for name in ("EnqueueJobs", "traffic 0")}
-    assert any(differences({name: released[name] for name in few}, applied(few, path=tmp_path)))
+    edges = {"EnqueueJobs": (FIRST_LEVEL, True, edge_entries()["EnqueueJobs"])}
+    few = edges if change == "bound" else shared_with(FIRST_LEVEL, drawn_logs())
+    assert any(differences(applied(few, python_with(WHEELS["0.1.0"])), applied(few, path=tmp_path)))

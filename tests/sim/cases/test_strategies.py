@@ -82,6 +82,8 @@ def test_planted_bug_shrinks_to_a_case_with_at_most_three_faults(monkeypatch: py
 GROUPS: Final = {"raft", "network", "disk", "machine", "sizes"}
 FLAGS: Final = {"dead_in_calm", "thorough", "steady", "spares", "voters", "jobs"}
 OTHERS: Final = {
+    "store",
+    "moves",
     "seed",
     "chaos_ns",
     "calm_ns",

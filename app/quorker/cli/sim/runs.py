@@ -313,10 +313,13 @@ def html(
 
 def _subtitle(report: RunReport, mutant: str) -> str:
     case = report.case
-    parts = [
+    cluster = [
         f"{case.voters} members" + (f" and {case.spares} spares" if case.spares else ""),
         f"{case.jobs.clients} clients" if case.jobs else "bare Raft",
         f"{len(case.plan) + len(case.traps)} faults",
+    ]
+    parts = [
+        *([describe(case)] if case.store else cluster),
         duration_text(report.true_ns // 1_000_000 * 1_000_000),
         f"breaks {report.violation}" if report.violation else "keeps every guarantee",
         replay_line(case, mutant),
@@ -379,7 +382,7 @@ def _print_found(found: Shrunk, to: Path, output: Format, mutant: str, is_interr
     document = {
         "oracle": violation.oracle if violation else "",
         "faults": found.faults,
-        "operations": len(case.ops),
+        "operations": len(case.ops) + len(case.moves),
         "members": len(case.nodes),
         "runs": found.runs,
         "interrupted": is_interrupted,

@@ -102,12 +102,19 @@ class Calls:
     # ------------------------------------------------------------------ what clients ask for
 
     def accepted(self, data: bytes, outcome: ApplyResult) -> Iterator[tuple[c.Command, Decoded]]:
-        """Yield each command of a client that takes effect in this entry, and its value."""
-        for group in map(decode_group, decode_entry(data).groups):
+        """Yield each command of a client or schedule that takes effect in this entry, and its
+        value."""
+        groups = [*map(decode_group, decode_entry(data).groups)]
+        for group in groups:
             self._unanswered.update(((group.session, seq), wire) for seq, wire in group.commands)
+        of_members = (wire for group in groups if not group.session for _, wire in group.commands)
         for session, seq, reply in outcome.replies:
-            wire = self._unanswered.pop((session, seq), None)
-            if session and wire and not reply[0] and (session, seq) not in self._answered:
+            wire = self._unanswered.pop((session, seq), None) if session else next(of_members)
+            if reply[0] or not wire:
+                continue
+            if not session and wire[0] == c.AdvanceRecurring.OP:
+                yield c.decode(wire), reply[1]
+            elif session and (session, seq) not in self._answered:
                 self._answered.add((session, seq))
                 yield c.decode(wire), reply[1]
 
@@ -123,12 +130,19 @@ class Calls:
                     self._on_granted(c.grant_from_wire(wire))
             case c.WriteStep(command=c.Command() as enclosed):
                 self._on_enclosed(enclosed, c.step_from_wire(value[1]))
+            case c.WriteStep(record=c.StepRecord(kind="cancel", jobs=job_ids)):
+                self._allow_deletion(*job_ids)
             case c.EditJob(job_id, args) if job_id in self.jobs:
                 self.jobs[job_id].args = args
             case c.EndRun(job_id, how="restart") if job_id in self.jobs:
                 # The job's next arguments are unknown: the restart replaces them, unless a cancel
                 # prevents the restart.
                 self.jobs[job_id].args = None
+            case c.TriggerRecurring():
+                self._on_slot(value)
+            case c.AdvanceRecurring():
+                for _, _, job_id in value:
+                    self._on_slot(job_id)
             case c.DeleteJob(job_id) | c.CancelJob(job_id):
                 self._allow_deletion(job_id)
             case c.DeleteJobs(job_ids):
@@ -162,6 +176,14 @@ class Calls:
             if rules.debounce:
                 self._on_merged(job, spec, job_id)
                 job.may_be_deleted |= may_be_deleted
+
+    def _on_slot(self, job_id: str) -> None:
+        """Account for a slot of a schedule that was merged into a client's debounced job."""
+        job, stored = self.jobs.get(job_id), self._store.jobs.get(job_id)
+        if job and stored and (job.spec.start or _NO_RULES).debounce:
+            if stored.spec.args != job.args:
+                self._on_merged(job, stored.spec, job_id)
+            job.may_be_deleted = True  # The slot may have brought a start deadline.
 
     def _on_merged(self, job: CalledJob, spec: c.NewJob, job_id: str) -> None:
         job.args, job.is_owed, job.ended_index = spec.args, True, 0

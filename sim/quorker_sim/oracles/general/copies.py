@@ -55,6 +55,13 @@ def first_difference(actual: Iterable[object], expected: Iterable[object]) -> st
     return next((f"{one!r:.400} instead of {other!r:.400}" for one, other in pairs), "")
 
 
+def _copy_miscounts(running: JobStore, loaded: JobStore) -> None:
+    """Excuse a known fault of format level 5, which can never change: its quotas miscount durable
+    jobs that woke up, and a snapshot does not have that error. Later levels have no such counts."""
+    if not running.at_level.has_exact_quotas:
+        loaded.queues.tenants.miscounts.update(running.queues.tenants.miscounts)
+
+
 class Reloaded:
     """Holds a store that was loaded from `chunks`, a snapshot of `running`."""
 
@@ -64,6 +71,7 @@ class Reloaded:
         self.store = JobStore.restore(self.chunks)
         self._name = f"a store that was loaded at {running.applied_index}"
         require_invariants("the store", running, self.store)
+        _copy_miscounts(running, self.store)
         if not keeps_history:
             self.store.history.assume_empty()
 
@@ -149,6 +157,7 @@ class OnDisk:
     def __init__(self, running: JobStore, chunks: Sequence[bytes], note: Callable[[str], None]) -> None:
         store = MovingStore.restore(chunks)
         assert isinstance(store, MovingStore)
+        _copy_miscounts(running, store)
         self._store, self._running = store, running
         self._note = note
         self._move_all()

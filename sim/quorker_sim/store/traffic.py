@@ -1,0 +1,180 @@
+"""Turns the moves of a case into log entries, in place of clients, workers and the leader."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from typing import Final, NamedTuple, TypeAlias
+
+from quorker_core.history.archive import Found
+from quorker_core.history.recalls import Recall
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import encode_entry, encode_group
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.founding import draw_founding
+from quorker_sim.cases.case import Case, Move
+from quorker_sim.cases.store_moves import COMMANDS
+from quorker_sim.model.reference_model import ReferenceModel
+from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.world.clock import EPOCH_MS
+from quorker_sim.world.randomness import MILLION, Stream
+
+
+class Raise(NamedTuple):
+    """Has the arguments of a log entry that raises the format level."""
+
+    level: int
+    founding: bytes
+
+
+LogItem: TypeAlias = bytes | Raise
+
+FROM_MEMBERS: Final = (
+    c.OpenSession, c.ExpireSessions, c.SuspendSessions, c.AdvanceRecurring, c.RecallJobs, c.ClaimDigest,
+)  # fmt: skip
+"""These commands are sent outside of a session."""
+WAITS_MS: Final = (1, 5, 20, 20, 50, 100, 100, 400, 1_500)
+NEAR_MS: Final = 5_000  # Time rarely jumps to a later deadline, because nearly everything ends there.
+CLOCK_STEPS_MS: Final = (-5_000, -2_000, -500, 3_000)
+REPEATED: Final = 6  # `repeat` sends one of this many newest groups of commands again.
+
+
+class Traffic:
+    """Makes the log of a case for `store`. The caller applies each item to the store before it asks
+    for the next one."""
+
+    def __init__(self, case: Case, store: JobStore) -> None:
+        assert case.store is not None
+        self.lt = 0
+        self.drawn = DrawnCommands(store, case.seed, has_model=case.store.model)
+        self.drawn.wt = EPOCH_MS
+        self._store, self._seed = store, case.seed
+        self._is_known = ReferenceModel().replays if case.store.model else None
+        if case.store.model:  # The reference model has no history.
+            store.history.assume_empty()
+        draw = self.drawn.draw
+        self._workers = draw.choice((1, 2, 2, 3))
+        self._punctual_ppm = draw.choice((300_000, 800_000, MILLION))
+        self._joins_ppm = draw.choice((0, 300_000, 600_000))
+        self._groups: list[bytes] = []  # of the next entry
+        self._sent: list[bytes] = []
+        self._sequences: Counter[int] = Counter()
+
+    def play(self, move: Move) -> Iterator[LogItem]:
+        """Yield the log items that are complete after this move. A command may wait for the next
+        moves, so that they share an entry."""
+        draw = self.drawn.draw = Stream(move.draw, "move")
+        if not self._store.applied_index and self._store.at_level.has_identity and self._seed % 2:
+            yield self._raise(JobStore(), self._store.level)  # The cluster is founded at this level.
+        if move.name not in COMMANDS or not draw.chance(self._joins_ppm):
+            yield from self.flush()
+        if move.name in COMMANDS:
+            yield from self._keep_workers()
+            self.drawn.draw = Stream(move.draw, "command")
+            self._send(COMMANDS[move.name])
+        elif move.name == "wait":
+            yield from self._pass(draw.choice(WAITS_MS))
+        elif move.name == "deadline":
+            yield from self._pass(self._until_deadline_ms())
+        elif move.name == "set-clock":
+            self.drawn.wt += draw.choice(CLOCK_STEPS_MS)
+            yield from self._pass(0)
+        elif move.name == "repeat":
+            self._groups += draw.sample(self._sent[-REPEATED:], 1)
+        elif move.name == "raise-level" and self._store.level < NEWEST and draw.chance(500_000):
+            yield self._raise(
+                self._store, draw.choice((self._store.level + 1, self._store.level + 1, NEWEST))
+            )
+
+    def _raise(self, store: JobStore, level: int) -> Raise:
+        return Raise(level, draw_founding(store, level, self._seed, self.drawn.wt))
+
+    def flush(self) -> Iterator[LogItem]:
+        """Yield an entry with the commands that wait, if there are any."""
+        if self._groups:
+            groups, self._groups = self._groups, []
+            self._sent += groups
+            yield encode_entry(self.lt, self.drawn.wt, groups)
+            self._follow(self._store.outcome)
+
+    def _follow(self, outcome: ApplyResult) -> None:
+        """Do what a member does after an entry: store history records, and recall jobs."""
+        disk = self.drawn.disk
+        for record in outcome.records:
+            if record.job_id:
+                disk[record.job_id] = record
+            for replaced in [each for each in disk.values() if each.number == record.replaces]:
+                del disk[replaced.job_id]
+        for deferred in outcome.deferred:
+            recall = Recall(self._store, deferred)
+            found = Found([disk[job_id] for job_id in recall.job_ids if job_id in disk], True)
+            self._add(0, c.encode(recall.command([found])))
+
+    # ------------------------------------------------------------------ clients
+
+    def _keep_workers(self) -> Iterator[LogItem]:
+        """Start a worker if too many sessions have ended. The first one also sets the limits."""
+        sessions = self._store.sessions
+        if len(sessions) < min(self._workers, self._store.limits.max_sessions):
+            known, is_first = {*sessions}, not self._sequences
+            self._send(c.OpenSession)
+            yield from self.flush()
+            for session_id in [each for each in sessions if each not in known]:
+                self._send(c.Subscribe, session_id)
+            for kind in (c.SetLimits, c.ConfigureHistory) if is_first else ():
+                self._send(kind)
+
+    def _send(self, kind: type[c.Command], session_id: int = 0) -> None:
+        drawn = self.drawn
+        if self._is_known and not (self._is_known(kind) and kind is not c.AdvanceRecurring):
+            return
+        if self._store.level < kind.LEVEL and not drawn.is_rare():
+            return
+        if (command := drawn.command(kind)) is None:
+            return
+        if not session_id and not issubclass(kind, FROM_MEMBERS):
+            session_id = (drawn.lease and not drawn.is_rare() and drawn.lease.session) or drawn.session_id()
+        self._add(session_id, c.encode(command))
+
+    def _add(self, session_id: int, wire: c.Wire) -> None:
+        """Add a command to the next entry. A session acknowledges its replies with some delay."""
+        self._sequences[session_id] += 1
+        seq = self._sequences[session_id]
+        acked_below = max(0, seq - self.drawn.draw.choice((0, 1, 5))) if session_id else 0
+        self._groups.append(encode_group(session_id, acked_below, [(seq, wire)]))
+
+    # ------------------------------------------------------------------ time
+
+    def _until_deadline_ms(self) -> int:
+        """Return the time until the store's next deadline, or a millisecond less or more."""
+        draw, deadlines = self.drawn.draw, zip(self._store.next_due(), (self.lt, self.drawn.wt), strict=True)
+        wait_ms = min((at - now for at, now in deadlines if at is not None and at > now), default=0)
+        is_too_far = wait_ms > NEAR_MS and not draw.chance(150_000)
+        return 0 if is_too_far else max(0, wait_ms + draw.choice((0, 0, 0, -1, 1)))
+
+    def _pass(self, ms: int) -> Iterator[LogItem]:
+        """Let time pass. Most sessions are renewed in time, and the leader is usually punctual."""
+        draw = self.drawn.draw
+        self.lt += ms
+        self.drawn.wt += ms
+        for session in self._store.sessions.values():
+            if session.expires_lt <= self.lt + 1 and draw.chance(750_000):
+                self._add(session.id, c.encode(c.KeepAlive()))
+        for _ in range(draw.choice((1, 3)) if draw.chance(self._punctual_ppm) else 0):
+            yield from self.flush()
+            if due := self._store.due(self.lt, self.drawn.wt):
+                self._groups.append(encode_group(0, 0, [(0, wire) for wire in due]))
+
+
+def applied_log(case: Case, store: JobStore) -> Iterator[LogItem]:
+    """Apply the log of a case to `store` without oracles, and yield each item afterwards."""
+    traffic = Traffic(case, store)
+    for items in (*map(traffic.play, case.moves), traffic.flush()):
+        for item in items:
+            if isinstance(item, Raise):
+                store.raise_level(store.applied_index + 1, *item)
+            else:
+                store.apply(store.applied_index + 1, item)
+            yield item

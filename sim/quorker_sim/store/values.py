@@ -1,0 +1,238 @@
+"""Draws a value for any field of a command or argument of a query: from the store's state, from a
+small pool by the field's name, or else by its type.
+
+A new field needs an entry here only if neither its name nor its type says which values make sense.
+"""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import fields
+from types import NoneType
+from typing import Final, Literal, TypeVar, get_args, get_origin
+
+from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
+from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.jobs.records.limits import StoreLimits, range_of
+from quorker_core.jobs.records.sessions import Lease
+from quorker_core.jobs.store import JobStore
+from quorker_core.packing import Decoded
+from quorker_sim.cases.case import QUEUES
+from quorker_sim.cases.data import TypeHint
+from quorker_sim.clients.declarations import alternatives
+from quorker_sim.clients.drawn_values import DURABLE
+from quorker_sim.oracles.schedules import PERIODS_MS
+from quorker_sim.world.randomness import Stream
+
+T = TypeVar("T")
+
+NAMES: Final = ("a", "a", "b", "c")
+KEYS: Final = ("one", "one", "two")
+TASKS: Final = ("task", "task", "report", DURABLE)
+WORKERS: Final = ("c1", "c2", "c3")
+SCHEDULES: Final = ("tick", "tock")
+DURATIONS_MS: Final = (0, 1, 10, 50, 50, 300, 300, 1_000)
+POOLS: Final[Mapping[str, Sequence[object]]] = {
+    "NewJob.priority": (-1, 1),
+    "NewJob.unique_ms": (UNTIL_START, UNTIL_START, 50, 300, 5_000),
+    "NewJob.retry.attempts": (0, 1, 2),
+    "NewJob.start.key": (*KEYS, "two/1"),
+    "OpenSession.name": WORKERS,
+    "OpenSession.ttl_ms": (1_000, 3_000, 60_000),
+    "SetServerPaused.name": WORKERS,
+    "SetRetention.scope": ("queue", "task"),
+    "SetRetention.name": (*QUEUES, *TASKS),
+    "SetRule.concurrency": (0, 1, 1, 2),
+    "SetRule.waiting_max": (0, 1, 2, 5),
+    "ConfigureHistory.memory_jobs": (0, 0, 2, 10),
+    "max_bytes": (0, 1 << 20, 1 << 20, 1 << 20),
+    "paused": (True, False, False),
+    "task": TASKS,
+    "tasks": TASKS,
+    "queue": (*QUEUES, QUEUES[0]),
+    "queues": QUEUES,
+    "key": KEYS,
+    "keys": KEYS,
+    "unique_key": KEYS,
+    "resource": ("owned", "leased 0"),
+    "recurring_id": SCHEDULES,
+    "id": SCHEDULES,
+    "cron": tuple(PERIODS_MS),
+    "zone": ("UTC",),
+    "every_ms": (100, 300, 1_000),
+    "rate_ms": (20, 100),
+    "state": (*STATES, "Own"),
+    "states": STATES,
+    "expected_states": STATES,
+    "dropped": (0, 3),
+}
+"""Maps `Record.field` or `field` to the values that the field can get. For a field that is a tuple,
+these are the values of its items."""
+BY_TYPE: Final[Mapping[type, Sequence[object]]] = {
+    bool: (False, True),
+    int: (1, 1, 2, 3),
+    float: (0.0, 1.0, 2.0),
+    str: NAMES,
+}
+LIMITS: Final[Mapping[str, Sequence[int]]] = {
+    "max_jobs": (6, 12, 25, 60),
+    "max_state_bytes": (12_000, 30_000, 100_000),
+    "reserve_percent": (100, 150),
+    "history_max": (1, 3, 6),
+    "piece": (1, 2, 5),
+}
+"""Has small values for the limits of the store. Others get a duration, or a number up to 3."""
+MODELLED_LIMITS: Final = frozenset({
+    "max_jobs", "reserve_percent", "max_lost_deliveries", "history_max", "succeeded_ttl_ms", "deleted_ttl_ms",
+    "failed_ttl_ms", "timeout_grace_ms", "max_locks", "piece", "untaken_ms",
+})  # fmt: skip
+"""The reference model predicts the effects of only these limits."""
+NO_JOB: Final = "0NOSUCHJOB000"
+RARELY_PPM: Final = 50_000
+
+
+class StateValues(ABC):
+    """Draws values with the stream `draw`, which the caller replaces for each move.
+
+    `job_id` and `lease` are the subject of the current command. `disk` is the history, by job id.
+    `wt` is the wall time of the next entry.
+    """
+
+    def __init__(self, store: JobStore, draw: Stream, *, has_model: bool) -> None:
+        self.store, self.draw, self.has_model = store, draw, has_model
+        self.wt = 0
+        self.disk: dict[str, Record] = {}
+        self.job_id = NO_JOB
+        self.lease: Lease | None = None
+        self.length = 1  # the usual length of the tuples of the current record
+        self._count = 0
+        self.sources: dict[object, Callable[[], object]] = {
+            "job_id": lambda: self.job_id,
+            "job_ids": self.any_job_id,
+            "parent_id": self.reference,
+            "batch_id": self.batch_id,
+            "borrower_id": self._limited_job_id,
+            "token": self._token,
+            "tokens": lambda: self.pick([*self.store.leases], 1),
+            "session": self.session_id,
+            "session_ids": self.session_id,
+            "from_step": lambda: self.pick([*store.steps.of(self.job_id).records], "none"),
+            # The reference model numbers jobs differently from the store.
+            "CancelBatch.after": lambda: 0 if has_model else self.draw.below(store.order),
+            "SetRule.name": lambda: self.draw.choice((ALL_TENANTS, *NAMES, *KEYS)),
+            bytes: lambda: b"%d" % self.number(),
+        }
+        """Maps `Record.field`, `field` or a type to a function that draws such a value."""
+
+    def number(self) -> int:
+        """Return a number that was not used before, by which the oracles can tell values apart."""
+        self._count += 1
+        return self._count
+
+    def pick(self, items: Sequence[T], otherwise: T) -> T:
+        return self.draw.choice(items) if items else otherwise
+
+    def is_rare(self) -> bool:
+        return self.draw.chance(RARELY_PPM)
+
+    def of(self, owner: str, name: str, hint: TypeHint, default: object = None) -> Decoded:
+        """Return a value for the field `name` of a record or query, if possible not `default`."""
+        draw, last = self.draw, name.rpartition(".")[2]
+        hint = draw.choice(alternatives(hint))
+        origin: object = get_origin(hint)
+        if origin is tuple:
+            return tuple(self._item(owner, name, each) for each in self._item_types(get_args(hint)))
+        for key in (f"{owner}.{name}", last):
+            if key in self.sources:
+                return self.sources[key]()
+            if key in POOLS:
+                return draw.choice(POOLS[key])
+        if hint in self.sources:
+            return self.sources[hint]()
+        if last.endswith("_id"):
+            return self.any_job_id()
+        if last.endswith("_ms"):
+            return draw.choice(DURATIONS_MS)
+        if last.endswith(("_wt", "_from", "_until")) and not last.startswith("keep"):
+            return self.wt + draw.choice((-1, 1, 1, 1)) * draw.choice(DURATIONS_MS)
+        pool = get_args(hint) if origin is Literal else BY_TYPE.get(hint)
+        return draw.choice([each for each in pool if each != default] or pool) if pool else self.record(hint)
+
+    @abstractmethod
+    def record(self, record_type: type[T]) -> T:
+        """Return a command, or a record inside a command."""
+
+    def _item_types(self, types: Sequence[TypeHint]) -> Sequence[TypeHint]:
+        """Return the type of each item of a tuple. The tuples of one record usually have the same
+        length, because some of them must."""
+        if types[-1] is not ...:
+            return types
+        return [types[0]] * (self.draw.below(4) if self.is_rare() else self.length)
+
+    def _item(self, owner: str, name: str, hint: TypeHint) -> object:
+        is_optional = NoneType in get_args(hint)
+        return None if is_optional and self.draw.chance(200_000) else self.of(owner, name, hint)
+
+    # ------------------------------------------------------------------ from the state
+
+    def any_job_id(self) -> str:
+        """Return a job of a random state or table, so that rare jobs get as many commands as common
+        ones. The job of the previous command is a likely choice."""
+        store = self.store
+        if self.draw.chance(300_000):
+            return self.job_id
+        tables: list[Iterable[str]] = [
+            store.steps,
+            store.start_by,
+            store.index.fetched,
+            self.disk,
+            store.jobs,
+        ]
+        groups = [[job_id for _, job_id in rows.after(0)] for rows in store.index.states.values()]
+        groups += map(list, tables)
+        return self.draw.choice(self.pick([each for each in groups if each], [NO_JOB]))
+
+    def batch_id(self) -> str:
+        pending: list[str] = [batch.id for batch in self.store.batches.values() if batch.pending]
+        known = pending if pending and self.draw.below(4) else [*self.store.batches]
+        return self.pick(known, NO_JOB)
+
+    def reference(self) -> str:
+        """Return a job or a batch for which a job can wait."""
+        if self.store.batches and self.draw.chance(300_000):
+            return c.BATCH_REFERENCE + self.batch_id()
+        return self.any_job_id()
+
+    def session_id(self) -> int:
+        return 1 if self.is_rare() else self.pick([*self.store.sessions], 1)
+
+    def _limited_job_id(self) -> str:
+        waiting = [row[-1] for queue in self.store.queues.values() for row in queue.limited_rows]
+        return self.any_job_id() if self.is_rare() else self.pick(waiting, self.job_id)
+
+    def _token(self) -> int:
+        """Return the token of the subject, or else that of any lock, waiter or lease."""
+        if self.lease is not None:
+            return self.lease.token
+        locks = [n for lock in self.store.locks.values() for n in (lock.token, lock.ticket, *lock.waiters)]
+        tokens: list[int] = [*self.store.leases, *locks]
+        return self.pick(tokens, 1)
+
+    def limits(self) -> tuple[int | None, ...]:
+        """Return the values of a `SetLimits` command that makes some limits small."""
+        names = [each.name for each in fields(StoreLimits)][: len(self.store.limits.values())]
+        share_ppm = self.draw.choice((100_000, 300_000))
+        return tuple(self._limit(name) if self.draw.chance(share_ppm) else None for name in names)
+
+    def _limit(self, name: str) -> int | None:
+        if self.has_model and name not in MODELLED_LIMITS:
+            return None
+        pool = LIMITS.get(name, DURATIONS_MS if name.endswith("_ms") else (1, 2, 3))
+        return max(range_of(name)[0], self.draw.choice(pool))
+
+    def least_retention(self) -> c.SetRangeInHash:
+        return c.SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(self.draw.choice(DURATIONS_MS))),))

@@ -53,6 +53,7 @@ settings.load_profile(os.environ.get("QUORKER_HYPOTHESIS", "change"))
 
 TESTS: Final = Path(__file__).parent
 LONGEST: Final = (
+    "jepsen_like/test_rehearsal.py",
     "sim/mutants/test_catalogue.py",
     "sim/scenarios/test_shipped.py",
     "project/test_command_guide.py",

@@ -12,6 +12,7 @@ until the cluster has recovered, and keeps the logs and the data of a run that f
 | `recurring_kills` | schedules that fire every second | kills of the leader |
 | `soak` | a steady rate of jobs | deploys, wrong clocks and killed worker processes |
 | `fleet` | thousands of idle clients | one kill of the leader |
+| `rehearsal.run` | a few jobs a second on an aged cluster | the procedures of the manual |
 """
 
 from __future__ import annotations

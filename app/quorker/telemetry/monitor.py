@@ -50,13 +50,13 @@ class Monitor:
         self._scraping = trio.Lock()  # Concurrent scrapes would block the event loop for longer.
         self._errors: Callable[[], list[Finding]] = list
         self._why_not_ready: Callable[[], str] = lambda: "it is starting"
+        self.pages: Pages = {"/livez": self._livez, "/readyz": self._readyz, "/metrics": self._metrics}
 
     @asynccontextmanager
     async def serve(self) -> AsyncGenerator[Monitor]:
         """Serve /livez, /readyz and /metrics on this event loop while the block runs. Raises
         `InvalidInput` or `ConfigurationError` if the address cannot be used."""
-        pages: Pages = {"/livez": self._livez, "/readyz": self._readyz, "/metrics": self._metrics}
-        async with serve_http(self.address, pages, self._measure_loop) as bound:
+        async with serve_http(self.address, self.pages, self._measure_loop) as bound:
             log.info("health and metrics at http://%s", bound)
             try:
                 yield self

@@ -1,0 +1,120 @@
+"""Provokes the findings of docs/runbook.md about disks, the store and jobs, and ends them with the
+printed remedies. Where a finding needs broken hardware, only the commands are run."""
+
+from __future__ import annotations
+
+from quorker_jepsen_like.rehearsal.aging import new_batch
+from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
+
+
+@procedure("runbook.md#runbook", "runbook.md#disk_slow", "runbook.md#history_gap", short=True)
+async def look_at_health(operator: Operator) -> None:
+    await operator.follow("quorker status", says="3 vote")
+    await operator.follow("quorker doctor", says="member 3")
+    await operator.follow("quorker doctor --data", says="fsync", DIRECTORY=operator.cluster.data_path(1))
+    await operator.follow("quorker history forget-gaps")
+
+
+@procedure("runbook.md#disk_low", "runbook.md#disk_full")
+async def free_disk_space(operator: Operator) -> None:
+    """Delete all succeeded jobs, most of which are in the history on disk."""
+    await operator.follow("quorker store set", says="succeeded jobs are kept +1 h")
+    await operator.new_job("send_welcome", 1, "Enqueued", queue="imports")
+    await operator.follow("quorker queue purge", says="1 job deleted")
+    await operator.follow("quorker job delete", says=r"deleted [\d,]{5,} jobs")
+    operator.past.has_results = False
+    await operator.wait_state(operator.past.finished[0], "Deleted")
+
+
+@procedure("runbook.md#store_nearly_full", "runbook.md#store_full", "runbook.md#failed_jobs_evicted")
+async def fill_store(operator: Operator) -> None:
+    app = operator.app
+    await app.aenqueue_many([app.tasks["send_welcome"].using(queue="flood").call(n) for n in range(1000)])
+    await app.schedules.aset("flood", app.tasks["send_welcome"].call(1), every="30d")
+    batch = await new_batch(app, delay=86_400)
+    await operator.run(f"quorker store set --max-jobs {2 * operator.past.customers}")
+    await operator.wait_finding("store_full")
+    await operator.follow("quorker queue ls", says="flood +1,?000")
+    await operator.follow("quorker queue purge", says="1,?000 jobs deleted", QUEUE="flood")
+    await operator.follow("quorker workers ls", says="SESSION")
+    await operator.follow("quorker lock ls", says="HOLDER")
+    await operator.follow("quorker cron rm", "flood", says="removed")
+    await operator.follow("quorker batch cancel", batch, says="3 jobs deleted")
+    await operator.follow("quorker store set", "--max-jobs 1000000")
+    await operator.wait_finding("store_full", is_reported=False)
+    await operator.check_data(1)
+
+
+@procedure("runbook.md#queue_without_worker", "runbook.md#queue_late")
+async def start_missing_worker(operator: Operator) -> None:
+    job_id = await operator.new_job("send_welcome", 1, "Enqueued", queue="mail")
+    await operator.wait_finding("queue_without_worker")
+    await operator.follow("quorker job ls")
+    await operator.run("quorker worker tasks:app --queues mail --exit-when-empty")
+    await operator.wait_state(job_id, "Succeeded")
+    await operator.wait_finding("queue_without_worker", is_reported=False)
+
+
+@procedure("runbook.md#task_without_worker")
+async def delete_jobs_of_unknown_task(operator: Operator) -> None:
+    await operator.run("quorker job enqueue renamed --unchecked")
+    await operator.wait_finding("task_without_worker")
+    await operator.follow("quorker job delete", says="deleted 1 job", TASK="renamed")
+    await operator.wait_finding("task_without_worker", is_reported=False)
+
+
+@procedure("runbook.md#queue_paused", "runbook.md#limit_paused", short=True)
+async def end_pauses(operator: Operator) -> None:
+    await operator.run("quorker queue pause default --reason stocktaking", "paused")
+    await operator.run("quorker limit pause charge_card")
+    job_id = await operator.new_job("charge_card", 1, "Enqueued", ordered="card")
+    await operator.wait_finding("queue_paused")
+    await operator.follow("quorker queue ls", says="stocktaking")
+    await operator.follow("quorker queue resume", says="resumed", QUEUE="default")
+    await operator.wait_finding("limit_paused")
+    await operator.follow("quorker audit", says="charge_card")
+    await operator.follow("quorker limit resume", NAME="charge_card")
+    await operator.wait_state(job_id, "Succeeded")
+
+
+@procedure("runbook.md#tenant_over_quota", short=True)
+async def raise_quota(operator: Operator) -> None:
+    await operator.run("quorker tenant set greedy --waiting-max 1")
+    job_id = await operator.new_job("send_welcome", 1, "Scheduled", tenant="greedy", delay="1d")
+    await operator.wait_finding("tenant_over_quota")
+    await operator.follow("quorker tenant set", TENANT="greedy", NUMBER=10)
+    await operator.wait_finding("tenant_over_quota", is_reported=False)
+    await operator.follow("quorker job cancel", says="cancelled 1 job", TENANT="greedy")
+    await operator.wait_state(job_id, "Deleted")
+
+
+@procedure("runbook.md#key_held", short=True)
+async def release_held_key(operator: Operator) -> None:
+    failed = await operator.new_job("reject", -1, "Failed", ordered="account")
+    later = await operator.app.tasks["reject"].using(ordered="account").aenqueue(1)
+    await operator.wait_finding("key_held")
+    await operator.run("quorker limit held", failed)
+    await operator.follow("quorker job show", says="there is no order -1", ID=failed)
+    await operator.follow("quorker job requeue", says="requeued", ID=failed)
+    await operator.wait_state(failed, "Failed")
+    await operator.follow("quorker job delete", says="deleted", ID=failed)
+    await operator.wait_state(later.id, "Succeeded")
+
+
+@procedure("runbook.md#jobs_quarantined")
+async def requeue_quarantined_jobs(operator: Operator) -> None:
+    await operator.run("quorker store set --wait-for-task 1s")
+    job_id = (await operator.run("quorker job enqueue unknown --unchecked")).out.split()[0]
+    await operator.wait_finding("jobs_quarantined")
+    await operator.run("quorker store set --wait-for-task 1d")
+    await operator.follow("quorker job ls", says=job_id)
+    await operator.follow("quorker job show", says="Quarantined", ID=job_id)
+    await operator.follow("quorker job requeue", says="requeued 1 job")
+    await operator.wait_finding("jobs_quarantined", is_reported=False)
+    await operator.run(f"quorker job delete {job_id}")
+
+
+@procedure("runbook.md#schedule_broken", short=True)
+async def remove_schedule(operator: Operator) -> None:
+    await operator.app.schedules.aset("obsolete", operator.app.tasks["send_welcome"].call(1), every="30d")
+    await operator.follow("quorker cron rm", says="removed", ID="obsolete")

@@ -293,6 +293,17 @@ tests:
         eval_time: 6m
         exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
+  - name: QuorkerSecondCluster
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", code="second_cluster"}', values: 0x4 1x4}
+      - {series: 'quorker_findings{job="quorker-b", code="second_cluster"}', values: 0x9}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerSecondCluster", alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerSecondCluster", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
   - name: QuorkerFinding
     interval: 1m
     input_series:

@@ -86,6 +86,7 @@ from quorker.values.checks import (
     timeout_in_seconds,
 )
 from quorker.values.folders import register_folder
+from quorker.values.marks import without_extras
 from quorker.values.payload import PAYLOAD_BYTES_MAX
 from quorker.values.typed_values import typed_result
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
@@ -739,7 +740,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         """Convert a result to the annotated return type of its task. The result of a task that this
         app does not know is returned unchanged."""
         known = self._tasks.get(task)
-        return value if known is None else typed_result(known.function, value)
+        return without_extras(value) if known is None else typed_result(known.function, value)
 
     def loop_of(self, function: UserFunction) -> Loop:
         """Return which event loop, asyncio or trio, runs an async task that does not set

@@ -11,6 +11,7 @@ import inspect
 from operator import attrgetter
 from typing import Final
 
+from quorker.body_scope import tell_body
 from quorker.client.enqueueing import warn_about_missing_key
 from quorker.context import current_job, in_job
 from quorker.errors import BadPayload
@@ -19,14 +20,10 @@ from quorker.options import ELSEWHERE, JobSettings
 from quorker.task_options import UsingOptions
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.checks import checked_option
+from quorker.values.differences import SCALARS
 from quorker.values.hidden import header_words
-from quorker.values.payload import decode_call, encode_call
-from quorker.values.typed_values import (
-    primitive_arguments,
-    require_storable_result,
-    takes_objects,
-    typed_arguments,
-)
+from quorker.values.payload import encode_call
+from quorker.values.typed_values import packed_arguments, require_storable_result, takes_objects
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import NewJob, options_of
 
@@ -58,15 +55,12 @@ class ArgumentEncoder:
         if self._takes_objects is None:
             require_storable_result(self._function)
             self._takes_objects = takes_objects(self._function)
-        if not self._takes_objects:
+        if not self._takes_objects and SCALARS.issuperset(
+            map(type, (*args, *kwargs.values()) if kwargs else args)
+        ):
             return encode_call(args, kwargs, bytes_max=bytes_max)
-        packed = encode_call(
-            *primitive_arguments(self._function, args, kwargs, bytes_max), bytes_max=bytes_max
-        )
-        # Convert the arguments back as the worker will. An error that appeared only there would be
-        # retried for hours.
-        typed_arguments(self._function, *decode_call(packed))
-        return packed
+        packed = packed_arguments(self._function, args, kwargs, bytes_max)
+        return tell_body(packed, (args, kwargs)) if self._takes_objects else packed
 
     def _require_call(self, args: Args, kwargs: Kwargs) -> None:
         try:

@@ -8,6 +8,7 @@ from typing import Final, Generic, TypeVar
 
 from quorker.errors import BadPayload
 from quorker.retry import RETRY_NOT_ON, RETRY_ON, Retry
+from quorker.values.marks import without_extras
 from quorker.values.payload import DEPTH_MAX, call_values, decode_result, measure_depth
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput
@@ -225,7 +226,7 @@ def result_value(packed: bytes | None) -> UserValue:
         return str(reference)
     try:
         value = decode_result(packed or b"")
-        return value if measure_depth(value, "result") <= DEPTH_MAX + 2 else packed
+        return without_extras(value) if measure_depth(value, "result") <= DEPTH_MAX + 2 else packed
     except BadPayload:
         return packed
 

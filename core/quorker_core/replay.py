@@ -40,7 +40,7 @@ def is_keyed(place: str) -> bool:
 def has_name(place: str, name: str) -> bool:
     """Return whether `place`, the id of a step record, belongs to a call with this name, whether in
     the task's body or inside a `gather`."""
-    return _has_order(place) and _stem(place).rpartition("/")[2] == name.translate(_ESCAPES)
+    return _has_order(place) and stem_of(place).rpartition("/")[2] == name.translate(_ESCAPES)
 
 
 def _calls_in(place: str) -> Iterator[tuple[str, str]]:
@@ -67,9 +67,14 @@ def last_places(places: Sequence[str]) -> set[str]:
     return last.union(places[places.index(ordered[-1]) :] if ordered else places)
 
 
-def _stem(call: str) -> str:
+def stem_of(call: str) -> str:
     """Return the id of a call without its number, such as `charge` for `charge#2`."""
     return call.rpartition("#")[0]
+
+
+def stem_for(branch: str, name: str) -> str:
+    """Return what `stem_of` gives for the records of the calls with this name in a branch."""
+    return branch + name.translate(_ESCAPES)
 
 
 def _overtaken(recorded: Sequence[str], turns: Mapping[str, int]) -> Iterator[str]:
@@ -112,7 +117,7 @@ class Matcher:
     def _add(self, place: str, digest: bytes) -> None:
         for branch, call in _calls_in(place):
             self._recorded.setdefault(branch, []).append(call)
-            self._kinds[call] = _stem(call), digest if call == place else b""
+            self._kinds[call] = stem_of(call), digest if call == place else b""
             if branch:
                 gather, number, _ = branch.rsplit("/", 2)
                 self._branches[gather] = max(self._branches.get(gather, 0), int(number) + 1)
@@ -125,7 +130,7 @@ class Matcher:
         """Return the place (record id) for a call: that of the oldest unused record with this name
         and digest, or else a new one. A `gather` is numbered by counting and not matched with a
         record, because a `gather` that made no calls has left none."""
-        stem = branch + name.translate(_ESCAPES)
+        stem = stem_for(branch, name)
         if unused := self._unused.get((stem, digest)):
             place = unused.popleft()
         else:
@@ -179,7 +184,7 @@ class Matcher:
     def unreached_like(self, place: str) -> str:
         """Return the first record that this run has not used and that has the same branch and call
         name as the record id `place`, or ""."""
-        alike = (call for call, (stem, _) in self._kinds.items() if stem == _stem(place))
+        alike = (call for call, (stem, _) in self._kinds.items() if stem == stem_of(place))
         return next((call for call in alike if call not in self.reached), "")
 
     def is_behind(self, branch: str) -> bool:

@@ -21,13 +21,14 @@ from quorker.admin.declared_tasks import check_arguments
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
 from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
-from quorker.values.marks import marks_in, with_marks_again
+from quorker.values.marks import Marked, has_extras, marks_in, storable, with_mark
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
 from quorker.values.references import reference_in
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import FAILED, QUARANTINED, WAITING
+from quorker_core.packing import Decoded
 from quorker_transport.client.session_driver import LEVEL_HINT
 
 Position: TypeAlias = int | str
@@ -87,11 +88,6 @@ class StoredArguments:
     def _value_to_store(self, position: Position, value: object) -> object:
         if _text(value) == self._shown_texts.get(position):
             return self._values[position]
-        for mark in marks_in(self._values.get(position)):
-            raise InvalidInput(
-                f"{_name(position)} contains a {mark.classes[0]}, which would become another object if it were "
-                "edited as JSON: leave this argument as it is shown, or cancel the job and enqueue a new one"
-            )
         if position in self._inexact and isinstance(value, (str, list, dict)):
             raise _inexact_error(position)
         stand_ins = {self._shown_texts[each]: each for each in (*self._hidden, *self._inexact)}
@@ -102,7 +98,61 @@ class StoredArguments:
                     f"{_name(position)} contains {shown}, which only stands for the stored value of an "
                     "argument: leave that argument where it was, or enter the real value"
                 )
-        return value
+        return _with_marks_of(self._values.get(position), value, position)
+
+
+def _with_marks_of(stored: Decoded, edited: Decoded, position: Position) -> Decoded:
+    """Return an edited value whose objects keep the classes that they have in the stored value.
+    Raises `InvalidInput` where that would give other objects than the JSON shows."""
+    if not has_extras(stored) or _text(jsonable(stored)) == _text(edited):
+        return stored if has_extras(stored) else edited
+    if stored.__class__ is list and edited.__class__ is list:
+        return _items_with_marks(stored, edited, position)
+    if stored.__class__ not in (dict, Marked) or edited.__class__ is not dict:
+        return edited
+    entries = {key: _with_marks_of(stored.get(key), each, position) for key, each in edited.items()}
+    if not isinstance(stored, Marked):
+        return entries
+    mark, changed = (
+        stored.mark,
+        {key for key in {*stored, *edited} if stored.get(key, ()) != edited.get(key, ())},
+    )
+    # A mark has the names of fields, which may differ from their keys.
+    is_corrected = any(name in changed or name not in stored for name in mark.fields)
+    if is_corrected or stored.data != stored:
+        raise _class_error(position, mark.classes[0])
+    unset = [name for name in mark.unset if _without_case(name) not in map(_without_case, changed)]
+    return with_mark(entries, mark._replace(unset=unset))
+
+
+def _without_case(name: object) -> str:
+    """Return the same text for a field and its usual aliases, such as `pet_name` and `petName`."""
+    return str(name).replace("_", "").replace("-", "").lower()
+
+
+def _items_with_marks(stored: list[Decoded], edited: list[Decoded], position: Position) -> list[Decoded]:
+    """Items may have moved. So an unchanged item is found by its text, and a changed item takes
+    its class from the others only if all have the same class."""
+    shown: dict[str, list[Decoded]] = {}
+    for each in stored:
+        shown.setdefault(_text(jsonable(each)), []).append(each)
+    classes = sorted({mark.classes[0] for mark in marks_in(stored)})
+
+    def item(index: int, value: Decoded) -> Decoded:
+        if alike := shown.get(_text(value)):
+            return alike.pop(0) if alike[1:] else alike[0]
+        if classes[1:]:
+            raise _class_error(position, classes[0])
+        return _with_marks_of(stored[min(index, len(stored) - 1)], value, position)
+
+    return [item(index, each) for index, each in enumerate(edited)]
+
+
+def _class_error(position: Position, name: str) -> InvalidInput:
+    return InvalidInput(
+        f"{_name(position)} contains a {name}, which would become another object if it were edited as JSON: "
+        "leave this argument as it is shown, or cancel the job and enqueue a new one"
+    )
 
 
 def _by_position(args: Sequence[object], kwargs: Mapping[str, object]) -> dict[Position, object]:
@@ -169,7 +219,7 @@ def edit_job(
     # This raises if the arguments are nested too deeply.
     encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)
     call = StoredArguments(job).edited(args, kwargs)
-    packed = encode_call(*map(with_marks_again, call), bytes_max=PAYLOAD_BYTES_MAX)
+    packed = encode_call(*map(storable, call), bytes_max=PAYLOAD_BYTES_MAX)
     yield from check_arguments(job.task, *call)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")

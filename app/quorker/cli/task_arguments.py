@@ -13,13 +13,14 @@ import inspect
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from types import NoneType, SimpleNamespace
-from typing import Annotated, Final, Literal, get_args, get_origin, get_type_hints, is_typeddict
+from types import NoneType
+from typing import Annotated, Any, Final, Literal, Optional, get_args, get_origin, is_typeddict
 
 from quorker.admin.parsing import argument, exact_json
 from quorker.cli.output import print_note
+from quorker.values.annotations import annotations_of
 from quorker.values.conversion import is_convertible
-from quorker.values.hints import UNIONS, is_object, item_types, positional
+from quorker.values.hints import is_object, item_types, members, positional
 from quorker_core.errors import InvalidInput, abridged
 from quorker_core.packing import UserValue
 from quorker_core.signatures import signature_of
@@ -74,16 +75,10 @@ def _split_keywords(texts: Sequence[str]) -> dict[str, str]:
 
 
 def _annotation_of(parameter: inspect.Parameter, function: Callable[..., object]) -> object:
-    """Return the resolved annotation of one parameter. Each is resolved alone, because another may
-    name a type that only type checkers import."""
-    if parameter.annotation is parameter.empty:
+    wanted = annotations_of(function).hints.get(parameter.name, Any)
+    if wanted is Any:
         return object
-    holder = SimpleNamespace(__annotations__={"value": parameter.annotation})
-    try:
-        wanted = get_type_hints(holder, getattr(inspect.unwrap(function), "__globals__", {}))["value"]
-        return wanted | None if parameter.default is None else wanted
-    except (NameError, TypeError, AttributeError, SyntaxError):
-        return object
+    return Optional[wanted] if parameter.default is None else wanted  # noqa: UP045  # `|` refuses some types
 
 
 def _read_word(word: str, wanted: object, name: str) -> object:
@@ -142,13 +137,8 @@ def _python_container(word: str) -> object:
 def _options(wanted: object) -> list[object]:
     """Return the types that an annotation allows. Unions are flattened, and `Annotated`, `NewType`
     and type aliases are unwrapped."""
-    if get_origin(wanted) in UNIONS:
-        return [option for part in get_args(wanted) for option in _options(part)]
-    if get_origin(wanted) is Annotated:
-        return _options(get_args(wanted)[0])
-    # These attributes unwrap a `NewType` and an alias of the `type` statement.
-    inner = getattr(wanted, "__supertype__", None) or getattr(wanted, "__value__", None)
-    return _options(inner) if inner is not None else [NoneType if wanted is None else wanted]
+    options: list[Any] = members(wanted)
+    return [get_args(each)[0] if get_origin(each) is Annotated else each for each in options]
 
 
 def _fits(value: object, wanted: object) -> bool:
@@ -161,7 +151,7 @@ def _fits_option(value: UserValue, wanted: object) -> bool:
     parts, given = get_args(wanted), value.__class__
     if kind is Literal:
         return any(given is type(part) and value == part for part in parts)
-    if not inspect.isclass(kind):
+    if kind is Any or not inspect.isclass(kind):
         return True
     if kind in _SCALARS:
         return given in _SCALARS[kind]

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
+from quorker.body_scope import tell_body
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
@@ -13,14 +14,18 @@ from quorker.records import instant
 from quorker.values.aliases import Annotation
 from quorker.values.checks import checked_option
 from quorker.values.failure import Failure
-from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result, encode_result
-from quorker.values.typed_values import checked_value, primitive_value
+from quorker.values.marks import without_extras
+from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result
+from quorker.values.typed_values import checked_value, packed_value
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.steps.commands import SignalJob, StepRecord
 from quorker_core.packing import Decoded, UserValue
 from quorker_core.replay import has_name
+
+NOTE_PREFIX: Final = "note@#"
+"""Records whose name begins like this belong to no call; see `quorker.durable.notes`."""
 
 
 @record
@@ -60,7 +65,7 @@ def step_info(step: StepRecord) -> Operation[StepInfo]:
         kind=step.kind,
         state=step.state,
         tries=step.tries,
-        value=value,
+        value=without_extras(value),
         failure=failure_of(step),
         jobs=step.jobs,
         started=instant(step.started_wt),
@@ -142,7 +147,7 @@ def new_signal(job_id: str, name: str, value: object, unique: str | None) -> Sig
     """Return the command that sends a signal. Raises `InvalidInput`."""
     name = checked_option("signal(name)", name, bounds.NAME)
     key = "" if unique is None else checked_option("signal(unique)", unique, bounds.KEY)
-    packed = encode_result(primitive_value(value, f"signal {name}"), bytes_max=bounds.INT64_MAX)
+    packed = tell_body(packed_value(value, f"signal {name}", bounds.INT64_MAX), value)
     if len(packed) > PAYLOAD_BYTES_MAX:
         raise BadPayload(
             f"signal {name} has {len(packed)} bytes, at most {PAYLOAD_BYTES_MAX}: store the data elsewhere and "

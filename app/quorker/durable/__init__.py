@@ -28,7 +28,10 @@ a body.
     run         holds what the branches of one run share, and talks to the store
     key_order   replays steps with keys in their first order
     threads     follows the threads of a body, and stops a body that is stuck on one
-    digests     compares arguments
+    digests     computes the digest of arguments, in a frozen format
+    matching    finds the record of a call after defaults or conversions have changed
+    readings    gives a replay the values that an earlier release gave the body
+    notes       stores what these two must know
     loops       hides the differences between asyncio and trio
     frames      finds the line of a mistake in the user's code
     checking    replays stored jobs with new code, for `quorker job check`

@@ -7,6 +7,7 @@ import uuid
 from collections.abc import Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from copy import deepcopy
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final, NamedTuple, NoReturn, TypeVar
@@ -34,8 +35,8 @@ from quorker.tasks import AppHost
 from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
 from quorker.values.checks import Duration, checked_option, instant_ms, milliseconds
 from quorker.values.failure import RECORDED, describe, one_line
-from quorker.values.payload import decode_result, encode_result
-from quorker.values.typed_values import checked_value, is_never_stored, primitive_value
+from quorker.values.payload import decode_result
+from quorker.values.typed_values import checked_value, is_never_stored, packed_value
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
@@ -167,6 +168,10 @@ class Body:
             self._has_warned = True
             self._run.warn(f"{self.branch.line()}: {problem}")
 
+    def on_encoded(self, packed: bytes, passed: object) -> None:
+        with suppress(Exception):  # The body may change the values before it sends the call.
+            self._run.passed[packed] = deepcopy(passed)
+
     def gateway_of(self, app: AppHost) -> RecordingGateway:
         gateway = RecordingGateway(self.branch, app)
         gateway.require_own_cluster()
@@ -189,8 +194,7 @@ class Body:
 
     async def publish(self, name: str, value: object) -> None:
         # Encode the value in a replay too, so that it raises the same errors as the first run.
-        plain = primitive_value(value, f"publish({name!r})")
-        packed = encode_result(plain, bytes_max=self._run.code.value_bytes_max)
+        packed = packed_value(value, f"publish({name!r})", self._run.code.value_bytes_max)
         await self._once(published_name(name), lambda: packed, packed)
 
     async def read_once(self, name: str, operation: Operation[object]) -> Decoded:
@@ -242,7 +246,8 @@ class Body:
         record = await waits.wait(f"receive:{name}", "receive", signals=names)
         while record is not None:
             try:
-                return checked_value(decode_result(record.value), kind, "its value")
+                convert = partial(checked_value, decode_result(record.value), kind, "its value")
+                return self._run.readings.value(record.place, convert)
             except BadPayload as error:
                 current_job.log(f"signal {name} was skipped: {error}")
             # Record the next wait under a different name, so that a replay notices if new code
@@ -308,7 +313,7 @@ class Body:
         with self.branch.uninterrupted(place):
             packed = await self._run.read_file(end.result)
         try:
-            return read(end.task, decode_result(packed))
+            return self._run.readings.value(place, lambda: read(end.task, decode_result(packed)))
         except BadPayload as error:
             self._run.wrong_result(place, error)
 

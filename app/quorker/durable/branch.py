@@ -12,11 +12,12 @@ from typing import Final, NoReturn
 from quorker.body_scope import Suspended, line_of
 from quorker.durable.frames import frames_of, own_frames, raise_until_left, stop_tracing
 from quorker.durable.loops import caller, coroutine_of, running_asyncio_task
+from quorker.durable.matching import Compared
 from quorker.durable.run import BodyRun
 from quorker.durable.threads import interrupt_body
 from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 from quorker_core.jobs.commands.catalogue import Command, StepRecord
-from quorker_core.replay import keyed_place
+from quorker_core.replay import keyed_place, stem_for
 
 SWALLOWED_MAX: Final = 3
 REPEATED_MAX: Final = 1000
@@ -66,14 +67,18 @@ class Branch:
     def is_called_by_owner(self) -> bool:
         return caller(self.run.code.is_async) == self._owner
 
-    async def record(self, new: StepRecord, command: Command | None = None) -> StepRecord:
+    async def record(
+        self, new: StepRecord, command: Command | None = None, compared: Compared | None = None
+    ) -> StepRecord:
         """Return the step record of a call whose outcome the store decides, such as a wait or a
         command. If the call has no record yet, write `new`. The caller sets `new.place` to the name
         of the call, and this method replaces it with the full record id."""
-        record = self.find(place := self.reach(new.place, new.digest), new.digest)
+        digest = self.recorded_digest(new.place, compared) if compared else new.digest
+        record = self.find(place := self.reach(new.place, digest), digest)
         with self.uninterrupted(place):
             if record is None:
                 self.require_live()
+                await self.run.note(compared.new_notes() if compared else ())
                 self.run.require_room(place)
                 record = await self.run.write(new._replace(place=place), command)
             elif record.delay_ms != new.delay_ms or (new.delay_ms is None and record.due_wt != new.due_wt):
@@ -110,6 +115,12 @@ class Branch:
         if self.run.matcher.doubt:
             self.run.mismatch(self.run.matcher.doubt)
         return place
+
+    def recorded_digest(self, name: str, compared: Compared) -> bytes:
+        """Return the digest with which `reach` finds the record of a call, if it has one."""
+        if self.behind() and self.is_called_by_owner:
+            return self.run.digests.choose(stem_for(self.prefix, name), compared)
+        return compared.digest
 
     def reach_key(self, name: str, key: str) -> str:
         """Return the place (record id) of a step that is called with `step.using(key=...)`."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 from itertools import takewhile
 from typing import NoReturn
 
+from quorker.client.step_records import NOTE_PREFIX
 from quorker.durable.branch import Branch
 from quorker.durable.run import BodyRun, StepCall
 from quorker.durable.step_calls import result_of, try_step
@@ -80,7 +81,9 @@ def _enqueues_to_end(run: BodyRun, *, has_undos: bool) -> list[StepRecord]:
     if has_failed or policy == "wait":
         kept |= run.continuations  # Continuations start only after this job has ended.
     if has_failed:
-        last_commands = takewhile(lambda each: each.kind == "command", records)
+        last_commands = takewhile(
+            lambda each: each.kind == "command" or each.place.startswith(NOTE_PREFIX), records
+        )
         kept |= run.made_in_handlers.intersection(each.place for each in last_commands)
     return [each for each in records if each.children and each.place not in kept]
 

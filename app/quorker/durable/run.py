@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from contextvars import copy_context
@@ -19,10 +19,14 @@ from quorker.client.step_records import read_steps, stored_record
 from quorker.context import current_job
 from quorker.durable.key_order import KeyOrder
 from quorker.durable.loops import in_thread, start_in_background, yield_to_loop
+from quorker.durable.matching import Compared, RecordedDigests
+from quorker.durable.notes import note_record, noted_in
+from quorker.durable.readings import NOTE_NAME, Readings
 from quorker.durable.threads import ThreadWork, wait_for_threads
 from quorker.options import DurableOptions
 from quorker.steps import AnyStep
 from quorker.values.aliases import Args, Kwargs, UserFunction
+from quorker.values.earlier_releases import Release
 from quorker.values.failure import RECORDED, Failure
 from quorker.values.folders import LARGE_BYTES_MAX
 from quorker.values.printable import printable
@@ -100,7 +104,8 @@ class StepCall(NamedTuple):
 
     step: AnyStep
     place: str
-    digest: bytes
+    digest: bytes  # that of the call's record, if it has one
+    compared: Compared
     id: str
     args: Args
     kwargs: Kwargs
@@ -127,6 +132,9 @@ class BodyRun:
         self.waits: list[str] = []  # the names of the records that suspended branches wait for
         self.alarms: list[str] = []  # the record ids of timers that must also wake the job
         self.deadline_wt = 0
+        self.passed: dict[bytes, UserValue] = {}  # the values that the body has encoded, by their bytes
+        self.has_mismatch = False
+        self.may_replay_again = False  # A mismatch is not final yet; see `readings.py`.
         self.interrupted = ""  # says which call the body has cancelled
         self.running_steps = 0
         # Maps the coroutine of each async step call to the file and line of that call.
@@ -165,13 +173,24 @@ class BodyRun:
             ):
                 self._seen_wt = await self.read(_previous_start_wt(self.grant.job_id))
 
-    def start_from(self, records: Iterable[StepRecord]) -> None:
-        """Prepare a replay of these records."""
+    def start_from(self, records: Iterable[StepRecord], release: Release = "") -> None:
+        """Prepare a replay of these records, which converts values as `release` did."""
         self.records = {record.place: record for record in records}
         stored = self.records.values()
         self.matcher = Matcher(self.records, {record.place: record.digest for record in stored})
+        self.digests = RecordedDigests(stored)
+        self.noted = noted_in(stored)
+        self.readings = Readings(stored, release)
         self.key_order = KeyOrder(stored, is_async=self.code.is_async)
         self._bytes = sum([record.size for record in stored])
+
+    def start_again(self, release: Release) -> None:
+        """Forget a replay that has ended, and prepare another one."""
+        self.report, self.has_mismatch, self.interrupted = None, False, ""
+        for each in (self.waits, self.changed, self.to_undo, self.made_in_handlers, self.continuations):
+            each.clear()
+        self.step_coroutines.clear()
+        self.start_from(self.records.values(), release)
 
     def has_continued_after(self, record: StepRecord) -> bool:
         """Return whether an earlier run of the body has most likely seen the outcome in this step
@@ -207,6 +226,9 @@ class BodyRun:
         """Write a step record, and return the record as the store has saved it. Any error ends the
         run: the body must not see the error, because a replay would not see it either."""
         assert self.gateway is not None
+        if self.readings.release and not self.readings.is_noted and not self.closing:
+            self.readings.is_noted = True
+            await self.note([(NOTE_NAME, self.readings.release)])
         request = SubmitOne(WriteStep(self.grant.job_id, self.grant.token, record, command))
         try:
             is_cancelled, row = (
@@ -223,6 +245,15 @@ class BodyRun:
         self._bytes += stored.size - (before.size if before else 0)
         self.records[record.place] = stored
         return stored
+
+    async def note(self, pairs: Sequence[tuple[str, str]]) -> None:
+        """Write a note for later replays, unless it is empty."""
+        if pairs:
+            record = note_record(pairs)
+            self.require_room(record.place)
+            await self.write(record)
+            for name, value in pairs:
+                self.noted.setdefault(name, set()).add(value)
 
     @property
     def is_crowded(self) -> bool:
@@ -341,6 +372,7 @@ class BodyRun:
             job.journal.log(problem)
 
     def mismatch(self, problem: str) -> NoReturn:
+        self.has_mismatch |= self.report is None
         self.quarantine(
             f"{problem}. Move what can vary into steps, or guard changed code with current_job.version"
         )
@@ -360,9 +392,13 @@ class BodyRun:
                 self.grant.task,
                 reason,
             )
-        elif self.report is None and self.gateway is not None:
-            logger.error("job %s (%s) is quarantined: %s", self.grant.job_id, self.grant.task, reason)
+        elif self.report is None and not (self.has_mismatch and self.may_replay_again):
+            self.log_quarantine(reason)
         self.end("quarantine", reason=reason)
+
+    def log_quarantine(self, reason: str) -> None:
+        if self.gateway is not None:
+            logger.error("job %s (%s) is quarantined: %s", self.grant.job_id, self.grant.task, reason)
 
     def _release(self, reason: str) -> NoReturn:
         if self.gateway is None:

@@ -25,9 +25,10 @@ from quorker.body_scope import (
 )
 from quorker.client.step_records import failure_of
 from quorker.durable.branch import Branch
-from quorker.durable.digests import SCALARS, call_digest
+from quorker.durable.digests import SCALARS, Digester
 from quorker.durable.key_order import KeyOrder
 from quorker.durable.loops import running_asyncio_task
+from quorker.durable.matching import Compared
 from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
 from quorker.retry import chosen_delay_ms, may_retry
@@ -49,9 +50,13 @@ logger = logging.getLogger("quorker.worker")
 
 async def call_step(branch: Branch, step: AnyStep, key: str, args: Args, kwargs: Kwargs) -> object:
     """Return the result of a step, from its record or by running it. Raises `StepFailed`."""
-    run, digest = branch.run, _checked_digest(branch, step, args, kwargs)
-    place = branch.reach_key(step.name, key) if key else branch.reach(step.name, digest)
-    call = StepCall(step, place, digest, run.step_id(place), args, kwargs)
+    run, compared = branch.run, _checked_call(branch, step, args, kwargs)
+    if key:
+        record = run.records.get(place := branch.reach_key(step.name, key))
+        digest = record.digest if record and compared.has_digest(record.digest) else b""
+    else:
+        place = branch.reach(step.name, digest := branch.recorded_digest(step.name, compared))
+    call = StepCall(step, place, digest, compared, run.step_id(place), args, kwargs)
     if step.undo is not None and run.only_replays:
         run.to_undo.append(_copied(call))
     if key:
@@ -67,6 +72,8 @@ async def _result(branch: Branch, call: StepCall, order: KeyOrder | None = None)
     record = branch.find(call.place, call.digest)
     while record is None or record.state == "due":
         branch.require_live()
+        if record is None:
+            await branch.run.note(call.compared.new_notes())
         record = await try_step(branch.run, call, record, order)
     if not is_keyed(call.place):
         await branch.run.let_others_run()
@@ -91,11 +98,15 @@ async def _result_in_turn(branch: Branch, call: StepCall) -> object:
         order.leave(place)
 
 
-def _checked_digest(branch: Branch, step: AnyStep, args: Args, kwargs: Kwargs) -> bytes:
-    """Return the digest of a call. Refuse a call that could not be recorded or undone."""
+def call_digest(step: AnyStep, args: Args, kwargs: Kwargs, digester: Digester) -> bytes:
+    return digester.call(step.name, step.signature, args, kwargs)
+
+
+def _checked_call(branch: Branch, step: AnyStep, args: Args, kwargs: Kwargs) -> Compared:
+    """Return what a replay compares of a call. Refuse a call that cannot be recorded or undone."""
     try:
         require_storable_result(step.function)
-        digest = call_digest(step.signature, args, kwargs)
+        compared = Compared(branch.run.noted, partial(call_digest, step, args, kwargs))
     except (BadPayload, TypeError) as error:
         branch.misuse(f"step {step.name} cannot be called like this: {error}")
     if step.undo is not None:
@@ -108,7 +119,7 @@ def _checked_digest(branch: Branch, step: AnyStep, args: Args, kwargs: Kwargs) -
                 f"{step.undo.name} cannot undo step {step.name}: {error}. Give an undo the parameters of its "
                 f"step, and one more named `{RESULT}` if it needs the result"
             )
-    return digest
+    return compared
 
 
 def _copied(call: StepCall) -> StepCall:
@@ -127,7 +138,9 @@ async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> objec
         raise recorded(error)
     value = await branch.run.read_file(record.value) if record.value[:1] == MARK else record.value
     try:
-        return typed_result(call.step.function, decode_result(value))
+        return branch.run.readings.value(
+            call.place, lambda: typed_result(call.step.function, decode_result(value))
+        )
     except BadPayload as error:
         branch.run.wrong_result(call.place, error)
 
@@ -150,6 +163,8 @@ async def try_step(
         else:
             value = outcome if len(outcome) <= CROWDED_VALUE_BYTES else await run.fitted(outcome)
             record = _new_record(call, "done", value, tries, began)
+        if before is not None:  # The notes of the job explain the digest of the first try.
+            record = record._replace(digest=before.digest)
         if order is None or not run.code.is_async or record.state == "waiting":
             return await run.write(record)
         async with order.writing(call.place):
@@ -208,7 +223,7 @@ def _failed_record(call: StepCall, failure: Failure, tries: int, began: float) -
 def _new_record(call: StepCall, state: StepState, value: bytes, tries: int, began: float) -> StepRecord:
     return StepRecord(
         call.place,
-        digest=call.digest,
+        digest=call.compared.digest,
         state=state,
         value=value,
         tries=tries,

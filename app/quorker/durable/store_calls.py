@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import NoReturn
+from functools import cache, partial
+from typing import Final, Literal, NoReturn, TypeAlias
 
 from quorker.body_scope import current_body, run_now
 from quorker.client.gateway import Request, SubmitOne
@@ -14,11 +15,13 @@ from quorker.client.large_values import store_arguments
 from quorker.client.lock_requests import GrantedLock
 from quorker.client.operations import Operation
 from quorker.durable.branch import Branch
-from quorker.durable.digests import call_digest, digest_of
+from quorker.durable.digests import Digester
+from quorker.durable.matching import Compared, View
 from quorker.durable.run import recorded
 from quorker.errors import BadPayload
 from quorker.tasks import AppHost
-from quorker.values.aliases import CoroutineOf
+from quorker.values.aliases import Args, CoroutineOf, Kwargs
+from quorker.values.earlier_releases import Release, reading_as
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import Rejected
@@ -34,6 +37,11 @@ from quorker_core.jobs.commands.catalogue import (
     StepRecord,
 )
 from quorker_core.packing import Decoded
+
+Form: TypeAlias = Release | Literal["passed", "data"]
+"""The form of a child's arguments: as a release converts them, as the body passed them, or as they
+are stored."""
+_STORED: Final = "0.4.0"
 
 
 def enqueue_name(jobs: Sequence[NewJob]) -> str:
@@ -104,7 +112,7 @@ class RecordingGateway:
         if isinstance(command, EnqueueUnique | EnqueueBatch) and self._branch.is_live and run.gateway:
             with self._branch.uninterrupted(name):
                 command = await run.read(_with_stored_arguments(command))
-        record = await self._branch.record(StepRecord(name, "command", digest_of(compared)), command)
+        record = await self._branch.record(StepRecord(name, "command", compared.digest), command, compared)
         if run.closing and isinstance(command, EnqueueUnique | EnqueueBatch):
             self._note_purpose(record.place, command.jobs)
         is_refused, *reply = decode_result(record.value)
@@ -122,29 +130,60 @@ class RecordingGateway:
         if all(job.parent_id == run.grant.job_id for job in jobs):
             run.continuations.add(place)
 
-    def _describe(self, command: Command) -> tuple[str, object]:
-        """Return the name under which a command is recorded, and the data that a replay compares.
-        The data leaves out the options of jobs, so that new code may change them."""
+    def _describe(self, command: Command) -> tuple[str, Compared]:
+        """Return the name under which a command is recorded, and what a replay compares. That
+        leaves out the options of jobs, so that new code may change them."""
+        run = self._branch.run
         match command:
             case EnqueueUnique(jobs=jobs):
-                return enqueue_name(jobs), [*map(self._call_of, jobs)]
+                return enqueue_name(jobs), self._compared(jobs, [])
             case EnqueueBatch(jobs=jobs, callbacks=callbacks):
-                return enqueue_name(jobs + callbacks), [len(jobs), *map(self._call_of, jobs + callbacks)]
+                return enqueue_name(jobs + callbacks), self._compared(jobs + callbacks, [len(jobs)])
             case SignalJob():
-                return f"signal:{command.name}", (command.job_id, decode_result(command.value))
+                data = decode_result(command.value)
+                passed = _view_of((command.job_id, run.passed.get(command.value, data)))
+                return f"signal:{command.name}", Compared(run.noted, _view_of((command.job_id, data)), passed)
             case CancelJob():
-                return "cancel", command.job_id
+                return "cancel", Compared(run.noted, _view_of(command.job_id))
             case CancelBatch():
-                return "cancel batch", command.batch_id
+                return "cancel batch", Compared(run.noted, _view_of(command.batch_id))
             case _:
                 return self._refuse()
 
-    def _call_of(self, job: NewJob) -> tuple[str, object]:
-        """Return the task and arguments of a job, for a replay to compare. The arguments are
-        decoded, because their bytes depend on the order of sets, which differs between
-        processes."""
-        call = decode_call(job.args)
-        if (task := self._app.tasks.get(job.task)) is not None:
-            with suppress(BadPayload):
-                return job.task, call_digest(task.signature, *typed_arguments(task.function, *call))
-        return job.task, call
+    def _compared(self, jobs: Sequence[NewJob], head: Sequence[object]) -> Compared:
+        @cache
+        def calls(form: Form) -> list[Callable[[Digester], object]]:
+            return [self._call_of(job, form) for job in jobs]
+
+        def view(form: Form, digester: Digester) -> bytes:
+            return digester.digest([*head, *[call(digester) for call in calls(form)]])
+
+        run = self._branch.run
+        if not any(job.args in run.passed for job in jobs):  # Nothing is converted.
+            return Compared(run.noted, partial(view, _STORED), None, [partial(view, "data")])
+        others = [partial(view, "0.3.0"), partial(view, "data")]
+        return Compared(run.noted, partial(view, _STORED), partial(view, "passed"), others)
+
+    def _call_of(self, job: NewJob, form: Form) -> Callable[[Digester], object]:
+        """Return a function that gives the task and arguments of a job, for a replay to compare.
+        The arguments are decoded, because their bytes depend on the order of sets, which differs
+        between processes."""
+        data, task = decode_call(job.args), self._app.tasks.get(job.task)
+        call: tuple[Args, Kwargs] | None = None
+        if form == "passed":
+            call = self._branch.run.passed.get(job.args, data)
+        elif form != "data" and task is not None:
+            with suppress(BadPayload), reading_as(form):
+                call = typed_arguments(task.function, *data)
+
+        def described(digester: Digester) -> object:
+            if task is not None and call is not None:
+                with suppress(BadPayload):
+                    return job.task, digester.call(job.task, task.signature, *call)
+            return job.task, data
+
+        return described
+
+
+def _view_of(value: object) -> View:
+    return lambda digester: digester.digest(value)

@@ -1,70 +1,80 @@
-"""Converts objects to primitive data, and primitive data to the type of an annotation.
+"""Converts primitive data to the type of an annotation.
 
-msgspec and pydantic do the work. This module adds what they leave open: the choice among the
-members of a union that are stored alike, and the `Mark` of an object that needs one.
+The libraries do the work (`objects.py`). This module adds what they leave open: the choice among
+the members of a union that are stored alike, and what the marks in the data say (`marks.py`).
 """
 
 from __future__ import annotations
 
-import logging
-from collections.abc import Sequence
+import inspect
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from functools import lru_cache
-from typing import Any, Final, Literal
+from datetime import datetime
+from typing import Any, Final
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation, UserFunction
+from quorker.values.annotations import resolved
+from quorker.values.differences import difference, warn_once, without_warnings
 from quorker.values.hints import (
-    URL_MARK,
     content_types,
+    field_places,
     fields_of,
+    is_model,
     is_object,
     is_record,
+    is_root_model,
+    is_text_class,
     leaves,
     members,
     object_classes,
+    private_fields_of,
     split,
     type_name,
     with_fields,
     with_tuples,
 )
-from quorker.values.marks import Marked, marks_in, named_class
-from quorker_core.errors import ConfigurationError
+from quorker.values.marks import (
+    Marked,
+    Zoned,
+    has_extras,
+    loaded_class,
+    marks_in,
+    named_class,
+    without_extras,
+)
+from quorker.values.objects import assembled, from_data, from_field_data, in_zone, is_secret
 from quorker_core.packing import Decoded, UserValue
 
-logger = logging.getLogger("quorker.tasks")
 _COLLECTIONS: Final[dict[type, UserFunction]] = {tuple: tuple, set: set, frozenset: frozenset}
-
-
-def to_data(
-    value: UserValue, wanted: Annotation, where: str, order: Literal["deterministic"] | None = None
-) -> Decoded:
-    """Return the primitive data of a value. Raises `BadPayload`."""
-    try:
-        to_builtins = _msgspec(where, wanted).to_builtins
-        return to_builtins(value, builtin_types=(bytes,), enc_hook=_dumped, order=order)
-    except (TypeError, ValueError, RecursionError) as error:
-        raise BadPayload(f"{where}: {type(value).__name__} is not encodable: {error}") from None
+_PRIMITIVE_MODULES: Final = frozenset({"builtins", "types", "typing", "collections.abc"})
 
 
 def to_type(data: Decoded, wanted: Annotation, where: str) -> UserValue:
     """Return decoded data as a value of this type. Raises `BadPayload`."""
     if data is None:
         return None
-    if data.__class__ is Marked:
+    wanted = resolved(wanted)
+    if data.__class__ is Marked and not is_secret(data):
         return _to_marked_class(data, wanted, where)
-    if next(marks_in(data), None) is not None and (choices := _containers_for(data, wanted)):
-        return (
-            _to_one_of(data, wanted, where, choices)
-            if len(choices) > 1
-            else _by_parts(data, choices[0], where)
-        )
+    if not has_extras(data):
+        return _converted(data, wanted, where)
+    if choices := [each for each in members(wanted) if _is_container_for(data, each)]:
+        return _to_one_of(data, wanted, where, choices) if choices[1:] else _by_parts(data, choices[0], where)
+    if data.__class__ is Zoned and datetime in object_classes(wanted):
+        wanted = object_classes(wanted)[datetime]
+    return _settled(_converted(data, wanted, where), data, wanted, where)
+
+
+def _converted(data: Decoded, wanted: Annotation, where: str) -> UserValue:
     try:
-        return _msgspec(where, wanted).convert(data, wanted, builtin_types=(bytes,), dec_hook=_validated)
-    except TypeError as error:  # msgspec refuses unions whose members are stored alike
-        if len(choices := members(wanted)) > 1:
+        return from_data(data, wanted, where)
+    except (TypeError, NameError) as error:  # msgspec refuses unions whose members are stored alike
+        if (choices := members(wanted))[1:]:
             return _to_one_of(data, wanted, where, choices)
-        return _by_parts(data, choices[0], where, error)
+        return (
+            _by_parts(data, wanted, where, error) if choices == [wanted] else to_type(data, choices[0], where)
+        )
     except ValueError as error:
         names_value = not isinstance(data, (str, int, float)) or repr(data) in str(error)
         got = "" if names_value else f": {data!r:.100}"
@@ -74,19 +84,58 @@ def to_type(data: Decoded, wanted: Annotation, where: str) -> UserValue:
 def to_field(data: Decoded, hint: Annotation, where: str) -> UserValue:
     """Convert the stored data of a field to the field's type, `hint`. If that type is primitive,
     the data is not checked, because a validator may have given the field another type."""
-    has_objects = any(is_object(leaf) for each in members(hint) for leaf in leaves(each))
-    return to_type(data, hint, where) if has_objects else with_tuples(data, hint)
+    classes = [leaf for leaf in leaves(hint) if inspect.isclass(leaf)]
+    if any(map(is_object, classes)):
+        return to_type(data, hint, where)
+    if any(each.__module__ not in _PRIMITIVE_MODULES for each in classes):
+        with suppress(BadPayload):
+            return to_type(data, hint, where)
+        with suppress(Exception):  # Validators may raise anything.
+            return from_field_data(data, hint)
+    return with_tuples(without_extras(data), hint)
+
+
+def to_type_where_it_fits(data: Decoded, wanted: Annotation, where: str) -> UserValue:
+    """Like `to_type`, but primitive parts of the data are not checked, and no key is dropped."""
+    choices = [each for each in members(wanted) if _is_container_for(data, each)]
+    if (
+        data.__class__ is dict
+        and len(choices) == 1
+        and not split(choices[0])[1]
+        and not object_classes(wanted)
+    ):
+        hints = zip(data.items(), content_types(choices[0], data) or (), strict=True)
+        return {key: to_type_where_it_fits(each, hint, f"{where}[{key!r}]") for (key, each), hint in hints}
+    if data.__class__ is list and len(choices) == 1 and split(choices[0])[0] not in _COLLECTIONS:
+        hint = split(choices[0])[1][-1]
+        return [to_type_where_it_fits(each, hint, f"{where}[{index}]") for index, each in enumerate(data)]
+    return to_field(data, wanted, where)
 
 
 # ---------------------------------------- unions
 
 
 def _to_one_of(data: Decoded, wanted: Annotation, where: str, choices: Sequence[Annotation]) -> UserValue:
-    """Convert the data to the type in a union that fits it best."""
-    for part in sorted(choices, key=lambda part: _misfit(data, part)):
+    """Convert the data to the type in a union that fits it best. Warn if another fits as well."""
+    ranked = sorted([(_misfit(data, part), index) for index, part in enumerate(choices)])
+    for position, (misfit, index) in enumerate(ranked):
         with suppress(BadPayload):
-            return to_type(data, part, where)
+            value = to_type(data, choices[index], where)
+            equal = [choices[other] for rank, other in ranked[position + 1 :] if rank == misfit and rank[1]]
+            if rival := next((each for each in equal if _gives_other_value(data, each, value)), None):
+                warn_once(
+                    f"a value that does not name its class fits {type_name(choices[index])} and "
+                    f"{type_name(rival)}, and arrives as the first of them: give these classes different "
+                    f"fields or values"
+                )
+            return value
     raise BadPayload(f"{where} is no {type_name(wanted)}")
+
+
+def _gives_other_value(data: Decoded, wanted: Annotation, value: UserValue) -> bool:
+    with suppress(Exception), without_warnings():  # Validators may raise anything.
+        return bool(difference(value, to_type(data, wanted, ""), ""))
+    return False
 
 
 def _misfit(data: Decoded, part: Annotation) -> tuple[int, bool, int, int]:
@@ -94,17 +143,16 @@ def _misfit(data: Decoded, part: Annotation) -> tuple[int, bool, int, int]:
     best type matches the class names stored with the data (`Mark`). Among equals, prefer a type
     that needs no conversion, such as `str` in `UUID | str`, then the class that drops the fewest
     keys, and then the class that needs the fewest defaults."""
-    classes = [leaf for leaf in leaves(part) if is_object(leaf)]
-    unknown_marks = sum(named_class(mark, classes) is None for mark in marks_in(data))
+    classes = [leaf for leaf in leaves(part) if is_object(leaf) or is_text_class(leaf)]
     if data.__class__ is not dict or split(part)[0] not in classes or not is_record(split(part)[0]):
-        return unknown_marks, bool(classes), 0, 0
+        return sum(named_class(mark, classes) is None for mark in marks_in(data)), bool(classes), 0, 0
     fields = fields_of(part)
     dropped = data.keys() - {name for each in fields for name in (each.key, each.name)}
     missing = [each for each in fields if each.key not in data and each.name not in data]
-    return unknown_marks, True, len(dropped), len(missing)
+    return 0, True, len(dropped), len(missing)
 
 
-def rivals(data: Decoded, wanted: Annotation) -> list[Annotation]:
+def _rivals(data: Decoded, wanted: Annotation) -> list[Annotation]:
     """Return the classes of a union that tie as the best fit for data that does not name its
     class."""
     fitting = [each for each in members(wanted) if is_convertible(data, each)]
@@ -114,17 +162,16 @@ def rivals(data: Decoded, wanted: Annotation) -> list[Annotation]:
 
 def is_convertible(data: Decoded, wanted: Annotation) -> bool:
     """Return whether primitive data can be made an object of this type."""
-    try:
+    with suppress(BadPayload), without_warnings():
         return to_type(data, wanted, "the value") is not None
-    except BadPayload:
-        return False
+    return False
 
 
 # ---------------------------------------- containers and records that msgspec cannot convert whole
 
 
-def _containers_for(data: Decoded, wanted: Annotation) -> list[Annotation]:
-    return [each for each in members(wanted) if content_types(each, data) is not None]
+def _is_container_for(data: Decoded, wanted: Annotation) -> bool:
+    return data.__class__ in (list, dict) and content_types(wanted, data) is not None
 
 
 def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception | None = None) -> UserValue:
@@ -139,12 +186,7 @@ def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception 
             }
         items = [to_type(each, types[index], f"{where}[{index}]") for index, each in enumerate(data)]
         return _COLLECTIONS.get(kind, list)(items)
-    if (
-        data.__class__ in (list, dict)
-        and is_object(kind)
-        and is_record(kind)
-        and not hasattr(kind, "model_validate")
-    ):
+    if data.__class__ in (list, dict) and is_object(kind) and is_record(kind) and not is_model(kind):
         return _by_fields(data, wanted, where)
     raise BadPayload(f"{where} cannot be made a {type_name(wanted)}: {refusal}") from refusal
 
@@ -168,65 +210,131 @@ def _by_fields(data: Decoded, wanted: Annotation, where: str) -> UserValue:
 
 
 def _to_marked_class(marked: Marked, wanted: Annotation, where: str) -> UserValue:
-    declared, (sent, *_) = object_classes(wanted), marked.mark.classes
+    declared, sent = object_classes(wanted), marked.mark.classes[0]
     kind = named_class(marked.mark, list(declared))
-    if kind is None and len(equal := rivals(marked.data, wanted)) > 1:
-        raise BadPayload(
-            f"{where} was sent as {sent}, which {wanted} does not name, and its data fits "
-            f"{' and '.join(map(type_name, equal))}: keep the name of the class while jobs are waiting"
-        )
-    if kind is not None and not sent.endswith(f":{kind.__qualname__}"):
+    if kind is None:
+        value = _to_unnamed_class(marked, wanted, where)
+    elif marked.mark.is_assembled:
+        value = _assembled(marked, declared.get(kind, kind), where)
+    else:
+        value = _converted(marked.data, declared.get(kind, kind), where)
+    if kind is not None and not sent.endswith(f":{kind.__qualname__}") and loaded_class(sent) is not kind:
         warn_once(
-            f"a {sent} arrives as its base class {kind.__qualname__}: import its module in this process too"
+            f"a {sent} arrives as its base class {kind.__qualname__}: import its module in this process "
+            f"too, and if the class was renamed, keep its old name as an alias"
         )
-    target = wanted if kind is None else declared.get(kind, kind)
-    value = to_type(marked.data, target, where)
-    if not is_record(value.__class__):
+    return _with_mark_applied(value, marked, wanted, where)
+
+
+def _to_unnamed_class(marked: Marked, wanted: Annotation, where: str) -> UserValue:
+    """Convert the data of a class that the annotation does not name. That is right if the class was
+    renamed, and wrong if the annotation now stands for something else."""
+    mark, sent = marked.mark, marked.mark.classes[0]
+    problem = f"{where} was sent as {sent}, which {wanted} does not name"
+    if len(equal := _rivals(marked.data, wanted)) > 1:
+        raise BadPayload(
+            f"{problem}, and its data fits {' and '.join(map(type_name, equal))}: keep the name of the class "
+            f"while jobs are waiting"
+        )
+    value = to_type(marked.data, wanted, where)
+    kind, original = value.__class__, loaded_class(sent)
+    if not is_object(kind):
         return value
-    known = [
-        each
-        for each in fields_of(declared.get(value.__class__, value.__class__))
-        if each.name in marked.mark.fields
-    ]
-    return with_fields(
-        value,
-        {
-            each.name: to_field(marked.mark.fields[each.name], each.hint, f"{where}.{each.name}")
-            for each in known
-        },
+    is_other = kind.__qualname__ in mark.others or (original is not None and not issubclass(kind, original))
+    if is_other and not mark.is_loose:
+        raise BadPayload(
+            f"{problem}, and it would become a {kind.__qualname__}: keep the class in the annotation while "
+            f"jobs are waiting"
+        )
+    warn_once(
+        f"a {sent} arrives as {kind.__qualname__}: if the class was renamed, keep its old name as an alias "
+        f"while jobs are waiting"
     )
+    return value
 
 
-@lru_cache(1024)
-def warn_once(message: str) -> None:
-    logger.warning("%s", message)
-
-
-# ---------------------------------------- the libraries
-
-
-def _dumped(value: UserValue) -> UserValue:
-    """Return the primitive data of a pydantic model or URL; msgspec converts all other objects."""
-    if hasattr(value, "model_dump"):
-        return value.model_dump(by_alias=True, round_trip=True)
-    if hasattr(value, URL_MARK):
-        return str(value)
-    raise TypeError(f"{type(value).__name__} is no dataclass, attrs or pydantic object")
-
-
-def _validated(wanted: Annotation, value: UserValue) -> UserValue:
-    if hasattr(wanted, "model_validate"):
-        return wanted.model_validate(value)
-    if hasattr(wanted, URL_MARK):
-        return wanted(value)
-    raise TypeError(f"nothing makes a {type_name(wanted)} of plain data")
-
-
-def _msgspec(where: str, wanted: Annotation) -> Any:
+def _assembled(marked: Marked, wanted: Annotation, where: str) -> UserValue:
+    fields, data = fields_of(wanted), dict(marked)
+    stored = {each.name: data.pop(each.key) for each in fields if each.key in data} | dict(marked.mark.fields)
     try:
-        import msgspec  # Apps that pass only primitive data need not install it.
-    except ImportError:
-        raise ConfigurationError(
-            f"{where} is a {type_name(wanted)}: objects need `pip install 'quorker[typed]'`"
-        ) from None
-    return msgspec
+        return assembled(wanted, _field_values(stored, wanted, where), without_extras(data))
+    except TypeError as error:
+        raise BadPayload(f"{where} is no {type_name(wanted)}: {error}") from error
+
+
+def _field_values(stored: Mapping[str, Decoded], wanted: Annotation, where: str) -> dict[str, UserValue]:
+    fields = [each for each in (*fields_of(wanted), *private_fields_of(wanted)) if each.name in stored]
+    return {each.name: to_field(stored[each.name], each.hint, f"{where}.{each.name}") for each in fields}
+
+
+def _with_mark_applied(value: UserValue, marked: Marked, wanted: Annotation, where: str) -> UserValue:
+    kind, mark = value.__class__, marked.mark
+    if not is_record(kind):
+        return value
+    own = object_classes(wanted).get(kind, kind)
+    if not mark.is_assembled and has_extras(marked.data):
+        value = _with_settled_fields(value, marked.data, own, where, mark.fields)
+    corrections = (
+        _field_values({**mark.fields, **mark.private}, own, where) if mark.fields or mark.private else {}
+    )
+    if is_model(kind):
+        value.model_fields_set.update(corrections)
+        value.model_fields_set.difference_update(mark.unset)
+    return with_fields(value, corrections) if corrections else value
+
+
+def _settled(value: UserValue, data: Decoded, wanted: Annotation, where: str) -> UserValue:
+    """Apply the marks and zones of the data to the value that a library made of it. Objects are
+    changed in place where possible, because the constructor of their owner has seen them."""
+    kind = value.__class__
+    if not has_extras(data) or is_secret(data):
+        return value
+    if data.__class__ is Zoned:
+        return _in_zone(value, data.zone) if kind is datetime else value
+    if data.__class__ is Marked:
+        if not (declared := object_classes(wanted)):
+            return value
+        is_right = named_class(data.mark, list(declared)) is kind
+        return _with_mark_applied(value, data, wanted, where) if is_right else to_type(data, wanted, where)
+    if is_record(kind):
+        return _with_settled_fields(value, data, object_classes(wanted).get(kind, kind), where, {})
+    choices = [each for each in members(wanted) if _is_container_for(data, each)]
+    if not choices or kind not in (list, dict, *_COLLECTIONS) or len(value) != len(data):
+        return value
+    if choices[1:] or kind in (set, frozenset):
+        return to_type(data, wanted, where)
+    hints = content_types(choices[0], data) or []
+    if kind is dict:
+        items = zip([*value], data.values(), hints, strict=True)
+        value.update({key: _settled(value[key], each, hint, where) for key, each, hint in items})
+        return value
+    settled = [_settled(*each, where) for each in zip(value, data, hints, strict=True)]
+    if kind is list:
+        value[:] = settled
+    return value if kind is list else tuple(settled)
+
+
+def _with_settled_fields(
+    record: UserValue, data: Decoded, wanted: Annotation, where: str, corrected: Mapping[str, object]
+) -> UserValue:
+    parts = (
+        [(fields_of(wanted)[0], data)]
+        if is_root_model(record.__class__)
+        else [(field, data[place]) for field, place in field_places(wanted, data)]
+    )
+    settled = {
+        field.name: _settled(getattr(record, field.name, None), part, field.hint, f"{where}.{field.name}")
+        for field, part in parts
+        if field.name not in corrected and has_extras(part)
+    }
+    return with_fields(record, settled)
+
+
+def _in_zone(moment: datetime, zone: str) -> datetime:
+    try:
+        return in_zone(moment, zone) if moment.tzinfo else moment
+    except LookupError:
+        warn_once(
+            f"a datetime in {zone!r:.100} arrives with a fixed offset: `pip install tzdata` adds this zone"
+        )
+        return moment

@@ -1,4 +1,4 @@
-"""Reads type annotations, and the fields of the classes that they name."""
+"""Takes evaluated annotations apart, and lists the fields of the classes that they name."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from datetime import date, time, timedelta
 from enum import Enum
 from functools import lru_cache
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
 
 from quorker.values.aliases import Annotation
+from quorker.values.annotations import annotations_of, filled, resolved
 from quorker_core.packing import Decoded, UserValue
 
 UNIONS: Final = (Union, UnionType)
@@ -25,6 +26,7 @@ _RECORD_ATTRIBUTES: Final = (
     "_fields",  # named tuples
 )
 _CLASSES_MAX: Final = 4096
+_LEAVES_MAX: Final = 1000  # A generic alias can grow without end.
 
 
 def is_object(leaf: Annotation) -> bool:
@@ -45,28 +47,52 @@ def _is_record(kind: Annotation) -> bool:
     return dataclasses.is_dataclass(kind) or any(hasattr(kind, name) for name in _RECORD_ATTRIBUTES)
 
 
+def is_model(kind: Annotation) -> bool:
+    """Return whether this is the class of a pydantic model."""
+    return hasattr(kind, "model_validate") and hasattr(kind, "model_fields_set")
+
+
+def is_root_model(kind: Annotation) -> bool:
+    return is_model(kind) and issubclass(kind, sys.modules["pydantic"].RootModel)
+
+
+def is_text_class(kind: Annotation) -> bool:
+    """Return whether this is a class of paths or IP addresses, which fields store as text."""
+    return inspect.isclass(kind) and kind.__module__.partition(".")[0] in ("pathlib", "ipaddress")
+
+
 def leaves(hint: Annotation) -> Generator[Annotation]:
-    """Yield the types that an annotation consists of."""
-    kind, parts = split(hint)
-    yield kind
-    for part in parts:
-        yield from leaves(part)
+    """Yield the types that an annotation consists of, also those inside aliases and TypedDicts."""
+    waiting = [hint]
+    for each in waiting:
+        kind, parts = split(each)
+        yield kind
+        if hasattr(kind, "__required_keys__"):
+            parts = (*parts, *annotations_of(kind).hints.values())
+        waiting += [part for part in parts if part not in waiting][: _LEAVES_MAX - len(waiting)]
 
 
 def split(wanted: Any) -> tuple[Annotation, tuple[Annotation, ...]]:
-    """Split an annotation into its class and type arguments: `list[int]` gives `list, (int,)`."""
-    if get_origin(wanted) is Annotated:
-        wanted = get_args(wanted)[0]
-    return get_origin(wanted) or wanted, get_args(wanted)
+    """Split an annotation into its class and type arguments: `list[int]` gives `list, (int,)`.
+    Aliases are resolved."""
+    if type(wanted) is type:
+        return wanted, ()
+    wanted = resolved(wanted)
+    origin = get_origin(wanted)
+    return split(get_args(wanted)[0]) if origin is Annotated else (origin or wanted, get_args(wanted))
 
 
-def members(wanted: Annotation) -> list[Annotation]:
+def members(wanted: Any) -> list[Annotation]:
     """Return the members of a union, or else the annotation itself. Aliases are resolved."""
     kind, parts = split(wanted)
     if kind in UNIONS:
         return [each for part in parts for each in members(part)]
-    if type(kind).__name__ in ("NewType", "TypeAliasType") and not parts:
-        return members(getattr(kind, "__supertype__", None) or kind.__value__)
+    wanted = resolved(wanted)
+    origin: Any = get_origin(wanted)
+    if origin is Annotated:
+        written, *metadata = get_args(wanted)
+        if (inner := resolved(written)) is not written:
+            return members(Annotated[inner, *metadata])
     return [wanted]
 
 
@@ -94,10 +120,18 @@ def content_types(wanted: Annotation, container: UserValue) -> list[Annotation] 
     if issubclass(kind, Mapping) != issubclass(container.__class__, dict):
         return None
     if hasattr(kind, "__required_keys__"):  # a TypedDict
-        return [_hints_of(split(wanted)[0]).get(key, Any) for key in container]
+        return [annotations_of(split(wanted)[0]).hints.get(key, Any) for key in container]
     if kind is tuple:
         return list(item_types(parts, len(container)))
     return [parts[-1]] * len(container) if parts else None
+
+
+def item_hints(wanted: Annotation, container: UserValue) -> list[Annotation]:
+    """Like `content_types`, for a union of containers. An item without a type gets `Any`."""
+    choices = [types for each in members(wanted) if (types := content_types(each, container)) is not None]
+    if len(choices) == 1:
+        return choices[0]
+    return [Union[each] for each in zip(*choices, strict=True)] or [Any] * len(container)  # noqa: UP007
 
 
 def with_tuples(value: Decoded, wanted: Annotation) -> UserValue:
@@ -144,7 +178,23 @@ def fields_of(wanted: Annotation) -> list[StoredField]:
     kind, parts = split(wanted)
     given = dict(zip(getattr(kind, "__parameters__", ()), parts, strict=False))
     fields = _own_fields(kind)
-    return [each._replace(hint=_filled(each.hint, given)) for each in fields] if given else fields
+    return [each._replace(hint=filled(each.hint, given)) for each in fields] if given else fields
+
+
+def private_fields_of(wanted: Annotation) -> list[StoredField]:
+    """Return the attrs fields that begin with an underscore, which msgspec leaves out."""
+    kind = split(wanted)[0]
+    names = [each.name for each in getattr(kind, "__attrs_attrs__", ()) if each.name[0] == "_"]
+    return [StoredField(name, name, annotations_of(kind).hints.get(name, Any)) for name in names]
+
+
+def field_places(wanted: Annotation, data: Decoded) -> list[tuple[StoredField, Decoded]]:
+    """Return the fields that the data of a record has, each with its key or position there."""
+    fields = fields_of(wanted)
+    if data.__class__ is dict:
+        return [(each, each.key) for each in fields if each.key in data]
+    is_row = data.__class__ in (list, tuple) and len(data) == len(fields) and not is_model(split(wanted)[0])
+    return [(each, position) for position, each in enumerate(fields)] if is_row else []
 
 
 def with_fields(record: UserValue, values: Mapping[str, object]) -> UserValue:
@@ -156,13 +206,6 @@ def with_fields(record: UserValue, values: Mapping[str, object]) -> UserValue:
     for name, value in values.items():
         set_field(record, name, value)
     return record
-
-
-def _filled(hint: Any, given: Mapping[Annotation, Annotation]) -> Annotation:
-    if isinstance(hint, TypeVar):
-        return given.get(hint, Any)
-    variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
-    return hint[tuple([given.get(each, Any) for each in variables])] if variables else hint
 
 
 @lru_cache(_CLASSES_MAX)
@@ -182,15 +225,8 @@ def _own_fields(kind: Annotation) -> list[StoredField]:
         found = [(each.name, each.name, each.init) for each in dataclasses.fields(kind)]
     else:
         found = [(name, name, True) for name in kind._fields]
-    return [StoredField(name, key, _hints_of(kind).get(name, Any), init) for name, key, init in found]
-
-
-@lru_cache(_CLASSES_MAX)
-def _hints_of(kind: Annotation) -> dict[str, Annotation]:
-    try:
-        return get_type_hints(kind, include_extras=not hasattr(kind, "__required_keys__"))
-    except (NameError, TypeError):  # msgspec reports the bad annotation when it converts to this class.
-        return {}
+    hints = annotations_of(kind).hints
+    return [StoredField(name, key, hints.get(name, Any), init) for name, key, init in found]
 
 
 def positional(signature: inspect.Signature) -> list[inspect.Parameter]:

@@ -1,61 +1,89 @@
-"""Adds a `Mark`, which names an object's class, to the data of objects that the receiver would
-otherwise rebuild wrongly.
+"""Adds a `Mark` to the data of objects that a receiver with the same annotation would otherwise
+rebuild wrongly.
 
 The sender converts its data back, as the receiver will, and compares the outcome with the original.
-Usually they agree, and the data is stored as it is. An object gets a `Mark` if it would arrive as
-another member of a union or as its base class, or if a validator would change a field again.
+Usually they agree. An object gets a `Mark` if it would arrive as another member of a union or as
+its base class, if a validator would change a field again, or if its class refuses its own data.
+Release 0.4.0 reads the marks of outermost objects only, so these also correct the objects inside.
+`details.py` adds the marks that a value can do without if it is near its size limit.
 """
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any, Final, Union
+from typing import Any, Final, NamedTuple
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
-from quorker.values.conversion import to_data, to_field, to_type, warn_once
-from quorker.values.hints import content_types, fields_of, is_object, is_record, members, object_classes
+from quorker.values.conversion import to_field, to_type
+from quorker.values.differences import SCALARS, attributes_of, without_warnings
+from quorker.values.hints import (
+    content_types,
+    fields_of,
+    is_model,
+    is_object,
+    is_record,
+    item_hints,
+    members,
+    object_classes,
+    private_fields_of,
+)
 from quorker.values.marks import Mark, class_name, has_room_for_mark, with_mark
+from quorker.values.objects import to_data
 from quorker.values.payload import as_decoded
 from quorker_core.packing import Decoded, UserValue
 
-_PLAIN: Final = frozenset({type(None), bool, int, float, str, bytes})
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _FAILED: Final = object()
 
 
-def marked_data(value: UserValue, wanted: Annotation, where: str) -> Decoded:
+class _Rules(NamedTuple):
+    is_forced: bool = False  # Objects are marked even where the annotation is unambiguous.
+    is_result: bool = False  # The work is done, so the value must be stored as well as it can be.
+
+
+def marked_data(value: UserValue, wanted: Annotation, where: str, *, is_result: bool = False) -> Decoded:
     """Return the primitive data of a value that has this annotation. Objects that the receiver
     would rebuild wrongly get a `Mark` with their class. Raises `BadPayload`."""
     data = to_data(value, wanted, where)
     if _is_same(value, _arrival(data, wanted), data):
         return data
-    return _marked(value, data, wanted, where, is_forced=False)
+    return _marked(value, data, wanted, where, _Rules(is_result=is_result))
 
 
 def marked_for_any_type(value: UserValue, data: Decoded, where: str) -> Decoded:
     """Return the data with a `Mark` (the class name) on each object that has fields. This is for a
     sender that does not know to which type the receiver will convert the data."""
-    return _marked(value, data, Any, where, is_forced=True)
+    return _marked(value, data, Any, where, _Rules(is_forced=True))
 
 
-def _marked(value: UserValue, data: Decoded, wanted: Annotation, where: str, *, is_forced: bool) -> Decoded:
-    """Return the data with a `Mark` (the class name) on each object that needs one. With
-    `is_forced`, objects are marked even where the annotation `wanted` is unambiguous."""
+def class_names(kind: type, declared: Iterable[type]) -> list[str]:
+    """Return the names of a class and of those base classes that a receiver could fall back to."""
+    classes = [each for each in kind.__mro__ if is_record(each) and issubclass(each, tuple(declared))]
+    own = [each for each in classes if each.__module__.partition(".")[0] not in ("pydantic", "msgspec")]
+    return [*map(class_name, own or [kind])]
+
+
+def _marked(value: UserValue, data: Decoded, wanted: Annotation, where: str, rules: _Rules) -> Decoded:
+    """Return the data with a `Mark` (the class name) on each object that needs one."""
     kind = value.__class__
-    if kind in _PLAIN:
+    if kind in SCALARS:
         return data
     if is_record(kind) or not issubclass(kind, (dict, *_COLLECTIONS)):
-        return _marked_object(value, data, wanted, where, is_forced=is_forced)
-    choices = [types for each in members(wanted) if (types := content_types(each, value)) is not None]
-    hints: list[Annotation] = [Union[each] for each in zip(*choices, strict=True)] or [Any] * len(value)  # noqa: UP007
+        return _marked_object(value, data, wanted, where, rules)
+    hints = item_hints(wanted, value)
+    if sum(content_types(each, value) is not None for each in members(wanted)) > 1:
+        rules = rules._replace(is_forced=True)
 
     def marked_item(item: UserValue, hint: Annotation) -> Decoded:
-        own = to_data(item, hint, where, "deterministic" if wanted is Any else None)
-        return _marked(item, own, hint, where, is_forced=is_forced or len(choices) > 1)
+        return _marked(
+            item, to_data(item, hint, where, "deterministic" if wanted is Any else None), hint, where, rules
+        )
 
     if issubclass(kind, dict):
-        _require_clear_keys(value, data, wanted, where)
+        if not rules.is_result:
+            _require_clear_keys(value, data, wanted, where)
         items = zip(value.items(), hints, strict=True)
         return {**data, **{to_data(key, Any, where): marked_item(item, hint) for (key, item), hint in items}}
     marked = list(map(marked_item, value, hints))
@@ -76,46 +104,67 @@ def _require_clear_keys(value: UserValue, data: Decoded, wanted: Annotation, whe
         return
     for key in value:
         stored = to_data(key, hints[0], where)
-        if len(data) < len(value) or _marked(key, stored, hints[0], where, is_forced=False) is not stored:
+        if len(data) < len(value) or _marked(key, stored, hints[0], where, _Rules()) is not stored:
             raise BadPayload(
                 f"{where}: the key {key!r} would arrive as another class: use one class for all keys"
             )
 
 
-def _marked_object(
-    value: UserValue, data: Decoded, wanted: Annotation, where: str, *, is_forced: bool
-) -> Decoded:
+def _marked_object(value: UserValue, data: Decoded, wanted: Annotation, where: str, rules: _Rules) -> Decoded:
     kind = value.__class__
     declared = object_classes(wanted)
-    is_forced = is_forced and is_record(kind) and (has_room_for_mark(data) or data == {})
+    is_forced = rules.is_forced and is_record(kind) and (has_room_for_mark(data) or data == {})
     if not is_forced and not issubclass(kind, tuple(declared)):
         return data  # The receiver converts the value to the annotated type.
     arrived = _arrival(data, wanted)
     if not is_record(kind):
         is_other_member = kind in declared and arrived.__class__ is not kind and is_object(arrived.__class__)
-        return with_mark(data, Mark([class_name(kind)], {})) if is_other_member else data
+        return with_mark(data, Mark([class_name(kind)])) if is_other_member else data
     if not is_forced and _is_same(value, arrived, data):
         return data
-    classes = [
-        each for each in kind.__mro__ if is_record(each) and (is_forced or issubclass(each, tuple(declared)))
-    ]
-    classes = [
-        each for each in classes if each.__module__.partition(".")[0] not in ("pydantic", "msgspec")
-    ] or [kind]
-    own = _arrival(data, declared.get(kind, kind))
-    if own is _FAILED and kind not in declared and arrived is not _FAILED and not is_forced:
-        warn_once(
-            f"a {kind.__qualname__} cannot be made of its data, so it arrives as {arrived.__class__.__qualname__}"
+    mark, own_type = Mark(class_names(kind, [object] if is_forced else declared)), declared.get(kind, kind)
+    own = _arrival(data, own_type)
+    if own is not _FAILED:
+        fields = _wrong_fields(value, own, data, own_type, where, rules)
+        is_needed = is_forced or fields or arrived.__class__ is not own.__class__
+        return with_mark(data, mark._replace(fields=fields)) if is_needed else data
+    if kind not in declared and arrived is not _FAILED and not is_forced:
+        return data  # Workers of earlier releases can make only the base class.
+    # An argument with a field of the wrong type is refused. But a valid model may refuse its own
+    # data, and so may whatever contains it.
+    if has_room_for_mark(data) and (rules.is_result or _has_model(classes_in(value))):
+        mark = mark._replace(
+            fields=_unreadable_fields(value, data, own_type, where, rules), is_assembled=True
         )
-        return data
-    fields = {} if own is _FAILED else _wrong_fields(value, own, data, declared.get(kind, kind), where)
-    if not is_forced and not fields and arrived.__class__ is own.__class__:
-        return data
-    return with_mark(data, Mark([*map(class_name, classes)], fields))
+    return with_mark(data, mark)
+
+
+def _has_model(classes: UserValue) -> bool:
+    return any(map(_has_model, classes)) if classes.__class__ in (tuple, frozenset) else is_model(classes)
+
+
+def _unreadable_fields(
+    value: UserValue, data: Decoded, wanted: Annotation, where: str, rules: _Rules
+) -> dict[str, object]:
+    """Return the data of the fields that a receiver cannot take from `data` without the class's own
+    constructor. A field that a serializer has left out or masked stays so."""
+    found: dict[str, object] = {}
+    for field in [each for each in fields_of(wanted) if each.key in data]:
+        sent, got = getattr(value, field.name), _FAILED
+        with suppress(Exception), without_warnings():
+            got = to_field(as_decoded(data[field.key]), field.hint, where)
+        has_objects = is_record(sent.__class__) or (
+            sent.__class__ in (dict, *_COLLECTIONS) and classes_in(sent)
+        )
+        if sent.__class__ is not got.__class__ or has_objects:
+            found[field.name] = marked_data(
+                sent, field.hint, f"{where}.{field.name}", is_result=rules.is_result
+            )
+    return found
 
 
 def _wrong_fields(
-    value: UserValue, arrived: UserValue, data: Decoded, wanted: Annotation, where: str
+    value: UserValue, arrived: UserValue, data: Decoded, wanted: Annotation, where: str, rules: _Rules
 ) -> dict[str, object]:
     """Return the data of the fields whose values change when the receiver constructs the record
     again."""
@@ -127,15 +176,16 @@ def _wrong_fields(
         # Compare the stored data before the values, because a serializer may mask a field on
         # purpose.
         is_equal = again == data or _has_same_entry(again, data, field.key) or _is_equal(sent, got)
-        if is_equal and _classes(sent) == _classes(got):
+        if is_equal and classes_in(sent) == classes_in(got):
             continue
         place = f"{where}.{field.name}"
-        exact = marked_data(sent, field.hint, place)
-        restored = to_field(as_decoded(exact), field.hint, place)
-        if _classes(restored) != _classes(got) or not _is_equal(restored, got):
+        exact = marked_data(sent, field.hint, place, is_result=rules.is_result)
+        with without_warnings():
+            restored = to_field(as_decoded(exact), field.hint, place)
+        if classes_in(restored) != classes_in(got) or not _is_equal(restored, got):
             wrong[field.name] = exact
-            has_changed_field |= field.is_argument and _classes(restored) == _classes(got)
-    if has_changed_field:
+            has_changed_field |= field.is_argument and classes_in(restored) == classes_in(got)
+    if has_changed_field and not rules.is_result:
         _require_same_state(value, arrived, wanted, where)
     return wrong
 
@@ -148,10 +198,11 @@ def _require_same_state(value: UserValue, arrived: UserValue, wanted: Annotation
     """Raise `BadPayload` if the receiver's copy of the object would differ in an attribute that is
     not a field. That happens if the constructor changes a field each time it runs, and computes the
     attribute from that field."""
-    sent, got = _attributes(value), _attributes(arrived)
-    fields = {*[each.name for each in fields_of(wanted)], *getattr(value.__class__, "model_fields", ())}
+    sent, got = attributes_of(value), attributes_of(arrived)
+    stored = (*fields_of(wanted), *private_fields_of(wanted))
+    fields = {*[each.name for each in stored], *getattr(value.__class__, "model_fields", ())}
     for name in (sent.keys() & got.keys()) - fields:
-        is_data = type(got[name]) in (*_PLAIN, dict, *_COLLECTIONS) or is_object(type(got[name]))
+        is_data = type(got[name]) in (*SCALARS, dict, *_COLLECTIONS) or is_object(type(got[name]))
         if is_data and not _is_equal(sent[name], got[name]):
             raise BadPayload(
                 f"{where}: {type(value).__name__} changes its fields each time that it is created, and {name!r} "
@@ -159,19 +210,16 @@ def _require_same_state(value: UserValue, arrived: UserValue, wanted: Annotation
             )
 
 
-def _attributes(record: object) -> dict[str, object]:
-    return {**getattr(record, "__dict__", {}), **(getattr(record, "__pydantic_private__", None) or {})}
-
-
 def _arrival(data: Decoded, wanted: Annotation) -> UserValue:
     """Convert the data as its receiver will, and return the value, or `_FAILED` after an error."""
-    with suppress(Exception):  # Validators may raise anything, which the receiver then reports.
+    # Validators may raise anything, which the receiver then reports.
+    with suppress(Exception), without_warnings():
         return to_type(as_decoded(data), wanted, "the value")
     return _FAILED
 
 
 def _is_same(value: UserValue, arrived: UserValue, data: Decoded) -> bool:
-    return _classes(value) == _classes(arrived) and _has_data(arrived, data)
+    return classes_in(value) == classes_in(arrived) and _has_data(arrived, data)
 
 
 def _has_data(value: UserValue, data: Decoded) -> bool:
@@ -190,18 +238,18 @@ def _is_equal(one: object, other: object) -> bool:
     return False
 
 
-def _classes(value: UserValue) -> object:
+def classes_in(value: UserValue) -> object:
     """Return the classes of all objects in a value, in a structure that can be compared."""
     kind = value.__class__
-    if kind in _PLAIN:
+    if kind in SCALARS:
         return None
     if is_record(kind):
-        return kind, *[_classes(getattr(value, each.name, None)) for each in fields_of(kind)]
+        return kind, *[classes_in(getattr(value, each.name, None)) for each in fields_of(kind)]
     if issubclass(kind, dict):
-        return _classes([*value, *value.values()])
+        return classes_in([*value, *value.values()])
     if issubclass(kind, (set, frozenset)):
-        return frozenset(map(_classes, value)) - {None} or None
+        return frozenset(map(classes_in, value)) - {None} or None
     if issubclass(kind, (list, tuple)):
-        found = tuple(map(_classes, value))
+        found = tuple(map(classes_in, value))
         return found if any(found) else None
     return kind

@@ -1,42 +1,81 @@
-"""Stores the class of an object beside its data, where the data alone would give another object.
+"""Stores what plain data does not say about a value, in places that earlier releases do not read.
 
-The mark is an extra entry at the start of the object's msgpack map, under the same key as the first
-field. A decoder that does not know marks overwrites it with that field. So earlier releases and
-other programs read the same data as without the mark, even if their classes forbid unknown fields.
+A `Mark` has the class of an object, and what else is needed to rebuild it. It is an extra entry at
+the start of the object's msgpack map, under the same key as the first field. A decoder that does
+not know marks overwrites it with that field. So earlier releases and other programs read the same
+data as without the mark, even if their classes forbid unknown fields. Data that is no map with a
+field, such as the value of an enum, is wrapped in a map first. Only that wrapper is visible to
+other programs.
 
-Data that is no map with a field, such as the value of an enum, is wrapped in a map first. Only that
-wrapper is visible to other programs.
+The time zone of a datetime is in the mark of the object that has it as a field. Any other datetime
+is only a string, so the name of its zone is written as further digits after the microseconds, which
+other readers round away.
+
+In memory, such data consists of `Marked` dicts and `Zoned` strings, which equal the plain data.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+import re
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from quorker_core.packing import Decoded
 
 _LABEL: Final = "quorker:class"
 _WRAPPED: Final = "quorker:value"
+_ZONE_LABEL: Final = "0009100910"
 LABEL_BYTES: Final = _LABEL.encode()
+ZONE_LABEL_BYTES: Final = _ZONE_LABEL.encode()
+_DATETIME: Final = re.compile(r"(.{19})(?:\.(\d{6}))?(Z|[+-]\d\d:\d\d)")
+_ZONED: Final = re.compile(rf"(.{{19}})\.(\d{{6}}){_ZONE_LABEL}((?:\d\d)+)(Z|[+-]\d\d:\d\d)")
+_ZONE_NAME: Final = re.compile(r"[ -~]+")
+_NOTHING: Final[Mapping[str, Decoded]] = MappingProxyType({})
 
 
 class Mark(NamedTuple):
     """Extra information that is stored with an object's data, so that the receiver can rebuild the
-    same object."""
+    same object. Release 0.4.0 reads only the first two fields."""
 
     classes: Sequence[str]
     """The `module:qualname` of the object's class, and then of its base classes."""
-    fields: Mapping[str, Decoded]
+    fields: Mapping[str, Decoded] = _NOTHING
     """The data of the fields whose values the object's constructor would change. The receiver sets
     these fields after it has constructed the object."""
+    others: Sequence[str] = ()
+    """The names of the other classes in the sender's union. None of them is a new name of this
+    class."""
+    unset: Sequence[str] = ()
+    """The fields of a pydantic model that were not set."""
+    private: Mapping[str, Decoded] = _NOTHING
+    """The data of the private fields of an attrs class, and the value of a pydantic secret."""
+    is_assembled: bool = False
+    """Whether the class refuses its own data, so that the receiver must set the fields itself."""
+    is_loose: bool = False
+    """Whether the receiver may make an object of an unrelated class of the data."""
+
+
+_DETAILS: Final[Mapping[str, Callable[[Decoded], Decoded]]] = {
+    "others": list,
+    "unset": list,
+    "private": dict,
+    "is_assembled": bool,
+}
 
 
 class Marked(dict[Decoded, Decoded]):
-    """A decoded msgpack map that contained a `Mark`. `data` is the object's data without the
-    mark."""
+    """A msgpack map that has a `Mark`. `data` is the object's data without the mark."""
 
     mark: Mark
     data: Decoded
+
+
+class Zoned(str):
+    """The text of a datetime, together with the name of its time zone."""
+
+    zone: str
 
 
 class _SecondKey(str):
@@ -49,10 +88,21 @@ class _SecondKey(str):
         return self is other
 
 
-def with_mark(data: Decoded, mark: Mark) -> dict[Decoded, Decoded]:
-    """Return a dict for msgpack to encode, which holds the data and its `Mark`."""
-    entries: dict[Decoded, Decoded] = data if has_room_for_mark(data) else {_WRAPPED: data}
-    return {_SecondKey(next(iter(entries))): [_LABEL, *mark], **entries}
+def with_mark(data: Decoded, mark: Mark) -> Marked:
+    marked = Marked(data if has_room_for_mark(data) or data == {} else {_WRAPPED: data})
+    marked.mark, marked.data = mark, data
+    return marked
+
+
+def with_zone(text: Decoded, zone: Decoded) -> Decoded:
+    """Return the text of a datetime as `Zoned`. Other data is returned unchanged."""
+    if not (
+        text.__class__ is zone.__class__ is str and _DATETIME.fullmatch(text) and _ZONE_NAME.fullmatch(zone)
+    ):
+        return text
+    zoned = Zoned(text)
+    zoned.zone = zone
+    return zoned
 
 
 def has_room_for_mark(data: Decoded) -> bool:
@@ -61,36 +111,93 @@ def has_room_for_mark(data: Decoded) -> bool:
     return data.__class__ is dict and type(next(iter(data), None)) is str
 
 
-def decoded_map(pairs: Sequence[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
-    """Return the dict for the entries of a msgpack map: a `Marked` if it has a mark."""
-    entries = dict(pairs)
-    first: Decoded = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
-    if first.__class__ is not list or [*map(type, first[:3])] != [str, list, dict] or first[0] != _LABEL:
-        return entries
-    data = entries.get(_WRAPPED, entries)
-    marked = Marked({} if data == {} else entries)
-    marked.mark, marked.data = Mark([*map(str, first[1])] or [""], first[2]), data
-    return marked
-
-
-def marks_in(data: Decoded) -> Iterator[Mark]:
-    """Yield the marks in decoded data."""
+def extras_in(data: Decoded) -> Iterator[Marked | Zoned]:
+    """Yield the outermost parts of the data that are more than plain data."""
     waiting: list[Decoded] = [data]
     for each in waiting:
         kind = each.__class__
-        if kind is Marked:
-            yield each.mark
-        elif kind in (list, dict):
+        if kind is Marked or kind is Zoned:
+            yield each
+        elif kind is list or kind is dict:
             waiting += each if kind is list else each.values()
 
 
-def with_marks_again(data: Decoded) -> Decoded:
-    """Prepare decoded data for being encoded again, by putting each `Mark` back into its map."""
-    if data.__class__ is Marked:
-        return with_mark(data.data, Mark(data.mark.classes, with_marks_again(data.mark.fields)))
-    if data.__class__ is dict:
-        return {key: with_marks_again(each) for key, each in data.items()}
-    return [*map(with_marks_again, data)] if data.__class__ is list else data
+def has_extras(data: Decoded) -> bool:
+    return next(extras_in(data), None) is not None
+
+
+def marks_in(data: Decoded) -> Iterator[Mark]:
+    """Yield the outermost marks in the data."""
+    return (each.mark for each in extras_in(data) if isinstance(each, Marked))
+
+
+def replaced(data: Decoded, replace: Callable[[Decoded], Decoded]) -> Decoded:
+    """Return a copy of the data in which `replace` has replaced each of `extras_in(data)`."""
+    kind = data.__class__
+    if kind is Marked or kind is Zoned:
+        return replace(data)
+    if kind is dict:
+        return {key: replaced(each, replace) for key, each in data.items()}
+    return [replaced(each, replace) for each in data] if kind is list or kind is tuple else data
+
+
+def without_extras(data: Decoded) -> Decoded:
+    """Return the plain data that a program reads that knows nothing of marks."""
+    return replaced(data, lambda each: without_extras(dict(each)) if each.__class__ is Marked else str(each))
+
+
+# ---------------------------------------- the stored form
+
+
+def storable(data: Decoded) -> Decoded:
+    """Return the data for msgpack to encode, with each mark and zone in its hidden place."""
+    return replaced(data, lambda each: _stored_map(each) if each.__class__ is Marked else _stored_text(each))
+
+
+def _stored_map(marked: Marked) -> dict[Decoded, Decoded]:
+    mark, given = marked.mark, dict(marked) or {_WRAPPED: marked.data}
+    zones = {key: each.zone for key, each in given.items() if each.__class__ is Zoned}
+    entries = storable(given | {key: str(given[key]) for key in zones})
+    details = {name: kind(value) for name, kind in _DETAILS.items() if (value := getattr(mark, name))}
+    details |= {"zones": zones} if zones else {}
+    stored = [_LABEL, list(mark.classes), dict(mark.fields), *([details] if details else [])]
+    return {_SecondKey(next(iter(entries))): storable(stored), **entries}
+
+
+def _stored_text(zoned: Zoned) -> str:
+    digits = "".join([f"{ord(each) - 32:02}" for each in zoned.zone])
+    return _DATETIME.sub(lambda at: f"{at[1]}.{at[2] or '000000'}{_ZONE_LABEL}{digits}{at[3]}", zoned)
+
+
+def decoded_item(item: Decoded) -> Decoded:
+    """Return a `Zoned` for the stored text of a datetime with a zone, or else the item."""
+    found = item.__class__ is str and _ZONE_LABEL in item and _ZONED.fullmatch(item)
+    if not found:
+        return item
+    seconds, micros, digits, offset = found.groups()
+    zone = "".join([chr(int(digits[at : at + 2]) + 32) for at in range(0, len(digits), 2)])
+    zoned = with_zone(f"{seconds}{f'.{micros}' if int(micros) else ''}{offset}", zone)
+    return zoned if zoned.__class__ is Zoned else item
+
+
+def decoded_list(items: Sequence[Decoded]) -> list[Decoded]:
+    return [*map(decoded_item, items)]
+
+
+def decoded_map(pairs: Sequence[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
+    """Return the dict for the entries of a msgpack map: a `Marked` if it has a mark."""
+    entries = {key: decoded_item(each) for key, each in pairs}
+    first: Decoded = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
+    if first.__class__ is not list or [*map(type, first[:3])] != [str, list, dict] or first[0] != _LABEL:
+        return entries
+    stored: dict[str, Decoded] = first[3] if len(first) > 3 and first[3].__class__ is dict else {}
+    if stored.get("zones").__class__ is dict:
+        entries = {key: with_zone(each, stored["zones"].get(key)) for key, each in entries.items()}
+    details = {name: stored[name] for name, kind in _DETAILS.items() if stored.get(name).__class__ is kind}
+    return with_mark(entries.get(_WRAPPED, entries), Mark([*map(str, first[1])] or [""], first[2], **details))
+
+
+# ---------------------------------------- classes
 
 
 def class_name(kind: type) -> str:
@@ -105,6 +212,9 @@ def named_class(mark: Mark, known: Sequence[type]) -> type | None:
     mark is used only to choose between classes of the same name, because classes move between
     modules, and a script has another module name in a worker process.
     """
+    for kind in known:
+        if class_name(kind) == mark.classes[0]:
+            return kind
     family = list(known)
     for kind in family:
         family += type.__subclasses__(kind)
@@ -116,4 +226,15 @@ def named_class(mark: Mark, known: Sequence[type]) -> type | None:
         }
         if name in namesakes or len(namesakes) == 1:
             return namesakes.get(name) or namesakes.popitem()[1]
+        if (renamed := loaded_class(name)) in family:
+            return renamed
     return None
+
+
+def loaded_class(name: str) -> type | None:
+    """Return the class that has this `module:qualname` in a module that is already imported."""
+    module, _, qualname = name.partition(":")
+    found: object = sys.modules.get(module)
+    for part in qualname.split("."):
+        found = getattr(found, "__dict__", _NOTHING).get(part)
+    return found if isinstance(found, type) else None

@@ -12,7 +12,16 @@ from typing import Final, NoReturn, cast
 
 from quorker.errors import BadPayload
 from quorker.values.folders import LARGE_BYTES_MAX
-from quorker.values.marks import LABEL_BYTES, Marked, decoded_map
+from quorker.values.marks import (
+    LABEL_BYTES,
+    ZONE_LABEL_BYTES,
+    Marked,
+    decoded_item,
+    decoded_list,
+    decoded_map,
+    storable,
+    without_extras,
+)
 from quorker.values.references import LargeValue, reference_in
 from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
 from quorker_core.jobs.queries.rows import Fields
@@ -108,7 +117,8 @@ def call_values(row: Fields) -> tuple[list[UserValue] | None, dict[str, UserValu
     if row["args_size"] > len(row["args"]):
         return None, None
     try:
-        return readable_call(row["args"])
+        args, kwargs = readable_call(row["args"])
+        return without_extras(args), without_extras(kwargs)
     except BadPayload:
         return None, None
 
@@ -138,7 +148,7 @@ def decode_result(data: bytes) -> UserValue:
 
 def as_decoded(data: object) -> Decoded:
     """Return primitive data as its receiver gets it. Raises `BadPayload`."""
-    packed = _packed(packb, data)
+    packed = _packed(packb, storable(data))
     if packed is None:
         _refuse(_first_fault(data, "the value", 0), "the value")
     return _unpack(packed, "the value")
@@ -230,6 +240,9 @@ def _is_too_deep(value: object) -> bool:
 def _unpack(data: bytes, what: str) -> Decoded:
     packed = data.data if type(data) is LargeValue else data
     try:
+        if ZONE_LABEL_BYTES in packed:
+            hooks = {"object_pairs_hook": decoded_map, "list_hook": decoded_list}
+            return decoded_item(unpackb(packed, strict_map_key=False, **hooks))
         if LABEL_BYTES in packed:
             return unpackb(packed, strict_map_key=False, object_pairs_hook=decoded_map)
         return unpackb(packed, strict_map_key=False)

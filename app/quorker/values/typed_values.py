@@ -2,8 +2,16 @@
 tuples, datetimes, UUIDs and enums.
 
 They are stored as primitive data, which every program can read. The annotations of a task tell how
-to convert them back. `conversion.py` converts single values, and `marking.py` makes sure that they
-arrive as they were sent.
+to convert them back. The sender does that too, so it knows whether a value will arrive unchanged.
+It refuses a value that cannot arrive, and warns about one that changes.
+
+    annotations       evaluates annotations, and `hints` takes them apart
+    objects           calls msgspec and pydantic
+    marks             stores classes and time zones where earlier releases do not read them
+    marking, details  decide what the sender stores there
+    conversion        rebuilds a value
+    differences       compares it with the value that was sent
+    earlier_releases  rebuilds it as 0.3.0 or 0.4.0 did, for their sleeping jobs
 """
 
 from __future__ import annotations
@@ -11,18 +19,32 @@ from __future__ import annotations
 import inspect
 import sys
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import lru_cache, partial
 from types import NoneType
-from typing import Any, Final, NamedTuple, TypeAlias, get_type_hints
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 from quorker.errors import BadPayload, ResultNotStored
 from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
-from quorker.values.conversion import rivals, to_data, to_type, warn_once
+from quorker.values.annotations import annotations_of, resolved
+from quorker.values.conversion import to_type_where_it_fits
+from quorker.values.details import own_annotation, with_details
+from quorker.values.differences import SCALARS, difference, is_plain, warn_once, without_warnings
+from quorker.values.earlier_releases import release_in_use, to_type_as, was_converted
 from quorker.values.failure import qualified_name
-from quorker.values.hints import UNIONS, is_object, leaves, positional, split, type_name, with_tuples
-from quorker.values.marking import marked_data, marked_for_any_type
-from quorker.values.marks import Marked
-from quorker.values.payload import PAYLOAD_BYTES_MAX, PRIMITIVE_TYPES, encode_result, measure_depth
+from quorker.values.hints import UNIONS, is_object, leaves, members, positional, split, type_name, with_tuples
+from quorker.values.marking import classes_in, marked_data, marked_for_any_type
+from quorker.values.marks import has_extras, storable, without_extras
+from quorker.values.objects import to_data
+from quorker.values.payload import (
+    PAYLOAD_BYTES_MAX,
+    PRIMITIVE_TYPES,
+    decode_call,
+    decode_result,
+    encode_call,
+    encode_result,
+    measure_depth,
+)
 from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_core.packing import Decoded, UserValue
 from quorker_core.signatures import signature_of
@@ -34,23 +56,31 @@ _UNITS: Final[dict[type, str]] = {
     **dict.fromkeys((list, tuple, dict, set), "items"),
 }
 _FUNCTIONS_MAX: Final = 4096
+_ADVICE: Final = "annotate the exact type of the value, or pass plain data"
 
 
-class _Tuples(NamedTuple):
-    """Wraps an annotation for which the only conversion is from lists back to tuples."""
+class _Wanted(NamedTuple):
+    """Says how values with an annotation are converted.
+
+    * "objects": the annotation names a class such as a dataclass, and other data is refused.
+    * "lenient": it names one in a way that releases up to 0.4.0 did not read, such as through an
+      alias. They accepted any primitive data there, so data that does not fit is left as it is.
+    * "tuples": the only conversion is from lists back to tuples.
+    """
 
     hint: Annotation
+    how: Literal["objects", "lenient", "tuples"]
 
 
 class _Types(NamedTuple):
     """Holds the types to which a function's arguments and result are converted. None means that no
     conversion is needed."""
 
-    positions: tuple[Annotation, ...]
-    rest: Annotation  # the type of *args
-    names: Mapping[str, Annotation]
-    others: Annotation  # the type of **kwargs
-    result: Annotation
+    positions: tuple[_Wanted | None, ...]
+    rest: _Wanted | None  # the type of *args
+    names: Mapping[str, _Wanted | None]
+    others: _Wanted | None  # the type of **kwargs
+    result: _Wanted | None
 
 
 _NO_OBJECTS: Final = _Types((), None, {}, None, None)
@@ -59,13 +89,26 @@ _NO_OBJECTS: Final = _Types((), None, {}, None, None)
 def takes_objects(function: UserFunction) -> bool:
     """Return whether a parameter is annotated with a class that needs conversion, such as a
     dataclass."""
-    types = _types_of(function)
-    return any(not isinstance(each, (_Tuples, NoneType)) for each in types.names.values())
+    return any(map(_has_objects, _types_of(function).names.values()))
 
 
-def primitive_arguments(function: UserFunction, args: Args, kwargs: Kwargs, bytes_max: int = 0) -> Arguments:
-    """Return the arguments with objects as primitive data. Raises `BadPayload`."""
-    return _converted(_types_of(function), args, kwargs, partial(_to_primitive, bytes_max=bytes_max))
+def packed_arguments(function: UserFunction, args: Args, kwargs: Kwargs, bytes_max: int) -> bytes:
+    """Return the bytes of a call. Raises `BadPayload`, also if the worker could not convert the
+    arguments back, because an error that appeared only there would be retried for hours."""
+
+    def pack(*, has_details: bool) -> bytes:
+        convert = partial(_to_primitive, bytes_max=bytes_max, has_details=has_details, is_result=False)
+        return encode_call(*_converted(_types_of(function), args, kwargs, convert), bytes_max=bytes_max)
+
+    def read(packed: bytes) -> dict[str, object]:
+        return _by_place(*typed_arguments(function, *decode_call(packed)))
+
+    if not takes_objects(function):
+        packed = encode_call(args, kwargs, bytes_max=bytes_max)
+        if not is_plain([*args, *kwargs.values()]):
+            _warn_of_changes(_name_of(function), _by_place(args, kwargs), read(packed))
+        return packed
+    return _best_form(_name_of(function), _by_place(args, kwargs), pack, read)
 
 
 def typed_arguments(function: UserFunction, args: Args, kwargs: Kwargs) -> Arguments:
@@ -79,12 +122,82 @@ def packed_result(function: UserFunction, value: object, bytes_max: int, of: str
     """Return the bytes of the result of a job or step. Raises `ResultNotStored`, which nothing
     retries, because the work is done."""
     try:
-        return encode_result(primitive_result(function, value, bytes_max), bytes_max=bytes_max)
+        if value.__class__ in SCALARS and _types_of(function).result is None:
+            return encode_result(value, bytes_max=bytes_max)
+        require_no_coroutine(value)
+        return _packed_result(function, value, bytes_max)
     except Exception as error:  # noqa: BLE001  # properties and serializers of its class may raise anything
         why = str(error) if isinstance(error, QuorkerError) else repr(error)
         raise ResultNotStored(
             f"the {of} did its work, but its result ({_kind_and_size(value)}) cannot be stored: {why}"
         ) from None
+
+
+def _packed_result(function: UserFunction, value: object, bytes_max: int) -> bytes:
+    wanted, name = _types_of(function).result, _name_of(function)
+
+    def pack(*, has_details: bool) -> bytes:
+        data = _to_primitive(value, wanted, "result", bytes_max, has_details=has_details, is_result=True)
+        return encode_result(data, bytes_max=bytes_max)
+
+    def read(packed: bytes) -> dict[str, object]:
+        return {"result": typed_result(function, decode_result(packed))}
+
+    if _has_objects(wanted):
+        return _best_form(name, {"result": value}, pack, read, may_refuse=False)
+    packed = encode_result(value, bytes_max=bytes_max)
+    if not is_plain(value):
+        _warn_of_changes(name, {"result": value}, read(packed))
+    return packed
+
+
+def _best_form(
+    name: str,
+    sent: dict[str, object],
+    pack: Callable[..., bytes],
+    read: Callable[[bytes], dict[str, object]],
+    *,
+    may_refuse: bool = True,
+) -> bytes:
+    """Return the bytes of the values `sent`: with their details, unless they arrive better without
+    or do not fit the size limit. Warn if a value changes. Raises `BadPayload`."""
+    detailed = arrived = None
+    with suppress(Exception):  # The second try reports the error.
+        arrived = read(detailed := pack(has_details=True))
+    if detailed and arrived is not None and classes_in(arrived) == classes_in(sent):
+        _warn_of_changes(name, sent, arrived)
+        return detailed
+    packed = pack(has_details=False)
+    try:
+        with without_warnings():
+            without = read(packed)
+    except Exception as error:  # Validators may raise anything.
+        if may_refuse:
+            raise
+        warn_once(
+            f"{name}: a value is stored, but its annotated type refuses it ({type(error).__name__}): {_ADVICE}"
+        )
+        return packed
+    if detailed and arrived is not None and classes_in(arrived) == classes_in(without):
+        packed, without = detailed, arrived
+    elif detailed is None:
+        warn_once(f"{name}: a value is too large to store the classes of all its objects: pass less data")
+    _warn_of_changes(name, sent, without)
+    return packed
+
+
+def _warn_of_changes(name: str, sent: dict[str, object], arrived: dict[str, object]) -> None:
+    for where, value in sent.items():
+        if change := difference(value, arrived[where], where, converts=True):
+            warn_once(f"{name}: {change}: {_ADVICE}")
+
+
+def _by_place(args: Args, kwargs: Kwargs) -> dict[str, object]:
+    return {**{f"args[{position}]": each for position, each in enumerate(args)}, **kwargs}
+
+
+def _name_of(function: UserFunction) -> str:
+    return str(getattr(function, "__qualname__", function))
 
 
 def _kind_and_size(value: UserValue) -> str:
@@ -98,11 +211,9 @@ def _kind_and_size(value: UserValue) -> str:
 @lru_cache(_FUNCTIONS_MAX)
 def require_storable_result(function: UserFunction) -> None:
     """Raise `BadPayload` if the function is annotated to return what can never be stored."""
-    try:
-        wanted = get_type_hints(function).get("return")
-    except (NameError, TypeError, AttributeError):
-        return
-    if is_never_stored(wanted):
+    hints, is_complete = annotations_of(function)
+    wanted = hints.get("return")
+    if is_complete and resolved(wanted) is wanted and is_never_stored(wanted):
         raise BadPayload(
             f"{function.__name__} returns {type_name(wanted)}, which can never be stored as a result: "
             f"return None, plain data or a key, and annotate it"
@@ -135,32 +246,34 @@ def _may_be_stored(kind: type[UserValue]) -> bool:
     )
 
 
-def primitive_result(function: UserFunction, value: object, bytes_max: int = 0) -> UserValue:
-    """Return the result as primitive data, if the annotation names an object. Raises
-    `ConfigurationError` for a coroutine."""
-    require_no_coroutine(value)
-    wanted = _types_of(function).result
-    return value if wanted is None else _to_primitive(value, wanted, "result", bytes_max)
-
-
 def typed_result(function: UserFunction, value: object) -> UserValue:
     """Return the result converted to the annotated type of the function. Raises `BadPayload`."""
     wanted = _types_of(function).result
     return value if wanted is None else _to_type(value, wanted, "result")
 
 
-def primitive_value(value: object, where: str) -> Decoded:
-    """Return a value that has no annotation as primitive data. Sets are sorted, so that each
-    process gets the same data. Raises `BadPayload`."""
+def packed_value(value: object, where: str, bytes_max: int) -> bytes:
+    """Return the bytes of a value that has no annotation, such as a signal. Sets are sorted, so
+    that each process gets the same data. Raises `BadPayload`."""
     if _fits(value, sys.maxsize):
-        return value
+        return encode_result(value, bytes_max=bytes_max)
     measure_depth(value, where)
-    data = to_data(value, value.__class__, where, "deterministic")
+    data, wanted = to_data(value, value.__class__, where, "deterministic"), own_annotation(value)
     marked = marked_for_any_type(value, data, where)
-    if _fits(marked, PAYLOAD_BYTES_MAX) or not _fits(data, PAYLOAD_BYTES_MAX):
-        return marked
-    warn_once(f"{where} is too large to store the classes of its objects: its receiver goes by their fields")
-    return data
+    if not _fits(storable(marked), PAYLOAD_BYTES_MAX) and _fits(storable(data), PAYLOAD_BYTES_MAX):
+        marked = data
+
+    def pack(*, has_details: bool) -> bytes:
+        if not has_details:
+            return encode_result(storable(marked), bytes_max=bytes_max)
+        detailed = storable(with_details(value, marked, wanted))
+        return encode_result(detailed, bytes_max=min(bytes_max, PAYLOAD_BYTES_MAX))
+
+    def read(packed: bytes) -> dict[str, object]:
+        with without_warnings():
+            return {"the value": checked_value(decode_result(packed), wanted, where)}
+
+    return _best_form(where, {"the value": value}, pack, read, may_refuse=False)
 
 
 def _fits(data: object, bytes_max: int) -> bool:
@@ -173,26 +286,28 @@ def _fits(data: object, bytes_max: int) -> bool:
 def checked_value(value: UserValue, wanted: Annotation, where: str) -> UserValue:
     """Return primitive data as a value of this type. Unlike for arguments, primitive types are
     checked too. Raises `BadPayload`."""
-    if value.__class__ is Marked and wanted in (Any, object, dict):
-        return dict(value)
+    wanted = resolved(wanted)
+    if wanted in (Any, object, dict, list, str):
+        value = without_extras(value)
     if wanted in (Any, object, value.__class__):
         return value
     if wanted is float and value.__class__ is int:
         return float(value)
-    kind, parts = split(wanted)
-    allows_none = wanted is None or (kind in UNIONS and NoneType in parts)
-    if wanted in (None, NoneType, bool, int, float, str, bytes, list, dict) or value is None:
-        if value is None and allows_none:
+    if wanted in (NoneType, bool, int, float, str, bytes, list, dict) or value is None:
+        if value is None and NoneType in members(wanted):
             return None
         raise BadPayload(f"{where} is no {type_name(wanted)}: {value!r:.100}")
-    if kind in UNIONS and value.__class__ is not Marked and len(equal := rivals(value, wanted)) > 1:
-        names = " and ".join(map(type_name, equal))
-        warn_once(f"a signal that does not name its class fits {names}, and arrives as the first of them")
-    return to_type(value, wanted, where)
+    try:
+        return to_type_as(release_in_use.get(), value, wanted, where)
+    except BadPayload:
+        if release_in_use.get() or not has_extras(value):
+            raise
+    # The sender of a signal may have a class of its own for it, which gives a warning.
+    return to_type_as("0.4.0", value, wanted, where)
 
 
 def _converted(
-    types: _Types, args: Args, kwargs: Kwargs, convert: Callable[[object, Annotation, str], object]
+    types: _Types, args: Args, kwargs: Kwargs, convert: Callable[[object, _Wanted | None, str], object]
 ) -> Arguments:
     positions = types.positions + (types.rest,) * (len(args) - len(types.positions))
     return (
@@ -203,13 +318,9 @@ def _converted(
 
 @lru_cache(_FUNCTIONS_MAX)
 def _types_of(function: UserFunction) -> _Types:
-    """Return the types to convert, or `_NO_OBJECTS` itself if there are none. Annotations that
-    cannot be resolved are ignored."""
-    try:
-        hints = get_type_hints(function, include_extras=True)
-    except (NameError, TypeError, AttributeError):
-        return _NO_OBJECTS
-    wanted = {name: found for name, hint in hints.items() if (found := _wanted(hint)) is not None}
+    """Return the types to convert, or `_NO_OBJECTS` itself if there are none."""
+    hints, is_complete = annotations_of(function)
+    wanted = {name: found for name, hint in hints.items() if (found := _wanted(hint, is_complete))}
     if not wanted:
         return _NO_OBJECTS
     signature = signature_of(function)
@@ -221,29 +332,50 @@ def _types_of(function: UserFunction) -> _Types:
     return _Types(positions, rest=rest, names=names, others=others, result=wanted.get("return"))
 
 
-def _wanted(hint: Annotation) -> Annotation:
-    """Return the type to which values with this annotation must be converted: the annotation itself
-    if it contains classes such as dataclasses, a `_Tuples` if only tuples need converting, and None
-    for primitive data."""
+def _wanted(hint: Annotation, is_complete: bool) -> _Wanted | None:
     found = list(leaves(hint))
     if any(map(is_object, found)):
-        return hint
-    return _Tuples(hint) if tuple in found else None
+        return _Wanted(hint, "objects" if is_complete and was_converted(hint) else "lenient")
+    return _Wanted(hint, "tuples") if tuple in found else None
 
 
-def _to_primitive(value: object, wanted: Annotation, where: str, bytes_max: int = 0) -> object:
-    if wanted is None or value is None or isinstance(wanted, _Tuples):
+def _has_objects(wanted: _Wanted | None) -> bool:
+    return wanted is not None and wanted.how != "tuples"
+
+
+def _to_primitive(
+    value: object, wanted: _Wanted | None, where: str, bytes_max: int, *, has_details: bool, is_result: bool
+) -> object:
+    if wanted is None or value is None or wanted.how == "tuples":
         return value
     # Check the size first, because the conversion copies a shared part of the value each time that
     # the part occurs.
     measure_depth(value, where, bytes_max)
-    return marked_data(value, wanted, where)
-
-
-def _to_type(value: object, wanted: Annotation, where: str) -> UserValue:
-    if wanted is None:
+    if wanted.how == "lenient" and _fits(value, sys.maxsize):
         return value
-    return with_tuples(value, wanted.hint) if isinstance(wanted, _Tuples) else to_type(value, wanted, where)
+    data = marked_data(value, wanted.hint, where, is_result=is_result)
+    return storable(with_details(value, data, wanted.hint) if has_details else data)
+
+
+def _to_type(data: Decoded, wanted: _Wanted | None, where: str) -> UserValue:
+    if wanted is None:
+        return data
+    release = release_in_use.get()
+    if wanted.how == "objects":
+        return to_type_as(release, data, wanted.hint, where)
+    if wanted.how == "lenient" and not release:
+        try:
+            return to_type_where_it_fits(data, wanted.hint, where)
+        except (BadPayload, ConfigurationError) as error:
+            if has_extras(data):
+                raise
+            cause = (
+                "`quorker[typed]` is not installed"
+                if isinstance(error, ConfigurationError)
+                else "it does not fit"
+            )
+            warn_once(f"{where} arrives as plain data instead of {type_name(wanted.hint)}, because {cause}")
+    return with_tuples(data, wanted.hint)
 
 
 def require_no_coroutine(returned: object) -> None:

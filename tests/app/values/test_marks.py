@@ -1,11 +1,13 @@
 """Objects arrive with the class and the field values that they were sent with."""
 
 import dataclasses
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from enum import Enum
-from typing import Annotated, Any, Generic, NamedTuple, TypedDict, TypeVar
+from typing import Annotated, Any, Generic, List, NamedTuple, TypedDict, TypeVar, Union  # noqa: UP035
 from uuid import UUID
+from zoneinfo import ZoneInfo
 
 import attrs
 import msgpack
@@ -13,13 +15,24 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from pydantic import AfterValidator, BaseModel, ConfigDict, Field, RootModel, field_serializer
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    RootModel,
+    SecretStr,
+    create_model,
+    field_serializer,
+)
 
 from quorker import App, BadPayload, InvalidInput, current_job
 from quorker.admin.editing import edit_job
 from quorker.client.operations import run_sync
-from quorker.values.payload import decode_result, encode_result
-from quorker.values.typed_values import checked_value, packed_result, primitive_value, typed_result
+from quorker.records import result_value
+from quorker.values.differences import difference
+from quorker.values.payload import decode_result
+from quorker.values.typed_values import checked_value, packed_result, packed_value, typed_result
 
 T = TypeVar("T")
 
@@ -166,8 +179,12 @@ def carried(value, wanted):
     return typed_result(returning(wanted), decode_result(stored(value, wanted)))
 
 
+def received(value, sent_as, wanted):
+    return typed_result(returning(wanted), decode_result(stored(value, sent_as)))
+
+
 def signalled(value, wanted):
-    packed = encode_result(primitive_value(value, "signal"), bytes_max=2**20)
+    packed = packed_value(value, "signal", 2**20)
     return checked_value(decode_result(packed), wanted, "its value")
 
 
@@ -261,11 +278,60 @@ def test_earlier_releases_ignore_the_type_marks_in_stored_values(value, wanted, 
 
 
 @pytest.mark.parametrize(
-    ("value", "wanted"),
-    [(Paid(1), Paid | Refunded), (Declined(1, ""), Paid | Declined), (Home(pets=[], notes=Paid(1)), Home)],
+    ("value", "sent_as", "wanted"),
+    [
+        (Paid(1), Paid, Refunded | Paid),
+        (Paid(1), Paid | Refunded, Refunded | Paid),
+        ([Paid(1)], List[Union[Paid, Refunded]], list[Refunded | Paid]),  # noqa: UP006, UP007
+        ({"a": (Paid(1),)}, dict[str, tuple[Paid]], dict[str, tuple[Refunded | Paid]]),
+        ({Paid(1)}, set[Paid], set[Refunded | Paid]),
+        (Box([Paid(1)]), Box[Paid], Box[Refunded | Paid]),
+        (Yes(), Yes | No, No | Yes),
+    ],
 )
-def test_data_whose_class_is_unambiguous_has_no_type_mark(value, wanted):
-    assert b"quorker" not in stored(value, wanted)
+def test_object_keeps_its_class_when_a_union_grows_or_changes_its_order(value, sent_as, wanted):
+    assert received(value, sent_as, wanted) == value
+
+
+def test_object_inside_a_model_keeps_its_class_when_the_union_of_its_field_grows():
+    old, new = (create_model("Kennel", pets=(list[each], ...)) for each in (Dog, Cat | Dog))
+    assert received(old(pets=[DOG]), old, new).pets == [DOG]
+
+
+def test_object_never_becomes_another_class_that_replaces_its_own():
+    with pytest.raises(BadPayload, match=r"sent as .*Refunded, .* would become a Paid: keep the class"):
+        received(Refunded(1), Refunded, Paid)
+    deleted = dataclasses.make_dataclass("Expired", [("order", int)])
+    with pytest.raises(BadPayload, match=r"sent as .*Expired, .* would become a Paid"):
+        received(deleted(1), deleted | Paid, Paid)
+
+
+def test_signal_of_another_class_with_the_same_fields_arrives_with_a_warning(caplog):
+    assert signalled(Left(1), Right) == Right(1)
+    assert "Left arrives as Right" in caplog.text
+
+
+def test_value_near_the_size_limit_is_stored_without_its_classes(caplog):
+    orders = [Paid(order) for order in range(100)]
+    packed = packed_result(returning(list[Paid]), orders, 1000)
+    assert typed_result(returning(list[Paid]), decode_result(packed)) == orders
+    assert "too large to store the classes" in caplog.text
+
+
+def test_secret_arrives_but_is_not_shown_and_earlier_releases_do_not_take_its_mask():
+    login = create_model("Login", password=(SecretStr, ...))(password="hunter2")
+    assert carried(login, type(login)).password.get_secret_value() == "hunter2"
+    packed = stored(login, type(login))
+    assert "hunter2" not in repr(result_value(packed))
+    with pytest.raises(ValueError, match="password"):
+        type(login).model_validate(msgpack.unpackb(packed))
+
+
+def test_zone_of_a_datetime_is_invisible_to_other_readers():
+    noon = datetime(2027, 3, 27, 12, 0, 0, 999_999, ZoneInfo("Europe/Berlin"))
+    text = msgpack.unpackb(packed := stored(noon, datetime))
+    assert msgspec.convert(text, datetime) == datetime.fromisoformat(text) == noon
+    assert result_value(packed) == noon.isoformat()
 
 
 def test_dict_becomes_the_union_class_that_its_keys_match_and_is_validated_once():
@@ -289,16 +355,21 @@ def test_excluded_and_masked_fields_stay_out_of_the_store():
 
 
 def test_value_of_an_unknown_class_arrives_as_a_fitting_class_unless_several_fit(caplog):
-    def received(value, sent_as, wanted):
-        return typed_result(returning(wanted), decode_result(stored(value, sent_as)))
-
     other_paid = dataclasses.make_dataclass("Paid", [("order", int)])
     assert received(PaidByCard(1, "visa"), Paid, other_paid) == other_paid(1)
     assert "PaidByCard arrives as its base class Paid" in caplog.text
-    renamed = dataclasses.make_dataclass("Returned", [("order", int)])
-    assert received(Refunded(1), Paid | Refunded, renamed) == renamed(1)
-    with pytest.raises(BadPayload, match=r"was sent as .*Refunded, .* fits Paid and Returned"):
-        received(Refunded(1), Paid | Refunded, Paid | renamed)
+    old, renamed = (dataclasses.make_dataclass(name, [("order", int)]) for name in ("Undone", "Returned"))
+    assert received(old(1), Paid | old, renamed) == renamed(1)
+    assert "Undone arrives as Returned" in caplog.text
+    with pytest.raises(BadPayload, match=r"was sent as .*Undone, .* fits Paid and Returned"):
+        received(old(1), Paid | old, Paid | renamed)
+
+
+def test_renamed_class_is_found_under_its_old_name(monkeypatch):
+    old = dataclasses.make_dataclass("Undone", [("order", int)])
+    old.__module__ = __name__
+    monkeypatch.setitem(globals(), "Undone", Refunded)
+    assert received(old(1), old, Paid | Refunded) == Refunded(1)
 
 
 def test_value_that_cannot_be_sent_without_loss_is_refused():
@@ -321,19 +392,44 @@ def test_value_that_cannot_be_sent_without_loss_is_refused():
         book.call(counts={Size.SMALL: 1})
 
 
-def test_editing_a_job_keeps_the_classes_of_its_arguments():
-    app = App("shop")
+class Change(BaseModel):
+    pet_name: str | None = Field(None, alias="petName")
+    email: str | None = None
+    phone: str | None = None
 
-    @app.task
-    async def book(outcome: Paid | Refunded, note: str) -> str:
-        return f"{outcome} {note}"
 
+@pytest.mark.parametrize(
+    ("wanted", "value", "edited", "expected"),
+    [
+        (Paid | Refunded, Refunded(1), {"order": 1}, Refunded(1)),
+        (Paid | Refunded, Refunded(1), {"order": 2}, Refunded(2)),
+        (list[Paid | Refunded], [Refunded(1)], [{"order": 2}, {"order": 3}], [Refunded(2), Refunded(3)]),
+        (list[Paid | Refunded], [Paid(1), Refunded(2)], [{"order": 2}], [Refunded(2)]),
+        (list[Paid | Refunded], [Paid(1), Refunded(2)], [{"order": 3}], None),
+        (Price, Price(euros=5), {"euros": 600}, None),
+        (
+            Change,
+            Change(email="a"),
+            {"petName": "b", "email": "a", "phone": None},
+            Change(petName="b", email="a"),
+        ),
+    ],
+)
+def test_editing_a_job_keeps_the_classes_of_its_arguments_or_is_refused(wanted, value, edited, expected):
+    app, seen = App("shop"), []
+
+    async def book(outcome):
+        seen.append(outcome)
+
+    book.__annotations__["outcome"] = wanted
+    task = app.task(book)
     with app.testing():
-        job = book.enqueue(Refunded(1), "old")
-        with pytest.raises(InvalidInput, match=r"args\[0\] contains a .*Refunded, which would become"):
-            run_sync(app, "", edit_job("ann", job.id, [{"order": 2}, "old"], None))
-        run_sync(app, "", edit_job("ann", job.id, [{"order": 1}, "new"], None))
-        assert job.result() == "Refunded(order=1) new"
+        job = task.enqueue(value)
+        refusal = pytest.raises(InvalidInput, match=r"args\[0\] contains a .*, which would become")
+        with refusal if expected is None else nullcontext():
+            run_sync(app, "", edit_job("ann", job.id, [edited], None))
+        job.result()
+    assert not difference(expected or value, seen[0], "outcome")
 
 
 def test_warning_is_logged_if_the_data_of_a_signal_fits_two_classes_of_a_union(caplog):

@@ -20,7 +20,7 @@ from pydantic.alias_generators import to_camel
 
 from quorker import NO_RETRY, App, BadPayload, JobFailed
 from quorker.values.payload import decode_call
-from quorker.values.typed_values import primitive_result, typed_arguments, typed_result
+from quorker.values.typed_values import typed_arguments, typed_result
 from quorker_core.errors import ConfigurationError
 
 
@@ -131,8 +131,7 @@ def test_pydantic_urls_survive_and_secrets_are_not_stored_masked() -> None:
     assert carried(hook, type(hook)) == hook
     assert carried(hook.url, HttpUrl | Guest) == hook.url
     login = create_model("Login", password=(SecretStr, ...))(password="x")
-    with pytest.raises(BadPayload, match="SecretStr"):
-        carried(login, type(login))
+    assert carried(login, type(login)).password.get_secret_value() == "x"
 
 
 def test_ambiguous_unions_take_the_first_type_that_fits() -> None:
@@ -215,7 +214,6 @@ def test_object_for_an_untyped_parameter_is_refused() -> None:
 def test_arguments_and_results_with_primitive_types_are_not_converted() -> None:
     args, kwargs = [2, ["a"]], {"x": 1}
     assert typed_arguments(plain, args, kwargs) == (args, kwargs)
-    assert primitive_result(plain, args) is args
     assert typed_result(plain, args) is args
 
 

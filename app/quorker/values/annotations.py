@@ -1,0 +1,147 @@
+"""Reads the annotations of users' functions and classes. No other module evaluates them.
+
+Each annotation is evaluated alone, so one that cannot be evaluated becomes `Any` and leaves the
+others intact. A name that the module imports only under `if TYPE_CHECKING:` is imported here, when
+an annotation first needs it. That works alike for annotations in quotes, for
+`from __future__ import annotations`, and for the lazy annotations of Python 3.14.
+"""
+
+from __future__ import annotations
+
+import ast
+import inspect
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from functools import lru_cache
+from importlib import import_module
+from types import NoneType, SimpleNamespace
+from typing import Any, Final, NamedTuple, TypeVar, get_args, get_origin, get_type_hints
+
+from quorker.values.aliases import Annotation
+
+_OWNERS_MAX: Final = 4096
+_QUALIFIERS: Final = frozenset({"Required", "NotRequired", "ReadOnly", "Final"})
+_ALIASES_MAX: Final = 100  # This ends an alias that stands for itself.
+
+
+class Annotations(NamedTuple):
+    """The evaluated annotations of a function or class, by name. `is_complete` says whether Python
+    could evaluate all of them without help."""
+
+    hints: Mapping[str, Annotation]
+    is_complete: bool
+
+
+@lru_cache(_OWNERS_MAX)
+def annotations_of(owner: Any) -> Annotations:
+    """Return the annotations of a function, or of a class and its base classes."""
+    with suppress(Exception):  # An annotation is an expression, which may raise anything.
+        return Annotations(get_type_hints(owner, include_extras=True), is_complete=True)
+    hints: dict[str, Annotation] = {}
+    for each in reversed(owner.__mro__) if inspect.isclass(owner) else [owner]:
+        hints |= {name: _evaluated(written, each) for name, written in _as_written(each).items()}
+    return Annotations(hints, is_complete=False)
+
+
+def resolved(hint: Any) -> Annotation:
+    """Return the type that a `type` alias, a `NewType` or a qualifier such as `NotRequired` stands
+    for. Only the outermost type is resolved, because an alias may contain itself."""
+    for _ in range(_ALIASES_MAX):
+        origin = get_origin(hint)
+        head = origin or hint
+        if type(head).__name__ == "TypeAliasType":  # typing_extensions has its own class.
+            hint = filled(_value_of(head), dict(zip(head.__type_params__, get_args(hint), strict=False)))
+        elif type(head).__name__ == "NewType":
+            hint = head.__supertype__
+        elif origin and not inspect.isclass(origin) and getattr(origin, "__name__", "") in _QUALIFIERS:
+            hint = get_args(hint)[0]
+        else:
+            return NoneType if hint is None else hint
+    return Any
+
+
+def filled(hint: Any, given: Mapping[Annotation, Annotation]) -> Annotation:
+    """Replace the type variables in an annotation by the `given` types, or else by `Any`."""
+    if isinstance(hint, TypeVar):
+        return given.get(hint, Any)
+    variables = getattr(hint, "__parameters__", ()) if get_origin(hint) else ()
+    return hint[tuple([given.get(each, Any) for each in variables])] if variables else hint
+
+
+@lru_cache(_OWNERS_MAX)
+def _value_of(alias: Any) -> Annotation:
+    with suppress(Exception):
+        return _evaluated(alias.__value__, alias)
+    # Only Python 3.14 and later can give the value of an alias that has an undefined name.
+    with suppress(Exception):
+        library = import_module("annotationlib")
+        return _evaluated(library.call_evaluate_function(alias.evaluate_value, library.Format.STRING), alias)
+    return Any
+
+
+def _as_written(owner: Any) -> Mapping[str, object]:
+    with suppress(Exception):
+        if sys.version_info < (3, 14):
+            return inspect.get_annotations(owner)
+        library = import_module("annotationlib")
+        return dict(library.get_annotations(owner, format=library.Format.FORWARDREF))
+    return {}
+
+
+def _evaluated(written: object, owner: Any) -> Annotation:
+    """Evaluate one annotation of a function, class or alias. An unknown name stands for `Any`."""
+    module = sys.modules.get(getattr(owner, "__module__", ""))
+    known: dict[str, Any] = getattr(inspect.unwrap(owner), "__globals__", getattr(module, "__dict__", {}))
+    names = (
+        {name: each for name, each in vars(owner).items() if inspect.isclass(each)}
+        if inspect.isclass(owner)
+        else {}
+    )
+    names |= {each.__name__: each for each in getattr(owner, "__type_params__", ())}
+    holder = SimpleNamespace(__annotations__={"value": written})
+    while True:
+        try:
+            return get_type_hints(holder, known, names, include_extras=True)["value"]
+        except NameError as error:
+            if not error.name or error.name in names:
+                return Any
+            names[error.name] = _imported_for_checkers(sys.modules.get(known.get("__name__", "")), error.name)
+        except Exception:  # noqa: BLE001  # An annotation is an expression, which may raise anything.
+            return Any
+
+
+def _imported_for_checkers(module: Any, name: str) -> Annotation:
+    """Import what a module imports as `name` under `if TYPE_CHECKING:`, or return `Any`."""
+    found: Annotation = Any
+    for statement, alias in _imports_for_checkers(module):
+        top = alias.name.partition(".")[0]
+        if (alias.asname or top) != name:
+            continue
+        with suppress(Exception):  # The module may exist only as a stub.
+            if isinstance(statement, ast.Import):
+                imported = import_module(alias.name)
+                found = imported if alias.asname else sys.modules[top]
+            else:
+                source = __import__(
+                    statement.module or "", module.__dict__, None, [alias.name], statement.level
+                )
+                found = getattr(source, alias.name)
+    return found
+
+
+@lru_cache(_OWNERS_MAX)
+def _imports_for_checkers(module: Any) -> list[tuple[ast.Import | ast.ImportFrom, ast.alias]]:
+    try:
+        tree = ast.parse(inspect.getsource(module))
+    except (OSError, TypeError, SyntaxError):
+        return []
+    imports = [each for each in _for_checkers(tree) if isinstance(each, (ast.Import, ast.ImportFrom))]
+    return [(each, alias) for each in imports for alias in each.names]
+
+
+def _for_checkers(tree: ast.Module) -> Iterator[ast.AST]:
+    for block in tree.body:
+        if isinstance(block, ast.If) and ast.unparse(block.test).rpartition(".")[2] == "TYPE_CHECKING":
+            for statement in block.body:
+                yield from ast.walk(statement)

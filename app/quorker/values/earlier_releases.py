@@ -1,0 +1,98 @@
+"""Reads stored values as earlier releases read them.
+
+The step records of a sleeping job may depend on how its first worker converted a value, for example
+on which member of a union it chose. So this module is part of the format of step records, and what
+it returns must never change. `tests/released/sleeping/` checks it against the releases themselves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Iterator
+from contextlib import contextmanager, suppress
+from contextvars import ContextVar
+from types import UnionType
+from typing import Annotated, Any, Final, Literal, TypeAlias, Union, get_args, get_origin
+
+from quorker.errors import BadPayload
+from quorker.values.aliases import Annotation
+from quorker.values.conversion import to_type
+from quorker.values.differences import without_warnings
+from quorker.values.hints import is_object, item_types, type_name
+from quorker.values.marks import Mark, Marked, replaced, with_mark, without_extras
+from quorker.values.objects import from_data, is_secret
+from quorker_core.packing import Decoded, UserValue
+
+Release: TypeAlias = Literal["", "0.4.0", "0.3.0"]
+"""The release whose rules convert a value, or "" for this one."""
+RELEASES: Final[tuple[Release, ...]] = ("0.4.0", "0.3.0")
+release_in_use: Final = ContextVar[Release]("release_in_use", default="")
+
+
+@contextmanager
+def reading_as(release: Release) -> Generator[None]:
+    """Let `typed_values.py` convert as this release did, inside the block."""
+    outer = release_in_use.set(release)
+    try:
+        with without_warnings():
+            yield
+    finally:
+        release_in_use.reset(outer)
+
+
+def was_converted(hint: Annotation) -> bool:
+    """Return whether releases up to 0.4.0 converted values with this annotation. They did not look
+    into aliases and TypedDicts."""
+    return any(map(is_object, _written_leaves(hint)))
+
+
+def _written_leaves(hint: Any) -> Iterator[Annotation]:
+    if get_origin(hint) is Annotated:
+        hint = get_args(hint)[0]
+    yield get_origin(hint) or hint
+    for part in get_args(hint):
+        yield from _written_leaves(part)
+
+
+def to_type_as(release: Release, data: Decoded, wanted: Annotation, where: str) -> UserValue:
+    """Return decoded data as the value that this release made of it. Raises `BadPayload`."""
+    if release == "0.3.0":
+        return _first_fit(without_extras(data), wanted, where)
+    return to_type(replaced(data, _as_0_4_0_saw_it) if release else data, wanted, where)
+
+
+def _as_0_4_0_saw_it(extra: Decoded) -> Decoded:
+    if extra.__class__ is not Marked:
+        return str(extra)
+    if is_secret(extra):
+        return extra
+    mark = extra.mark
+    fields = replaced(dict(mark.fields), _as_0_4_0_saw_it)
+    seen = Mark(mark.classes, fields, is_assembled=mark.is_assembled, is_loose=True)
+    return with_mark(replaced(extra.data, _as_0_4_0_saw_it), seen)
+
+
+def _first_fit(data: Decoded, wanted: Annotation, where: str) -> UserValue:
+    """Convert as 0.3.0 did: take the first member of a union that fits, primitive types first."""
+    if data is None:
+        return None
+    with suppress(TypeError, NameError):
+        try:
+            return from_data(data, wanted, where)
+        except ValueError as error:
+            raise BadPayload(f"{where} is no {type_name(wanted)}: {error}") from error
+    kinds: tuple[Any, Any] = get_origin(wanted), data.__class__
+    parts = get_args(wanted)
+    if kinds == (list, list):
+        return [_first_fit(each, parts[0], where) for each in data]
+    if kinds == (tuple, list):
+        return tuple(
+            [_first_fit(*each, where) for each in zip(data, item_types(parts, len(data)), strict=True)]
+        )
+    if kinds == (dict, dict):
+        return {
+            _first_fit(key, parts[0], where): _first_fit(each, parts[1], where) for key, each in data.items()
+        }
+    for part in sorted(parts, key=was_converted) if kinds[0] in (Union, UnionType) else ():
+        with suppress(BadPayload):
+            return _first_fit(data, part, where)
+    raise BadPayload(f"{where} is no {type_name(wanted)}")

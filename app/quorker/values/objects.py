@@ -1,0 +1,167 @@
+"""Lets the libraries convert objects to primitive data and back: msgspec, and for its own models
+pydantic. This is the only module that calls them to do so."""
+
+from __future__ import annotations
+
+import inspect
+import json
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from datetime import datetime
+from functools import partial
+from typing import Any, Final, Literal, TypeAlias
+
+from quorker.errors import BadPayload
+from quorker.values.aliases import Annotation
+from quorker.values.hints import URL_MARK, fields_of, is_model, is_text_class, split, type_name, with_fields
+from quorker.values.marks import Mark, Marked, Zoned, class_name, replaced, with_mark
+from quorker_core.errors import ConfigurationError
+from quorker_core.packing import Decoded, UserValue
+
+Order: TypeAlias = Literal["deterministic"] | None
+_BINARY: Final = (bytes, bytearray, memoryview)
+_SECRET: Final = "quorker:secret"
+_SECRET_CLASSES: Final = ("SecretStr", "SecretBytes", "Secret")
+
+
+def to_data(value: UserValue, wanted: Annotation, where: str, order: Order = None) -> Decoded:
+    """Return the primitive data of a value. Raises `BadPayload`."""
+    secrets: list[Marked] = []
+    convert = partial(_msgspec(where, wanted).to_builtins, builtin_types=_BINARY, order=order)
+
+    def dumped(part: UserValue, *, is_in_model: bool = False) -> UserValue:
+        if hasattr(part, "model_dump"):
+            fields = part.model_dump(by_alias=True, round_trip=True)
+            return convert(fields, enc_hook=partial(dumped, is_in_model=True))
+        if hasattr(part, URL_MARK) or is_text_class(part.__class__):
+            return str(part)
+        if kind := _secret_class(part):
+            hidden = {_SECRET: to_data(part.get_secret_value(), wanted, where, order)}
+            secrets.append(with_mark("<hidden>", Mark([class_name(kind)], private=hidden)))
+            return {_SECRET: len(secrets) - 1}
+        if is_in_model:
+            return sys.modules["pydantic_core"].to_jsonable_python(part)
+        raise TypeError(f"{type(part).__name__} is no dataclass, attrs or pydantic object")
+
+    try:
+        data = convert(value, enc_hook=dumped)
+    except (TypeError, ValueError, RecursionError) as error:
+        raise BadPayload(f"{where}: {type(value).__name__} is not encodable: {error}") from None
+    return _with_secrets(data, secrets) if secrets else data
+
+
+def from_data(data: Decoded, wanted: Annotation, where: str) -> UserValue:
+    """Convert data without regard to its marks. Raises `ValueError` if the data does not fit, and
+    `TypeError` or `NameError` if msgspec does not support the annotation."""
+    convert = _msgspec(where, wanted).convert
+    return convert(_for_libraries(data), wanted, builtin_types=(bytes,), dec_hook=_validated)
+
+
+def from_field_data(data: Decoded, hint: Annotation) -> UserValue:
+    """Convert the data of a field to a type that only pydantic knows. Raises if that fails."""
+    return sys.modules["pydantic"].TypeAdapter(hint).validate_python(_for_libraries(data))
+
+
+def _validated(wanted: Annotation, value: UserValue) -> UserValue:
+    if hasattr(wanted, "model_validate"):
+        return _validated_model(wanted, value)
+    if hasattr(wanted, URL_MARK) or is_text_class(wanted):
+        return wanted(value)
+    if _secret_class(value):
+        return value
+    raise TypeError(f"nothing makes a {type_name(wanted)} of plain data")
+
+
+def _validated_model(model: Annotation, data: Decoded) -> UserValue:
+    try:
+        return model.model_validate(data)
+    except ValueError:
+        with suppress(TypeError, ValueError):  # A strict model takes the text of a datetime only from JSON.
+            return model.model_validate_json(json.dumps(data))
+        raise
+
+
+def assembled(wanted: Annotation, values: Mapping[str, object], extra: Mapping[str, object]) -> UserValue:
+    """Return a record with these fields, although its class refuses them. `extra` has the entries
+    of its data that are no fields. Raises `TypeError` if a field is missing."""
+    kind = split(wanted)[0]
+    if is_model(kind):
+        fields = kind.model_fields.items()
+        if missing := [name for name, each in fields if name not in values and each.is_required()]:
+            raise TypeError(f"the field {missing[0]!r} is missing")
+        record = with_fields(kind.model_construct(), values)
+        record.model_fields_set.update(values)
+        if record.model_extra is not None:
+            record.model_extra.update(extra)
+            record.model_fields_set.update(extra)
+        return record
+    arguments = {each.name for each in fields_of(wanted) if each.is_argument} & values.keys()
+    try:
+        record = kind(**{name: values[name] for name in arguments})
+    except Exception:  # noqa: BLE001  # Validators may raise anything.
+        if missing := [each.name for each in fields_of(wanted) if each.name not in values]:
+            raise TypeError(f"the field {missing[0]!r} is missing") from None
+        record = object.__new__(kind)
+    return with_fields(record, values)
+
+
+def in_zone(moment: datetime, name: str) -> datetime:
+    """Return the same instant in the zone of this name. Raises `LookupError` if this machine does
+    not know the zone."""
+    from zoneinfo import ZoneInfo
+
+    try:
+        zone = ZoneInfo(name)
+    except (OSError, ValueError) as error:
+        raise LookupError(name) from error
+    # `astimezone` alone would move a wall time that the change to summer time skips.
+    readings = [moment.replace(tzinfo=zone, fold=fold) for fold in (0, 1)]
+    return next(
+        (each for each in readings if each.utcoffset() == moment.utcoffset()), None
+    ) or moment.astimezone(zone)
+
+
+# ---------------------------------------- the secrets of pydantic
+#
+# The value of a secret is in its mark, so that no page or command shows it. An earlier release sees
+# a dict instead, and fails rather than running with a masked value.
+
+
+def is_secret(data: Decoded) -> bool:
+    return data.__class__ is Marked and _SECRET in data.mark.private
+
+
+def _secret_class(value: object) -> type | None:
+    kinds = [getattr(sys.modules.get("pydantic.types"), name, None) for name in _SECRET_CLASSES]
+    return next((kind for kind in kinds if inspect.isclass(kind) and isinstance(value, kind)), None)
+
+
+def _with_secrets(data: Decoded, secrets: list[Marked]) -> Decoded:
+    if data.__class__ is dict:
+        if _SECRET in data:
+            return secrets[int(data[_SECRET])]
+        return {key: _with_secrets(each, secrets) for key, each in data.items()}
+    return [_with_secrets(each, secrets) for each in data] if data.__class__ in (list, tuple) else data
+
+
+def _for_libraries(data: Decoded) -> UserValue:
+    def plain(extra: Decoded) -> UserValue:
+        if extra.__class__ is Zoned:
+            return str(extra)
+        name = extra.mark.classes[0].rpartition(":")[2]
+        if is_secret(extra) and name in _SECRET_CLASSES and "pydantic" in sys.modules:
+            return getattr(sys.modules["pydantic"], name)(extra.mark.private[_SECRET])
+        return replaced(extra.data, plain)
+
+    return replaced(data, plain)
+
+
+def _msgspec(where: str, wanted: Annotation) -> Any:
+    try:
+        import msgspec  # Apps that pass only primitive data need not install it.
+    except ImportError:
+        raise ConfigurationError(
+            f"{where} is a {type_name(wanted)}: objects need `pip install 'quorker[typed]'`"
+        ) from None
+    return msgspec

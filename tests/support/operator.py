@@ -15,7 +15,7 @@ from quorker.telemetry.samples import member_samples
 from quorker_jepsen_like.waiting import poll, wait_until
 from tests.support.remedies import ACTION, effects, state_of
 
-_WITHOUT_CLUSTER = re.compile(r"restore (?!resume)|wal |.* --data ")
+_WITHOUT_CLUSTER = re.compile(r"restore (?!resume)|.* --data ")
 
 
 class Operator:

@@ -243,7 +243,7 @@ def judge_cluster(
         *_strangers(known, further),
     ]
     yield from _merged("members", troubles, f"{len(members)}, all answer")
-    yield from _merged("names", _names(members, is_kubernetes), "each leads to its member")
+    yield from _merged("names", _names(known, members, is_kubernetes), "each leads to its member")
     yield from _merged("versions", _versions(reported), known.version)
     clocks = {each.node: each.ahead_ms for each in members if each.ahead_ms is not None}
     skewed = _results("clocks", findings)
@@ -372,10 +372,15 @@ def _listed(nodes: Iterable[int]) -> str:
     return ", ".join(map(str, nodes))
 
 
-def _names(members: Sequence[Probe], is_kubernetes: bool) -> Iterator[CheckResult]:
+def _names(known: Status, members: Sequence[Probe], is_kubernetes: bool) -> Iterator[CheckResult]:
+    reached = (known.node_id, *known.connected) if known.connected else ()
     for each in members:
         correct = f"correct it with `quorker member update {each.node}=HOST:PORT`"
-        if each.status is None and not each.hosts:
+        if each.status is None and not each.hosts and each.node in reached:
+            # The address works for the members, so changing it would cut this member off.
+            remedy = "the other members reach it, so run this command on a machine that knows their names"
+            yield CheckResult("warning", "names", f"{each.text}: {each.why}", remedy)
+        elif each.status is None and not each.hosts:
             yield CheckResult("error", "names", f"{each.text}: {each.why}", correct)
         elif each.status is not None and each.status.node_id != each.node:
             found = f"member {each.status.node_id} answers for {each.text}"

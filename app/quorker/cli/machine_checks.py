@@ -9,6 +9,7 @@ import json
 import os
 import re
 import resource
+import shlex
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
@@ -184,7 +185,8 @@ def check_secret(path: Path) -> CheckResult:
     except OSError as error:
         return CheckResult("error", "secret", f"cannot read {path}", f"{error.strerror}; check --secret-file")
     if mode & 0o007:
-        return CheckResult("error", "secret", f"others can read {path} ({mode:o})", f"run `chmod 600 {path}`")
+        remedy = f"run `chmod 600 {shlex.quote(str(path))}`"
+        return CheckResult("error", "secret", f"others can read {path} ({mode:o})", remedy)
     return CheckResult("ok", "secret", f"{path} is private")
 
 

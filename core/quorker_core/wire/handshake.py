@@ -475,13 +475,13 @@ def _compare_restores(remote: PeerIdentity, local: PeerIdentity) -> Refusal | No
     elif theirs != ours:
         why = (
             f"node {remote.node_id} has data of epoch {theirs}, node {local.node_id} of epoch {ours}. "
-            "Stop the one with the lower epoch, empty its directory, "
+            "Stop the one with the lower epoch, move its directory aside, "
             "and start quorker 0.2.0 or newer on it with --members and --rejoin"
         )
     elif remote.first_index and local.first_index and remote.first_index != local.first_index:
         why = (
             f"node {remote.node_id} and node {local.node_id} have data of different restores. Stop the one "
-            "whose data you do not want to keep, empty its directory, and start it with --members and --rejoin"
+            "whose data you do not want to keep, move its directory aside, and start it with --members and --rejoin"
         )
     else:
         return None

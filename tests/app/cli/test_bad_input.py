@@ -187,7 +187,7 @@ async def test_damaged_log_names_file_and_offset(tmp_path: Path) -> None:
         ran = await node(*member_options(cluster, 1, cluster.data_path(1)))
     assert ran.is_refusal(EXIT_CORRUPT), ran
     assert f"wal/{segment.name} is damaged at byte " in ran.err
-    assert f"`quorker wal {cluster.data_path(1)}` shows its contents. In a cluster of" in ran.err
+    assert "restore a backup with `quorker restore FILE NEW_DIRECTORY`" in ran.err
     assert segment.read_bytes() == damaged, "nothing was changed"
 
 

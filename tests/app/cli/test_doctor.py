@@ -275,6 +275,13 @@ def test_doctor_finds_problems_in_the_status_of_members_and_gives_a_remedy(chang
     assert all(each.remedy for each in found if each.check != "situation")
 
 
+def test_address_that_only_this_machine_cannot_resolve_is_not_to_be_changed():
+    seen = three(status=None, hosts=(), why="m3 does not resolve")
+    results = judge_cluster(replace(FINE, connected=(2, 3)), seen, is_kubernetes=False)
+    (found,) = (each for each in results if each.result != "ok")
+    assert (found.result, "member update" in found.remedy) == ("warning", False)
+
+
 def test_members_with_pod_ip_addresses_cause_a_warning():
     seen = three(address="10.0.0.1:7701")
     found = [each for each in judge_cluster(FINE, seen, is_kubernetes=True) if each.result != "ok"]

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorker import App
+from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import EXIT_OK
 from quorker_jepsen_like.commands import COMMAND
 
@@ -133,3 +134,19 @@ def test_end_of_standard_input_stops_the_member(node: RunningNode) -> None:
     assert node.process.stdin is not None
     node.process.stdin.close()
     assert node.process.wait(60) == EXIT_OK
+
+
+def test_signal_ends_the_wait_of_a_member_that_cannot_rejoin_yet(tmp_path: Path) -> None:
+    addresses = free_addresses(3)
+    members = ",".join(f"{number}={address}" for number, address in enumerate(addresses, 1))
+    options = ["--listen", addresses[0], "--data", tmp_path / "data", "--members", members, "--rejoin"]
+    with subprocess.Popen(
+        [*COMMAND, "node", "--cluster", "shop", *options], stderr=subprocess.PIPE, text=True
+    ) as waiting:
+        try:
+            assert any("waits before it rejoins" in line for line in waiting.stderr or ())
+            waiting.terminate()
+            assert waiting.wait(60) == EXIT_OK
+        finally:
+            waiting.kill()
+    assert not (tmp_path / "data/IDENT").exists()

@@ -194,6 +194,17 @@ def test_group_permissions_that_a_volume_mount_added_to_the_directory_are_remove
     disk.close()
 
 
+def test_write_that_is_cut_from_the_log_is_reported(data_dir: Path, reopen: Callable[[], Disk]) -> None:
+    reopen().close()
+    with max(data_dir.glob("wal/*.wal")).open("r+b") as segment:
+        segment.seek(30_000)
+        segment.write(b"torn")
+    disk = reopen()
+    (kept,) = data_dir.glob("wal/*.torn")
+    assert any(note.endswith(f"was moved to wal/{kept.name}") for note in disk.notes)
+    disk.close()
+
+
 def test_directory_readable_by_others_is_reported(data_dir: Path, reopen: Callable[[], Disk]) -> None:
     data_dir.mkdir(mode=0o755)
     data_dir.chmod(0o755)

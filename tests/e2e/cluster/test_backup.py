@@ -93,7 +93,7 @@ async def test_backup_under_load_survives_the_death_of_the_leader(tmp_path):
 
 
 @pytest.mark.slow
-async def test_restored_cluster_continues_and_refuses_former_members(tmp_path):
+async def test_restored_cluster_continues_and_refuses_former_members(operator, tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path / "old") as old:
         await old.wait_leader()
@@ -120,8 +120,9 @@ async def test_restored_cluster_continues_and_refuses_former_members(tmp_path):
             assert "wrong cluster: the cluster was restored from a backup" in str(failure)
             await count_up(new[1])
 
-            new.configs[3] = replace(mixed, data_dir=tmp_path / "empty", rejoin=True)
-            await new.start(3)
+            operator.cluster = new
+            new.configs[3].data_dir.rename(tmp_path / "aside")
+            await operator.carries_out(str(failure), "or newer on it with --members and --rejoin", member=3)
             await new.wait_leader()
             await new.wait_equal()
             assert await read_counter(new[3], consistency="linearizable") == 3

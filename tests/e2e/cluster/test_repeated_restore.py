@@ -1,7 +1,6 @@
 """Restores of running clusters: repeated, and with members that are restored at different times."""
 
 import shutil
-from dataclasses import replace
 from itertools import count
 
 import pytest
@@ -93,7 +92,7 @@ async def test_restored_members_wait_for_member_1_to_share_the_backup_and_then_w
         await cluster.wait_equal()
 
 
-async def test_member_of_an_earlier_restore_of_the_same_backup_is_refused(tmp_path):
+async def test_member_of_an_earlier_restore_of_the_same_backup_is_refused(operator, tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path) as cluster:
         await cluster.wait_leader()
@@ -106,8 +105,11 @@ async def test_member_of_an_earlier_restore_of_the_same_backup_is_refused(tmp_pa
             await count_up(cluster[2])
             await cluster.wait_equal()
         await cluster.start(3)
-        assert "have data of different restores" in str(await cluster.wait_failed(3))
+        advice, operator.cluster = str(await cluster.wait_failed(3)), cluster
+        assert "have data of different restores" in advice
 
-        cluster.configs[3] = replace(cluster.configs[3], data_dir=tmp_path / "empty", rejoin=True)
-        await cluster.start(3)
+        cluster.configs[3].data_dir.rename(tmp_path / "aside")
+        await operator.carries_out(
+            advice, "keep, move its directory aside, and start it with --members and --rejoin", member=3
+        )
         assert await read_counter(cluster[3], consistency="linearizable") == 1

@@ -103,7 +103,7 @@ class Disk(LogStorage):
         if not any(identity.dir_uuid):
             identity = replace(identity, dir_uuid=this_machine().random.randbytes(DIR_UUID_BYTES))
         try:
-            with advising(files.root), errors_naming(files.root, settings.segment_bytes):
+            with advising(), errors_naming(files.root, settings.segment_bytes):
                 disk = cls(files, identity, settings, create=create, trust=trust)
         except BaseException:
             files.leave_as_found()

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import errno
 import os
-import shlex
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Final
@@ -46,7 +45,7 @@ def errors_naming(root: str, needed_bytes: int = 0) -> Generator[None]:
 
 
 @contextmanager
-def advising(root: str) -> Generator[None]:
+def advising() -> Generator[None]:
     """Add advice to errors about damage that the member cannot repair itself."""
     try:
         yield
@@ -54,9 +53,9 @@ def advising(root: str) -> Generator[None]:
         if isinstance(error.__cause__, NotUnderstood):
             raise
         advice = (
-            f"`quorker wal {shlex.quote(root)}` shows its contents. In a cluster of at least three members, "
-            "start once with --members and --rejoin, also if you put an older copy back. Otherwise restore a "
-            "backup with `quorker restore FILE NEW_DIRECTORY`, which lacks all later jobs"
+            "In a cluster of at least three members, start once with --members and --rejoin, also if you put "
+            "an older copy back. Otherwise restore a backup with `quorker restore FILE NEW_DIRECTORY`, which "
+            "lacks all later jobs"
         )
         raise CorruptionError(error.path, error.offset, f"{error.why}. {advice}") from error
 

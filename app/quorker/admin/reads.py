@@ -52,7 +52,7 @@ from quorker_core.jobs.queries.rows import (
     TaskStatsRow,
 )
 from quorker_core.jobs.queries.search import SAMPLE_MAX
-from quorker_core.jobs.records.lifecycle import AWAITING, QUARANTINED, UNFINISHED
+from quorker_core.jobs.records.lifecycle import AWAITING
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection, Consistency, Status
 
@@ -425,21 +425,6 @@ def task_stats(task: str, sample: int = SAMPLE_MAX) -> Operation[TaskStatsRow]:
     """Return statistics of the newest `sample` jobs of a task."""
     checked_option("task", task, bounds.TASK)
     return TaskStatsRow.of((yield QueryRequest("task_figures", {"task": task, "sample": sample})))
-
-
-def untaken_tasks() -> Operation[dict[str, int]]:
-    """Return the tasks that no worker can run, each with its number of unfinished or quarantined
-    jobs. Only the newest `SAMPLE_MAX` jobs of a task are examined. The result is empty unless the
-    tasks of all workers are known."""
-    announced = [worker.tasks for worker in (yield from workers())]
-    if not announced or not all(announced):
-        return {}
-    known, untaken = {name for names in announced for name in names}, dict[str, int]()
-    for row in (yield from tasks()):
-        if row.task not in known:
-            states = (yield from task_stats(row.task)).states
-            untaken[row.task] = sum(states.get(name, 0) for name in (*UNFINISHED, QUARANTINED))
-    return {task: count for task, count in untaken.items() if count}
 
 
 def statistics() -> Operation[Mapping[str, int]]:

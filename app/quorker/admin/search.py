@@ -33,7 +33,7 @@ from quorker_core.jobs.queries.search import (
     ROWS_MAX,
     is_like,
 )
-from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED, QUARANTINED, UNFINISHED
 from quorker_core.packing import UserValue
 
 TASK_PATTERN: Final = bounds.matching("task", "[A-Za-z0-9_.:*?-]", bounds.TASK_CHARS_MAX)
@@ -360,3 +360,17 @@ def _count_rows(
                 counter.update(VALUES_OF_ROW[name](row))
         if not after or is_over():
             return MatchCounts(found, not after)
+
+
+def untaken_tasks() -> Operation[dict[str, int]]:
+    """Return the tasks that no worker can run, each with its number of unfinished or quarantined
+    jobs. The result is empty unless the tasks of all workers are known."""
+    announced = [worker.tasks for worker in (yield from reads.workers())]
+    if not announced or not all(announced):
+        return {}
+    known, untaken = {name for names in announced for name in names}, dict[str, int]()
+    for row in (yield from reads.tasks()):
+        if row.task not in known:
+            search = JobSearch(task=row.task, states=(*UNFINISHED, QUARANTINED))
+            untaken[row.task] = (yield from count_jobs(search, is_over=lambda: False)).total
+    return {task: count for task, count in untaken.items() if count}

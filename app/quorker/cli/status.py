@@ -12,9 +12,10 @@ from quorker.admin.backups import last_backup
 from quorker.admin.members import read_findings
 from quorker.admin.reads import run
 from quorker.admin.rows import QueueView
+from quorker.admin.search import untaken_tasks
 from quorker.admin.text import age_text
 from quorker.cli.options import ClientOptions, client_program
-from quorker.cli.output import Columns, print_fields, print_json, print_rows
+from quorker.cli.output import Columns, print_fields, print_json, print_note, print_rows
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_OK, NotApplied
 from quorker_core.jobs.levels import NEWEST
@@ -25,6 +26,7 @@ from quorker_core.raft.messages import NOBODY
 from quorker_transport.connection import Status
 from quorker_transport.network.reachability import out_of_reach
 
+QUEUES_SHOWN: Final = 100
 COUNTS_SHOWN: Final = (
     *("enqueued", "scheduled", "processing", "awaiting"),
     *("failed", "quarantined", "succeeded", "deleted"),
@@ -52,8 +54,8 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         _require_restored_state(await connection.status())
         counts = await run(connection, reads.statistics())
         stored = await run(connection, reads.state_counts())
-        queues = (await run(connection, reads.queues(limit=100))).items
-        untaken = {} if client.output == "table" else await run(connection, reads.untaken_tasks())
+        queues = (await run(connection, reads.queues(limit=QUEUES_SHOWN))).items
+        untaken = {} if client.output == "table" else await run(connection, untaken_tasks())
         backup = await run(connection, last_backup())
         findings = await read_findings(connection, client)
         found = await connection.status()
@@ -70,6 +72,10 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         print_json(document, client.output)
     else:
         print_status(found, stored, queues, findings, backup)
+    if counts["queues"] > QUEUES_SHOWN:
+        print_note(
+            f"{QUEUES_SHOWN} of {counts['queues']:,} queues are shown: `quorker queue ls` lists the others"
+        )
     return EXIT_OK if found.leader != NOBODY else EXIT_NO_QUORUM
 
 

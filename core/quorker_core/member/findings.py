@@ -32,7 +32,8 @@ class Finding:
     `code` is the stable name of its kind. `subject` is the member id, queue, task, schedule or
     limit that it concerns, or "" for the whole cluster. `summary` and `remedy` are for people. A
     member reports only the first few findings of each kind. The last finding of that kind counts
-    the others in `unlisted`.
+    the others in `unlisted`. That is a lower bound, because a check examines only some of the
+    queues and jobs of a large store.
     """
 
     code: str
@@ -50,7 +51,8 @@ class Finding:
 
     @property
     def full_summary(self) -> str:
-        return self.summary + (f" ({self.unlisted:,} more like this are not listed)" if self.unlisted else "")
+        more = f" (at least {self.unlisted:,} more like this are not listed)"
+        return self.summary + (more if self.unlisted else "")
 
     def __str__(self) -> str:
         return f"{self.full_summary}: {self.remedy} [{self.code}]"

@@ -5,7 +5,9 @@ import sqlite3
 import pytest
 
 from quorker_core.jobs.records.finished import Record
+from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.history.sqlite import ROWS_AT_ONCE, sqlite_problem
+from tests.support.local_cluster import local_cluster
 
 
 def connecting_with(monkeypatch, prepare):
@@ -42,3 +44,10 @@ def test_sqlite_without_json_functions_is_named(monkeypatch):
 
     connecting_with(monkeypatch, lambda each: each.set_authorizer(deny_functions))
     assert "without JSON functions" in sqlite_problem()
+
+
+@pytest.mark.trio
+async def test_member_says_at_its_start_which_sqlite_it_needs(monkeypatch, tmp_path, caplog):
+    monkeypatch.setattr(sqlite3, "sqlite_version_info", (3, 7, 17))
+    async with local_cluster(tmp_path, 1):
+        await wait_until(lambda: "needs SQLite 3.15 or later" in caplog.text, "the member says so")

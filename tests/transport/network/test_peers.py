@@ -27,7 +27,14 @@ from quorker_core.wire.requests import DiallerRole, Propose, SnapshotChunk
 from quorker_core.wire.roster import Roster
 from quorker_transport.network.endpoint import Endpoint
 from quorker_transport.network.handshake import Credentials
-from quorker_transport.network.peers import PAUSE_MAX, PAUSE_MIN, PROPOSE_BYTES, Backoff, PeerLinks
+from quorker_transport.network.peers import (
+    PAUSE_MAX,
+    PAUSE_MIN,
+    PROPOSE_BYTES,
+    PROPOSE_GROUPS_MAX,
+    Backoff,
+    PeerLinks,
+)
 from quorker_transport.network.sockets import dial_tcp, open_tcp
 from tests.support.loopback import SECRET, ListeningNode, MemoryNetwork, Recorder, party_of
 
@@ -115,6 +122,15 @@ async def test_forwarded_command_groups_share_a_message_up_to_a_size_limit() -> 
         got = await server.recorder.wait_named("message", 3)
         assert [len(message.groups) for _, message in got] == [2, 2, 1]
         assert [group for _, message in got for group in message.groups] == groups
+
+
+async def test_several_full_messages_of_the_smallest_command_groups_arrive() -> None:
+    async with connected() as (dialling, server):
+        for _ in range(2 * PROPOSE_GROUPS_MAX + 1):
+            dialling.links.forward(1, GROUPS[0])
+        dialling.links.flush()
+        got = await server.recorder.wait_named("message", 3)
+        assert [len(message.groups) for _, message in got] == [PROPOSE_GROUPS_MAX, PROPOSE_GROUPS_MAX, 1]
 
 
 async def test_send_now_does_not_overtake_queued_messages() -> None:

@@ -50,7 +50,7 @@ from quorker_core.wire.records import pack
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Consistency
-from quorker_transport.history.sqlite import FILE, SqliteDatabase
+from quorker_transport.history.sqlite import FILE, SqliteDatabase, sqlite_problem
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.threads import in_thread
 
@@ -347,6 +347,8 @@ class HistoryService:
 
     async def run(self) -> None:
         """Write new records and enforce the retention, until cancelled."""
+        if problem := sqlite_problem():
+            log.error("node %s cannot keep a history on disk: %s", self._config.node_id, problem)
         done: object = None
         erase_at = 0.0
 

@@ -25,6 +25,7 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire.frames import Frame, Outgoing
 from quorker_core.wire.handshake import Hello, PeerIdentity, Refusal
+from quorker_core.wire.records import ELEMENTS_MAX
 from quorker_core.wire.requests import RAFT, DiallerRole, Encoder, PeerMessage, Propose
 from quorker_core.wire.roster import Roster
 from quorker_transport.machine import this_machine
@@ -40,6 +41,7 @@ PAUSE_MIN: Final = 0.05  # seconds
 PAUSE_MAX: Final = 1.0
 DIAL_SECONDS_MAX: Final = 5.0
 PROPOSE_BYTES: Final = 1 << 20  # groups of commands are joined into one message up to this size
+PROPOSE_GROUPS_MAX: Final = ELEMENTS_MAX - 2  # The receiver also counts the two fields of the message.
 
 Dial = Callable[[Endpoint], Awaitable[trio.abc.Stream]]
 
@@ -269,7 +271,7 @@ class PeerLinks:
         link = self._links.get(to)
         if link is None or link.stream is None:
             return
-        if link.groups_bytes + len(group) > PROPOSE_BYTES:
+        if link.groups_bytes + len(group) > PROPOSE_BYTES or len(link.groups) >= PROPOSE_GROUPS_MAX:
             link.pack_groups(self._encoder)
         link.groups.append(group)
         link.groups_bytes += len(group)

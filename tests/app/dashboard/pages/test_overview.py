@@ -121,4 +121,4 @@ async def test_overview_counts_the_health_findings_that_it_leaves_out(shop, open
             await shop.limits.aset(f"key-{number}", paused=True)
         text = see((await browser.get("/")).text).text
     assert text.count("is paused, so its jobs do not start") == 3
-    assert "and 12 more like this" in text
+    assert "and at least 12 more like this" in text

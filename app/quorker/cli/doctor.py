@@ -37,6 +37,7 @@ from quorker_core.member.findings import (
     MEMBER_UNREACHABLE,
     NO_LEADER,
     SAVE_ONLY_COPY,
+    SECOND_CLUSTER,
     Finding,
     merge_findings,
 )
@@ -60,6 +61,7 @@ CHECK_OF_FINDING: Final = {
     **dict.fromkeys(
         (
             "no_leader",
+            "second_cluster",
             "members_disagree",
             "member_rejoining",
             "member_unreachable",
@@ -228,6 +230,9 @@ def judge_cluster(
 ) -> Iterator[CheckResult]:
     """Yield the result of each check, and then the plan. `known` is the status that lists the
     `members`. `further` has the addresses that are not in that list."""
+    if second := _second_cluster(known, [*members, *further]):
+        yield from _results("members", [second])
+        return  # Any other advice would mix the answers of two clusters.
     plan = make_plan(known.members, [_state_of(known, each, further) for each in members])
     reported = {each.node: each.status for each in members if each.status is not None}
     leader_first = sorted(members, key=lambda each: each.node != known.leader)
@@ -330,6 +335,17 @@ def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding
     if len(lists) > 1:
         found = f"their lists differ: {' and '.join(sorted(_listed(each) for each in lists))}"
         yield CheckResult("warning", "members", found, "wait for the slower ones, then check again")
+
+
+def _second_cluster(known: Status, probes: Sequence[Probe]) -> Finding | None:
+    """Return a finding if the members of this name report more than one cluster identity."""
+    found: dict[str, list[str]] = {}
+    for each in probes:
+        if (status := each.status) and status.cluster_identity and status.cluster_id == known.cluster_id:
+            found.setdefault(status.cluster_identity, []).append(f"{status.node_id} at {each.address}")
+    clusters = "; ".join(f"{identity} has member {', '.join(nodes)}" for identity, nodes in found.items())
+    summary = f"{len(found)} clusters have the name {known.cluster_id!r}: {clusters}"
+    return SECOND_CLUSTER.found(summary) if len(found) > 1 else None
 
 
 def _strangers(known: Status, further: Sequence[Probe]) -> Iterator[CheckResult]:

@@ -1,6 +1,7 @@
 """Each section of docs/runbook.md on real members: cause the situation, see the finding in every
 place that shows findings, follow the remedy, and see the finding end."""
 
+import json
 import re
 import time
 from contextlib import suppress
@@ -172,6 +173,31 @@ async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch
     await operator.sees_end("member_rejoining")
     await three.wait_equal()
     await operator.sees_end("members_disagree")
+
+
+@pytest.mark.slow
+async def test_second_cluster_of_a_member_that_lost_its_disk_is_reported_until_it_rejoins(
+    operator, three, tmp_path, monkeypatch
+):
+    monkeypatch.setattr("quorker_transport.member.second_cluster.REMEMBERED_MS", 1500)
+    jobs = await enqueue(three[2])
+    await wait_until(lambda: all(each.cluster_identity for each in three.nodes), "there is an identity")
+    await three.stop(1)
+    await operator.starts(1, members={}, data_dir=tmp_path / "empty")
+    finding = await operator.sees("second_cluster")
+    for node in three.nodes:
+        values = {"HOST:PORT": node.address}
+        shown = await operator.carries_out(finding, "`quorker status --address HOST:PORT`", values=values)
+        assert re.search(f"^identity +{node.cluster_identity}$", shown, re.MULTILINE)
+        (row,) = json.loads((await operator.run(f"doctor -o json --address {three[2].address}", (1,))).out)
+        assert f"{node.node_id} at {node.address}" in row["found"]
+    assert three[1].cluster_identity != three[2].cluster_identity
+    assert not set(await enqueue(three[1])) & set(jobs)
+    await three.stop(1)
+    await operator.starts(1, data_dir=tmp_path / "again", join=[three[2].address], rejoin_if_empty=True)
+    await operator.sees_end("second_cluster")
+    await three.wait_equal()
+    assert set(jobs) <= set(three[1].replica.store.jobs)
 
 
 async def keep_writing(connection):

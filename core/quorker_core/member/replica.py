@@ -18,6 +18,7 @@ from quorker_core.jobs.commands.catalogue import ClaimDigest, Command, encode
 from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.jobs.commands.urgency import fits_full_disk, is_urgent
 from quorker_core.jobs.store import JobStore
+from quorker_core.member import entry_work
 from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.disk_trouble import SpaceReclaimer
 from quorker_core.member.divergence import DivergenceDetector
@@ -366,21 +367,32 @@ class Replica:
             self._effects.append(Refused(group.bytes, group.origin, reason, retry_ms))
 
     def _propose(self) -> bool:
-        """Propose the waiting groups of commands as one entry (group commit), up to the size limit.
+        """Propose the waiting groups of commands as one entry (group commit), up to its limits.
         Return False if this member does not lead, or too many proposals are in flight."""
         if not self.is_leader or len(self._rounds) >= self.config.rounds_in_flight_max:
             return False
-        batch: list[PendingGroup] = []
-        size = 0
-        while self._groups and (
-            not batch or size + len(self._groups[0].bytes) <= self.config.batch_bytes_max
-        ):
-            group = self._groups.popleft()
-            size += len(group.bytes)
-            batch.append(group)
-        self._groups_bytes -= size
-        self._propose_batch(batch + self._claim())
+        self._propose_batch(self._take_batch() + self._claim())
         return True
+
+    def _take_batch(self) -> list[PendingGroup]:
+        """Take as many waiting commands as fit into one entry. If a group has too much work, its
+        other commands stay first in the queue."""
+        groups, size, room = self._groups, 0, entry_work.ENTRY_WORK_MAX
+        if self._groups_bytes <= entry_work.FEW_COMMANDS_BYTES and len(groups) == 1:
+            self._groups_bytes = 0
+            return [groups.pop()]
+        batch: list[PendingGroup] = []
+        while groups and (not batch or size + len(groups[0].bytes) <= self.config.batch_bytes_max):
+            group = groups.popleft()
+            taken, work, rest = entry_work.take_commands(self.store, group.bytes, room, is_first=not batch)
+            self._groups_bytes -= len(group.bytes) - len(rest)
+            size, room = size + len(taken), room - work
+            if taken:
+                batch.append(PendingGroup(taken, group.origin) if rest else group)
+            if rest:
+                groups.appendleft(PendingGroup(rest, group.origin))
+                break
+        return batch
 
     def _propose_batch(self, batch: list[PendingGroup]) -> int:
         context = self._next_context
@@ -509,22 +521,22 @@ class Replica:
         return max(self.store.applied_index, self.raft.applied_index)
 
     def _apply_postponed(self) -> bool:
-        """Apply the committed entries. Return False if there are none, or a snapshot is being
-        loaded."""
+        """Apply committed entries, but stop after much work, so that the driver can let other tasks
+        run. Return False if there are none, or a snapshot is being loaded."""
         if not self.waits_to_apply:
             return False
-        entries, self._postponed = self._postponed, deque()
-        size = 0
-        for entry in entries:
-            batch = batch_in(entry)
+        store, last, count, size, work = self.store, 0, 0, 0, 0
+        while self._postponed and work <= entry_work.ENTRY_WORK_MAX // 2:
+            entry, order = self._postponed.popleft(), store.order
+            batch, last, count = batch_in(entry), entry.index, count + 1
             if batch:
                 size += len(batch)
                 self._apply_batch(entry, batch)
+                work += store.order - order + len(store.outcome.replies)  # `order` counts changes of jobs
             elif entry.kind is LEVEL:
                 self.store.raise_level(entry.index, level_in(entry), founding_in(entry))
                 self._agreement.remember(entry.index, self.store.chain)
                 self.replay_check.on_applied(self.store, self.store.outcome)
-        last = entries[-1].index
         for context, index in [*self._round_index.items()]:
             if index > last:
                 break
@@ -533,7 +545,7 @@ class Replica:
             if context == self._maintenance_context:
                 self._maintenance_context = 0
         self.raft.applied(last)
-        self.snapshots.on_applied(len(entries), size)
+        self.snapshots.on_applied(count, size)
         return True
 
     def _apply_batch(self, entry: Entry, batch: bytes) -> None:

@@ -416,12 +416,12 @@ class Driver:
         # With `may_defer`, the leader's message has just arrived, so no timer is due.
         if not may_defer:
             self.replica.tick(monotonic_ms(), wall_ms())
-        unwritten, until_ms = self.writer.unwritten, self.replica.now_ms + SLICE_MS
+        raft, unwritten, until_ms = self.replica.raft, self.writer.unwritten, self.replica.now_ms + SLICE_MS
         for number in range(PUMP_ROUNDS_MAX):
             # Apply a long log in chunks, so that other tasks can run.
-            if number > 1 and self.replica.raft.applying_paused:
+            if number > 1 and raft.applying_paused:
                 break
-            if number and self.replica.waits_to_apply and monotonic_ms() > until_ms:
+            if number and raft.applied_index < raft.applying_index and monotonic_ms() > until_ms:
                 break
             has_effects = self._perform_effects()
             if self._outbox.messages:

@@ -51,7 +51,7 @@ from quorker_transport.member.driver import Driver
 from quorker_transport.member.health import member_findings
 from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.membership import Membership
-from quorker_transport.member.pacing import DEFER_MS, Recipient
+from quorker_transport.member.pacing import DEFER_MS, QueryTurns, Recipient
 from quorker_transport.member.recalls import RecallService
 from quorker_transport.member.second_cluster import SecondCluster
 from quorker_transport.network.listener import Listener
@@ -110,6 +110,7 @@ class Node:
         self._status_log = StatusLog(config.node_id)
         self._has_failed_check = False
         self._queue_rotation = QueueRotation()
+        self._query_turns = QueryTurns()
         self._contradicted_ms = 0
 
     def wake(self) -> None:
@@ -155,6 +156,8 @@ class Node:
 
     async def query_with_history(self, name: str, args: dict[str, Decoded]) -> QueryResult:
         """Answer a query from this member's memory and, if necessary, from its history on disk."""
+        if "job_id" not in args:  # Reading one job is as cheap as taking a turn.
+            await self._query_turns.wait()
         value = await self.job_history.query(name, args, lambda: self.query_now(name, args))
         if isinstance(value, QueryResult):
             return value

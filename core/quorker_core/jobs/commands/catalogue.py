@@ -44,7 +44,7 @@ def decode_at(level: int, wire: object, known: Mapping[int, type[Command]]) -> C
     """Decode a command with the bounds and the fields that this format level allows."""
     before = bounds.decoding_level.set(level)
     try:
-        return decode(wire, known)
+        return from_numbered("command", wire, known)
     finally:
         bounds.decoding_level.reset(before)
 

@@ -206,7 +206,8 @@ def test_imports_that_cannot_be_found_are_explained(
 
 def test_declaring_tasks_loads_neither_trio_nor_the_store():
     code = """
-import sys
+import logging, sys
+of_python = set(sys.modules)  # From Python 3.15 on, logging loads pathlib.
 from quorker.app import App
 
 app = App("shop")
@@ -217,7 +218,7 @@ def send(to: str) -> None: ...
 @app.task
 async def add(a: int, b: int) -> int: ...
 
-print(*sys.modules)
+print(*sys.modules.keys() - of_python)
 """
     loaded = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout
     not_needed = (

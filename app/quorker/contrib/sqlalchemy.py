@@ -10,6 +10,7 @@ to prevent that.
 
 from __future__ import annotations
 
+import inspect
 from collections.abc import Callable, Iterator
 from functools import cache, partial
 from typing import Any, Final, ParamSpec, TypeAlias, overload
@@ -23,6 +24,7 @@ from quorker.contrib.commits import AfterCommits, capture
 from quorker.jobs import Call
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
+from quorker_transport.assumptions import assumption
 
 _SESSION_JOBS: Final = "quorker jobs"
 OnCommit: TypeAlias = Callable[[], object]
@@ -160,6 +162,7 @@ class _ConnectionJobs:
         assert outermost is not None
         if outermost not in _connection_jobs:
             _connection_jobs[outermost] = cls()
+            _connections_commit_through_their_transaction()
             kind: Any = type(outermost)
             outermost.__class__ = _reporting_commits(kind)
         if not event.contains(connection, "savepoint", _on_savepoint):
@@ -186,6 +189,16 @@ def _reporting_commits(kind: type[RootTransaction]) -> type[RootTransaction]:
             callback()
 
     return type(kind.__name__, (kind,), {"__slots__": (), "commit": commit})
+
+
+@assumption(
+    "how SQLAlchemy commits a connection",
+    otherwise="enqueue_on_commit may lose the jobs of a session that is bound to a connection",
+)
+def _connections_commit_through_their_transaction() -> bool:
+    """Read the code. A trial with a database would call the app's event listeners."""
+    callers = inspect.unwrap(Connection.commit), inspect.unwrap(RootTransaction.__exit__)
+    return all("commit" in each.__code__.co_names for each in callers)
 
 
 def _current_jobs(connection: Connection) -> _ConnectionJobs:

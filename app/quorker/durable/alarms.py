@@ -8,9 +8,12 @@ of its waits ends, so alarms need no rule of their own. The place (record id) of
 from __future__ import annotations
 
 import gc
-import inspect
 import math
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from contextlib import closing, nullcontext
+from itertools import pairwise
+from types import FunctionType, MethodType
+from typing import Final
 
 from quorker.durable.branch import Branch
 from quorker.durable.frames import awaited
@@ -21,6 +24,9 @@ from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.packing import UserValue
 from quorker_core.wire.records import pack
+from quorker_transport.assumptions import assumption
+
+_EXITS: Final = ("__exit__", "__aexit__")
 
 
 async def _alarm(run: BodyRun, place: str, delay_ms: int) -> StepRecord:
@@ -93,6 +99,7 @@ async def _seconds_to_timeout(coroutine: object) -> float:
     another task inspects the blocks while the caller waits.
     """
     deadlines = [math.inf]
+    _open_blocks_can_be_seen()
 
     async def collect() -> None:
         for inner in awaited(coroutine):
@@ -103,13 +110,8 @@ async def _seconds_to_timeout(coroutine: object) -> float:
 
 
 def _deadlines_in(coroutine: object) -> Iterator[float]:
-    """Yield the deadlines of the timeouts and cancel scopes that are open in a coroutine. They are
-    found through the garbage collector, because a coroutine refers to the exit method of each open
-    `with` block."""
-    for method in gc.get_referents(coroutine):
-        if not inspect.ismethod(method) or method.__name__ not in ("__exit__", "__aexit__"):
-            continue
-        manager: UserValue = method.__self__
+    """Yield the deadlines of the timeouts and cancel scopes that are open in a coroutine."""
+    for manager in _open_blocks(coroutine):
         package, name = type(manager).__module__.partition(".")[0], type(manager).__name__
         if package == "contextlib":
             yield from _deadlines_in(getattr(manager, "gen", None))
@@ -117,3 +119,34 @@ def _deadlines_in(coroutine: object) -> Iterator[float]:
             yield manager.when()
         elif package in ("trio", "anyio") and name == "CancelScope":
             yield manager.deadline
+
+
+def _open_blocks(coroutine: object) -> Iterator[UserValue]:
+    """Yield the context managers of the `with` blocks that are open in a suspended coroutine.
+
+    The garbage collector shows the coroutine's stack, which holds the exit method of each block.
+    Before Python 3.14 that is a bound method. Later it is the function, followed by its object.
+    """
+    for method, following in pairwise([*gc.get_referents(coroutine), None]):
+        if type(method) is MethodType and method.__name__ in _EXITS:
+            yield method.__self__
+        elif type(method) is FunctionType and method.__name__ in _EXITS:
+            yield following
+
+
+@assumption("the stack of a coroutine", otherwise="a timeout around a durable wait is ignored")
+def _open_blocks_can_be_seen() -> bool:
+    outer, inner = nullcontext(), nullcontext()
+
+    class Pause:
+        def __await__(self) -> Generator[None]:
+            yield
+
+    async def waiting() -> None:
+        with outer:
+            async with inner:
+                await Pause()
+
+    with closing(waiting()) as suspended:
+        suspended.send(None)
+        return [*_open_blocks(suspended)] == [outer, inner]

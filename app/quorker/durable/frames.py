@@ -16,6 +16,7 @@ from types import CoroutineType, FrameType
 from typing import TYPE_CHECKING, Final, cast
 
 from quorker.durable.loops import Caller, coroutine_of
+from quorker_transport.assumptions import assumption
 
 if TYPE_CHECKING:
     from _typeshed import TraceFunction
@@ -117,6 +118,11 @@ def raise_until_left(frames: list[FrameType], error: type[BaseException], user: 
     trace function here raises at the first line after the handler, so all `except`, `finally` and
     `with` blocks end as usual.
     """
+    if _tracing_leaves_loops():
+        _trace_handlers(frames, error, user)
+
+
+def _trace_handlers(frames: list[FrameType], error: type[BaseException], user: object) -> None:
     handled_before = sys.exception()
 
     def trace(frame: FrameType, event: str, _argument: object) -> None:
@@ -144,3 +150,27 @@ def stop_tracing(user: object) -> None:
         _tracing.users.remove(user)
         if not _tracing.users:
             sys.settrace(_tracing.before)
+
+
+@assumption(
+    "exceptions from trace functions",
+    otherwise="a durable task that catches BaseException in a loop cannot be stopped",
+)
+def _tracing_leaves_loops() -> bool:
+    caught: list[str] = []
+
+    def catch_twice() -> None:
+        for _ in range(2):
+            try:
+                _trace_handlers([sys._getframe()], LookupError, catch_twice)  # pyright: ignore[reportPrivateUsage]
+                raise LookupError
+            except LookupError:
+                caught.append("in the loop")
+
+    try:
+        catch_twice()
+    except LookupError:
+        caught.append("outside")
+    finally:
+        stop_tracing(catch_twice)
+    return caught == ["in the loop", "outside"]

@@ -19,8 +19,10 @@ _background: Final[set[object]] = set()  # keeps the tasks alive, because asynci
 
 def running_asyncio_task() -> asyncio.Task[object] | None:
     """Return the asyncio task that calls this, or None. In tests, asyncio runs inside of trio."""
-    module = sys.modules.get("asyncio")
-    return module.current_task() if module and module._get_running_loop() else None
+    try:
+        return asyncio.current_task() if "asyncio" in sys.modules else None
+    except RuntimeError:  # No asyncio loop runs in this thread.
+        return None
 
 
 def caller(is_async: bool) -> Caller:

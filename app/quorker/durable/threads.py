@@ -18,6 +18,7 @@ import time
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
+from contextvars import Context, copy_context
 from functools import cache
 from types import FrameType, MethodType
 from typing import Any, Final, NamedTuple, TypeVar
@@ -27,10 +28,12 @@ from quorker.body_scope import (
     Suspended,
     ThreadOrigin,
     current_body,
+    current_step,
     origin_of_thread,
     thread_origin,
 )
 from quorker.durable.frames import is_users, runs_users_code
+from quorker_transport.assumptions import assumption
 
 T = TypeVar("T")
 THREAD_SECONDS: Final = 10.0
@@ -76,14 +79,46 @@ def follow_threads() -> None:
     def submit_work(
         pool: ThreadPoolExecutor, call: Callable[..., T], /, *args: object, **kwargs: object
     ) -> Future[T]:
-        if (origin := _origin()) is None:
+        if (origin := _origin()) is None and current_step.get() is None:
             return submit(pool, call, *args, **kwargs)
-        ended = submit(pool, _call_for, origin, lambda: call(*args, **kwargs))
+        if origin is None or not shares_objects(pool):
+            return _without_body().run(submit, pool, call, *args, **kwargs)
+        ended = _without_body().run(submit, pool, _call_for, origin, lambda: call(*args, **kwargs))
         origin.body.on_thread(ended, is_daemon=False)
         return ended
 
     threading.Thread.start = start_thread  # type: ignore[method-assign, assignment]
     ThreadPoolExecutor.submit = submit_work  # type: ignore[method-assign, assignment]
+    _threads_call_their_own_run()
+
+
+@assumption(
+    "how threading.Thread calls run()", otherwise="steps in the threads of a durable task are not checked"
+)
+def _threads_call_their_own_run() -> bool:
+    thread, has_run = threading.Thread(name="quorker-check", daemon=True), threading.Event()
+    thread.run = MethodType(lambda _: has_run.set(), thread)  # type: ignore[method-assign]
+    thread.start()
+    thread.join()
+    return has_run.is_set()
+
+
+def shares_objects(pool: object) -> bool:
+    """Return whether the pool runs its work in threads of this interpreter. The class
+    `InterpreterPoolExecutor` is a thread pool too, but copies its work to other interpreters."""
+    copying = getattr(sys.modules.get("concurrent.futures.interpreter"), "InterpreterPoolExecutor", ())
+    return isinstance(pool, ThreadPoolExecutor) and not isinstance(pool, copying)
+
+
+def _without_body() -> Context:
+    """Return the context in which to give work to a pool. The pool may start a thread, which will
+    serve other jobs too. That thread must not count as the body's, nor inherit the body, as it
+    would with `PYTHON_THREAD_INHERIT_CONTEXT=1`."""
+    context = copy_context()
+    context.run(current_body.set, None)
+    context.run(current_step.set, None)
+    context.run(thread_origin.set, None)
+    return context
 
 
 def _origin() -> ThreadOrigin | None:

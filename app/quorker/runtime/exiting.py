@@ -13,10 +13,14 @@ import time
 from collections.abc import Callable
 from typing import Any
 
+from quorker_transport.assumptions import assumption
+
 
 def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seconds_max: float) -> None:
     """Call `end` if the exit of the interpreter hangs: after `threads_seconds` if it still waits
     for threads, and after `seconds_max` in any case."""
+    if not _exit_can_be_followed():
+        return
     is_exiting, running_handlers = threading.Event(), threading.RLock()
     # `threading` and `atexit` have no public functions for what is needed here.
     private_threading: Any = threading
@@ -38,3 +42,8 @@ def exit_despite_threads(end: Callable[[], object], threads_seconds: float, seco
     # Both `threading` and `atexit` run their exit handlers in reverse order of registration.
     private_threading._register_atexit(is_exiting.set)
     atexit.register(running_handlers.acquire)
+
+
+@assumption("the exit handlers of threading and atexit", otherwise="a thread that never ends delays the exit")
+def _exit_can_be_followed() -> bool:
+    return hasattr(threading, "_register_atexit") and hasattr(atexit, "_run_exitfuncs")

@@ -32,6 +32,7 @@ from typing import Final, NamedTuple, cast
 
 from quorker.values.aliases import UserFunction
 from quorker_core.packing import UserValue
+from quorker_transport.assumptions import assumption
 
 _NEVER_ENTERED: Final = sys.stdlib_module_names | {
     "__main__",
@@ -134,7 +135,23 @@ class ImportGraph:
 
 def packages_named_by(function: UserFunction) -> set[str]:
     """Return the top-level packages that the function's own code imports or refers to."""
-    inner = inspect.unwrap(function)
+    _bytecode_shows_packages()
+    return _packages_in_bytecode(inspect.unwrap(function))
+
+
+@assumption(
+    "the bytecode for imports", otherwise="an async task without runs_in= may get the wrong event loop"
+)
+def _bytecode_shows_packages() -> bool:
+    def example() -> object:
+        import errno
+
+        return errno, re
+
+    return _packages_in_bytecode(example) == {"errno", "re"}
+
+
+def _packages_in_bytecode(inner: UserFunction) -> set[str]:
     namespace: Mapping[str, UserValue] = getattr(inner, "__globals__", {})
     steps = list(_instructions(inner.__code__)) if hasattr(inner, "__code__") else []
     used = {step.argval: namespace.get(step.argval) for step in steps if step.opname == "LOAD_GLOBAL"}

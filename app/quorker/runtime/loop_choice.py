@@ -27,10 +27,12 @@ import inspect
 import logging
 from collections.abc import Collection
 from contextvars import ContextVar
+from types import CodeType
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
 
 from quorker.runtime.late_imports import asyncio, in_trio_run
 from quorker.values.aliases import UserFunction
+from quorker_transport.assumptions import assumption
 
 if TYPE_CHECKING:
     from quorker.runtime.import_graph import ImportGraph, LibraryUse
@@ -159,8 +161,22 @@ class LoopChoice:
 def _cannot_run_on_asyncio(function: UserFunction, packages: Collection[str]) -> bool:
     """Return whether the function never awaits, and may call code that refuses an asyncio loop."""
     code = getattr(function, "__code__", None)
-    if code is None or any(step.opname == "SEND" for step in dis.get_instructions(code)):
+    if code is None or not _bytecode_shows_awaits() or _awaits(code):
         return False
     if "asyncio" in code.co_names:
         return "run" in code.co_names
     return "django" in packages or "asgiref" in packages
+
+
+def _awaits(code: CodeType) -> bool:
+    return any(step.opname == "SEND" for step in dis.get_instructions(code))
+
+
+@assumption("the bytecode for await", otherwise="an async task without runs_in= may get the wrong event loop")
+def _bytecode_shows_awaits() -> bool:
+    async def idle() -> None: ...
+
+    async def waiting() -> None:
+        await idle()
+
+    return _awaits(waiting.__code__) and not _awaits(idle.__code__)

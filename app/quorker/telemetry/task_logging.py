@@ -140,8 +140,18 @@ def _is_default(handler: logging.Handler) -> bool:
     `basicConfig()` too."""
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
     is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
-    has_default_format = getattr(handler.formatter, "_fmt", None) in (FORMAT, logging.BASIC_FORMAT)
-    return isinstance(handler, DefaultHandler) or (is_plain and is_stderr and has_default_format)
+    return isinstance(handler, DefaultHandler) or (is_plain and is_stderr and _has_default_format(handler))
+
+
+def _has_default_format(handler: logging.Handler) -> bool:
+    fields = {name: f"<{name}>" for name in _NOT_EXTRA}
+    try:
+        text = handler.formatter and logging.Formatter.formatMessage(
+            handler.formatter, logging.makeLogRecord(fields)
+        )
+    except (AttributeError, TypeError, ValueError):  # The format needs a number, or a field of the app.
+        return False
+    return text in (FORMAT % fields, logging.BASIC_FORMAT % fields)
 
 
 def only_collects(handler: logging.Handler) -> bool:

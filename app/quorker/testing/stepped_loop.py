@@ -16,17 +16,19 @@ import math
 import selectors
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
-from concurrent.futures import Executor, ThreadPoolExecutor
+from concurrent.futures import Executor
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
 from typing import Any, Final, TypeVar
 
-import sniffio
 import trio
 
 from quorker.client.gateway import sync_code
+from quorker.durable.threads import shares_objects
+from quorker.testing.loop_state import NO_LOOP, seeming
 from quorker.worker.loops import AsyncioLoop, Start
+from quorker_transport.assumptions import assumption
 
 T = TypeVar("T")
 
@@ -39,15 +41,8 @@ the job hands work."""
 def outside_of_loops() -> Generator[None]:
     """Hide the trio loop that runs the test's jobs, and the test's own asyncio loop. Code inside
     the `with` statement can then make blocking calls or start an asyncio loop."""
-    waiting_loop, library = asyncio._get_running_loop(), sniffio.thread_local.name
-    asyncio._set_running_loop(None)
-    sniffio.thread_local.name = None
-    try:
-        with sync_code():
-            yield
-    finally:
-        sniffio.thread_local.name = library
-        asyncio._set_running_loop(waiting_loop)
+    with seeming(NO_LOOP), sync_code():
+        yield
 
 
 class _PollingSelector(selectors.DefaultSelector):
@@ -89,7 +84,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
             finally:
                 stepped_loop.reset(before)
 
-        is_thread = executor is None or isinstance(executor, ThreadPoolExecutor)
+        is_thread = executor is None or shares_objects(executor)
         return super().run_in_executor(executor, call if is_thread else partial(func, *args))
 
     def _end_step(self, idle_seconds: float) -> None:
@@ -139,7 +134,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
     @property
     def waits_for_outside(self) -> bool:
         """Return whether a task may be waiting for a socket, a thread or another process."""
-        return not all(map(_waits_inside, asyncio.all_tasks(self)))
+        return not _waits_can_be_seen() or not all(map(_waits_inside, asyncio.all_tasks(self)))
 
     def finish(self) -> None:
         """Cancel the tasks that jobs left behind, let them clean up in real time, and close."""
@@ -184,6 +179,27 @@ def _waits_inside(task: asyncio.Task[object]) -> bool:
         innermost = innermost.cr_await
     code = getattr(innermost, "cr_code", None)
     return code is not None and (code in _WAITS_INSIDE or code.co_qualname.startswith("TaskGroup."))
+
+
+@assumption("what an asyncio task waits for", otherwise="asyncio tasks in tests sleep in real time")
+def _waits_can_be_seen() -> bool:
+    async def wait_for(awaited: Awaitable[object]) -> None:
+        await awaited
+
+    async def in_group() -> None:
+        async with asyncio.TaskGroup() as group:
+            group.create_task(asyncio.sleep(60))
+
+    async def look() -> bool:
+        sleeping = asyncio.create_task(asyncio.sleep(60))
+        waits = (wait_for(sleeping), wait_for(asyncio.gather(sleeping)), in_group())
+        inside = [sleeping, *map(asyncio.create_task, waits)]
+        outside = asyncio.create_task(wait_for(asyncio.Future[None]()))
+        await asyncio.sleep(0)
+        return all(map(_waits_inside, inside)) and not _waits_inside(outside)
+
+    with seeming(NO_LOOP), asyncio.Runner(loop_factory=asyncio.SelectorEventLoop) as runner:
+        return runner.run(look())
 
 
 @asynccontextmanager

@@ -25,6 +25,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from quorker.runtime.django_connections import open_django_connections
+from quorker_transport.assumptions import assumption
 
 _users: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary()
 """The thread that last used each session and each connection of SQLAlchemy."""
@@ -65,14 +66,27 @@ def end_transactions(*, of_all_threads: bool = False) -> None:
     the libraries raise, for example for a session that belongs to an event loop."""
     # `valuerefs` and `keyrefs` copy a weak dict in one step, which is safe even if other threads
     # add to the dict.
-    sessions = _loaded("sqlalchemy.orm.session", "_sessions")
-    for session in _alive(sessions.valuerefs() if sessions else []):
+    is_listed = _loaded("sqlalchemy.orm", "Session") and _sessions_are_listed()
+    for session in _all_sessions() if is_listed else []:
         if session.in_transaction() and (of_all_threads or _is_left_behind(session)):
             session.rollback()
     for used in _alive(_users.keyrefs()):
         if _is_left_behind(used) and (transaction := used.get_transaction()) is not None:
             transaction.rollback()
     _end_django_transactions()
+
+
+def _all_sessions() -> list[Any]:
+    return _alive(sys.modules["sqlalchemy.orm.session"]._sessions.valuerefs())
+
+
+@assumption(
+    "SQLAlchemy's list of sessions",
+    otherwise="a transaction that a module opens while it is imported is not rolled back after a job",
+)
+def _sessions_are_listed() -> bool:
+    with _loaded("sqlalchemy.orm", "Session")() as session:
+        return session in _all_sessions()
 
 
 def _alive(references: Iterable[Callable[[], Any]]) -> list[Any]:
@@ -131,9 +145,10 @@ def _close_pools() -> None:
     used."""
     for connection in open_django_connections():
         connection.close()
-        # Reading `.pool` would create a pool.
-        if connection.alias in getattr(connection, "_connection_pools", ()):
-            connection.close_pool()
+        if connection.settings_dict["OPTIONS"].get("pool"):
+            # This fails if Django cannot make the pool. A pool that stays open prevents the fork.
+            with suppress(Exception):
+                connection.close_pool()
     end_transactions(of_all_threads=True)
     for connection in _instances("sqlalchemy.engine", "Connection"):
         if not connection.closed and _can_reconnect(connection.engine):

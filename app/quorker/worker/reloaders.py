@@ -14,6 +14,7 @@ from quorker.client.gateway import Gateway, QueryRequest
 from quorker.durable.frames import frames_of_thread
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_transport.assumptions import assumption
 from quorker_transport.connection import Connection
 
 WAIT_FOR_CHANGES: Final = frozenset(
@@ -40,8 +41,18 @@ def only_restarts_the_app() -> bool:
     to restart the app when the code changes."""
     if sys.modules.keys().isdisjoint(_MODULES):
         return False
+    _reloaders_are_known()
     frames = frames_of_thread(threading.main_thread().ident or 0)
     return any((each.f_globals.get("__name__"), each.f_code.co_name) in WAIT_FOR_CHANGES for each in frames)
+
+
+@assumption("the functions in which reloaders wait", otherwise="a debug server may run jobs with old code")
+def _reloaders_are_known() -> bool:
+    def defines(module: object, name: str) -> bool:
+        classes = [each for each in vars(module).values() if type(each) is type]
+        return any(name in vars(each) for each in (module, *classes))
+
+    return all(defines(sys.modules[where], name) for where, name in WAIT_FOR_CHANGES if where in sys.modules)
 
 
 async def is_served_elsewhere(grant: JobGrant, gateway: WorkerGateway) -> bool:

@@ -18,12 +18,13 @@ import threading
 import time
 import warnings
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from contextvars import copy_context
 from typing import Any, Final, TypeAlias, TypeVar
 
 from quorker.worker.databases import close_dead_connections, end_transactions, watch_transactions
 from quorker_core.errors import abridged
+from quorker_transport.assumptions import assumption
 
 logger = logging.getLogger("quorker.worker")
 T = TypeVar("T")
@@ -31,11 +32,6 @@ T = TypeVar("T")
 State: TypeAlias = dict[str, dict[Any, Any]]
 """The settings of the process, by kind and name."""
 _SIGNALS: Final = sorted(map(int, signal.valid_signals()))
-_raw_handler: Final[Callable[[int], object]] = getattr(
-    sys.modules.get("_signal"), "getsignal", signal.getsignal
-)
-"""Returns the handler of a signal. `signal.getsignal` converts each handler to an enum, which for
-all signals takes longer than a short job."""
 
 
 class Reset:
@@ -44,10 +40,12 @@ class Reset:
     def __init__(self) -> None:
         self._fingerprint: object = None
         self._expected: State = {}
+        self._read_fingerprint = _quick_fingerprint if _can_read_undecoded() else _read_state
+        self._observing = _observing_imports if _imports_can_be_observed() else _observing_nothing
 
     def note_state(self) -> None:
         """Make the present state of the process the one that is restored."""
-        if (found := _fingerprint()) != self._fingerprint:
+        if (found := self._read_fingerprint()) != self._fingerprint:
             self._fingerprint, self._expected = found, _read_state()
 
     def call(self, function: Callable[[], T]) -> tuple[T, bool]:
@@ -56,15 +54,15 @@ class Reset:
         process = os.getpid()
         watch_transactions()
         close_dead_connections()
-        with warnings.catch_warnings(), _observing_imports(self._keep_changes):
+        with warnings.catch_warnings(), self._observing(self._keep_changes):
             value = copy_context().run(function)
         if os.getpid() != process:  # The task has forked, and the transactions are the parent's.
             return value, True
         try:
             signal.setitimer(signal.ITIMER_REAL, 0)  # An alarm of this job would end the next one.
-            if _fingerprint() != self._fingerprint:
+            if self._read_fingerprint() != self._fingerprint:
                 _restore(self._expected)
-                self._fingerprint = _fingerprint()
+                self._fingerprint = self._read_fingerprint()
             end_transactions()
         except Exception as error:  # noqa: BLE001  # Each database driver has its own errors.
             logger.info(
@@ -79,10 +77,23 @@ class Reset:
         watch_transactions()
 
 
-def _fingerprint() -> object:
+def _quick_fingerprint() -> object:
     """Return a value that changes whenever `_read_state()` does, but is much faster to read."""
-    environment = dict(getattr(os.environ, "_data", os.environ))  # `_data` needs no decoding.
-    return environment, [*map(_raw_handler, _SIGNALS)], [*warnings.filters], _process_settings()
+    return _read_undecoded(), [*warnings.filters], _process_settings()
+
+
+def _read_undecoded() -> tuple[dict[Any, Any], list[object]]:
+    """Return the environment and the signal handlers. The public interfaces decode each variable
+    and convert each handler to an enum, which takes longer than a short job."""
+    environment = dict(getattr(os.environ, "_data", os.environ))  # A job may have replaced `os.environ`.
+    return environment, [*map(sys.modules["_signal"].getsignal, _SIGNALS)]
+
+
+@assumption("the data behind os.environ and signal.getsignal", otherwise="short sync jobs are slower")
+def _can_read_undecoded() -> bool:
+    environment, handlers = _read_undecoded()
+    decoded = {os.fsdecode(name): os.fsdecode(value) for name, value in environment.items()}
+    return decoded == dict(os.environ) and handlers == [*map(signal.getsignal, _SIGNALS)]
 
 
 def _process_settings() -> dict[str, object]:
@@ -151,6 +162,21 @@ def _observing_imports(on_import: Callable[[State, State], None]) -> Generator[N
         yield
     finally:
         machinery._find_and_load = find_and_load
+
+
+def _observing_nothing(on_import: Callable[[State, State], None]) -> AbstractContextManager[None]:
+    return nullcontext()
+
+
+@assumption(
+    "the function of importlib that loads a module",
+    otherwise="what a module sets up while a job imports it, such as a signal handler, is undone after the job",
+)
+def _imports_can_be_observed() -> bool:
+    observed: list[State] = []
+    with _observing_imports(lambda before, _: observed.append(before)), suppress(ImportError):
+        import quorker_missing_module  # type: ignore[import-not-found]  # noqa: F401
+    return bool(observed)
 
 
 def _add_changes(expected: State, before: State, after: State) -> None:

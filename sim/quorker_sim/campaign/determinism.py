@@ -25,7 +25,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.trace import CHECKPOINT_EVENTS, Trace, What
 
 HASH_SEEDS: Final = ("0", "1", "4711")
-VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14")
+VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "quorker", "trio", "simpy", "msgpack")
 CHILD: Final = "from quorker_sim.campaign.determinism import answer_stdin; answer_stdin()"
 # A child process runs this many other seeds first, to show that runs share no state.

@@ -9,7 +9,7 @@ error in the loop, so that `trio.run` abandons its tasks.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Final
+from typing import Any, Final
 
 import trio
 from trio.lowlevel import Task
@@ -17,6 +17,7 @@ from trio.lowlevel import Task
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Site
 from quorker_sim.world.kernel import SECOND
+from quorker_transport.assumptions import assumption
 
 RECOVERIES: Final = 10  # A run waits for its setup, two recoveries, and the audits after them.
 SPARE_SECONDS: Final = 60  # for processes to unwind after the run
@@ -68,13 +69,21 @@ class HangDetector:
 
 async def _remove_shields() -> None:
     """Keep removing the shields of all tasks. trio has no public way to find their scopes."""
-    while True:
+    while _scopes_can_be_found():
         for task in _tasks_under(trio.lowlevel.current_root_task()):
             status = task._cancel_status  # pyright: ignore[reportPrivateUsage]
             while status.parent is not None:
                 status._scope.shield = False  # pyright: ignore[reportPrivateUsage]
                 status = status.parent
         await trio.lowlevel.checkpoint()
+
+
+@assumption("the cancel scopes of a trio task", otherwise="a simulated run that hangs is not cleaned up")
+def _scopes_can_be_found() -> bool:
+    task: Any = trio.lowlevel.current_task()
+    with trio.CancelScope() as scope:  # noqa: ASYNC100  # It is only looked for.
+        return task._cancel_status._scope is scope and task._cancel_status.parent is not None
+    return False
 
 
 def _tasks_under(task: Task | None) -> Iterator[Task]:

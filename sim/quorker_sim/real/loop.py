@@ -17,6 +17,7 @@ from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.story import EventKind
 from quorker_transport.machine import this_machine
+from quorker_transport.task_order import tasks_ordered_by
 
 
 class JumpingClock(trio.abc.Clock):
@@ -78,8 +79,7 @@ class _StoryHandler(logging.Handler):
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
-    """Run `main` and capture the log. Scheduling is made deterministic with the private flag that
-    trio has for Hypothesis."""
+    """Run `main` with a deterministic order of tasks, and capture the log."""
     logger, detector = logging.getLogger("quorker"), HangDetector(site)
 
     async def watched() -> None:
@@ -87,7 +87,7 @@ def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
             await main()
 
     with (
-        patch.multiple("trio._core._run", _ALLOW_DETERMINISTIC_SCHEDULING=True, _r=Scheduler(site, detector)),
+        tasks_ordered_by(Scheduler(site, detector)),
         patch.multiple(logger, handlers=[_StoryHandler()], propagate=False),
         ExitStack() as undo,
     ):

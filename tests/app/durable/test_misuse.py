@@ -1,6 +1,7 @@
 """Ordinary Python in a body either works or quarantines the job, whatever the body catches."""
 
 import asyncio
+import concurrent.futures
 import inspect
 import queue
 import sys
@@ -8,6 +9,8 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor, as_completed
 from contextlib import asynccontextmanager, suppress
+from contextvars import copy_context
+from functools import partial
 from multiprocessing.pool import ThreadPool
 
 import anyio
@@ -15,6 +18,7 @@ import pytest
 import trio
 
 from quorker import Retry, current_job
+from quorker.body_scope import current_body
 from quorker.durable import alarms, branch, threads
 
 
@@ -361,6 +365,50 @@ def test_unrelated_thread_may_call_a_step_as_a_plain_function_while_a_durable_jo
         web_server.submit(lambda: (in_body.wait(60), note("a"), has_called.set()))
         flow.enqueue().result()
     assert calls == ["a"]
+
+
+def test_pool_that_outlives_a_job_serves_the_next_job_if_threads_inherit_the_context(
+    app, store, note, calls, monkeypatch
+):
+    """Python does this with PYTHON_THREAD_INHERIT_CONTEXT=1, and tracing libraries wrap `start`."""
+    threads.follow_threads()
+    start = threading.Thread.start
+
+    def start_in_this_context(thread):
+        thread.run = partial(copy_context().run, thread.run)
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", start_in_this_context)
+    with ThreadPoolExecutor(1) as pool:
+
+        @app.task(durable=True, runs_in="thread")
+        def first():
+            pool.submit(int).result()
+
+        @app.task(durable=True, runs_in="thread", name="flow")
+        def flow():
+            pool.submit(quietly, lambda: note("a")).result()
+
+        first.enqueue().result()
+        assert pool.submit(current_body.get).result() is None
+        flow.enqueue()
+        store.drain()
+    assert ("another thread" in reason(store), calls) == (True, [])
+
+
+@pytest.mark.skipif(sys.version_info < (3, 14), reason="there is no InterpreterPoolExecutor")
+@pytest.mark.parametrize("runs_in", ["thread", "asyncio"])
+def test_body_can_use_a_pool_of_interpreters(app, store, runs_in):
+    with concurrent.futures.InterpreterPoolExecutor(1) as pool:
+
+        def in_sync_code():
+            return pool.submit(abs, -7).result()
+
+        async def on_asyncio():
+            return await asyncio.get_running_loop().run_in_executor(pool, abs, -7)
+
+        flow = app.task(durable=True, runs_in=runs_in)(in_sync_code if runs_in == "thread" else on_asyncio)
+        assert flow.enqueue().result() == 7
 
 
 # ---------------------------------------- timeouts around waits

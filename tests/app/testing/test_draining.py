@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import threading
 import time
 
@@ -76,3 +77,21 @@ def test_drain_stops_a_job_that_enqueues_itself_forever_even_if_it_uses_threads(
     again.enqueue()
     with pytest.raises(TestingStopped, match=r"^5 attempts were made"):
         quorker.drain(limit=5)
+
+
+def test_adrain_in_an_asyncio_task_runs_asyncio_jobs_and_leaves_the_task_running(app, quorker):
+    @app.task(runs_in="asyncio")
+    async def nap():
+        await asyncio.sleep(60)
+        return "rested"
+
+    @app.task
+    def own_loop():
+        return asyncio.run(asyncio.sleep(0, "ran"))
+
+    async def test():
+        task, jobs = asyncio.current_task(), [await nap.aenqueue(), await own_loop.aenqueue()]
+        await quorker.adrain()
+        return [await job.aresult() for job in jobs], asyncio.current_task() is task
+
+    assert asyncio.run(test()) == (["rested", "ran"], True)

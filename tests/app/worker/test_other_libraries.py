@@ -224,7 +224,7 @@ def test_pools_of_sqlalchemy_and_django_are_closed_before_the_fork(tmp_path):
             setup.execute(text("create table prices as select 7"))
         settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "django"}})
         connection.ensure_connection()
-        connection._connection_pools, connection.close_pool = {"default": None}, lambda: closed.append("pool")
+        connection.settings_dict["OPTIONS"]["pool"], connection.close_pool = True, lambda: closed.append("pool")
 
         @app.task
         def work():

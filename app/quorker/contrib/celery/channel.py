@@ -11,7 +11,7 @@ from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple, NoReturn
 
-import celery._state  # type: ignore[import-untyped]
+import celery  # type: ignore[import-untyped]
 import kombu.exceptions
 import kombu.transport.base
 import kombu.transport.virtual
@@ -41,7 +41,7 @@ from quorker_core.packing import Decoded
 _virtual: Untyped = kombu.transport.virtual
 OperationalError: Final[Untyped] = kombu.exceptions.OperationalError
 _base: Untyped = kombu.transport.base
-_celery_state: Untyped = celery._state
+_celery: Untyped = celery
 
 TRANSIENT: Final = 1  # Celery sends its events with this delivery mode.
 
@@ -153,7 +153,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         """Enqueue jobs. If the store is full, delete unread replies first. If it is still full,
         messages from a running task, such as a retry or the next step of a chain, may use capacity
         that the store reserves for them."""
-        is_follow_up = _celery_state.get_current_worker_task() is not None
+        is_follow_up = bool(_celery.current_task) and _celery.current_app.current_worker_task is not None
         make_space = partial(messages.evict_replies, self.cluster)
         self.cluster.enqueue(jobs, is_follow_up=is_follow_up, make_space=make_space)
 

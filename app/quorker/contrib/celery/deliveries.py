@@ -40,6 +40,8 @@ from quorker_core.jobs.commands.bounds import TRACE_CHARS_MAX
 from quorker_core.jobs.commands.catalogue import Command, CompleteJob, JobGrant, ReleaseJob
 from quorker_core.jobs.queries.rows import StateRow
 from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.signatures import signature_of
+from quorker_transport.assumptions import assumption
 
 _errors: Untyped = celery.exceptions
 _virtual: Untyped = kombu.transport.virtual
@@ -215,7 +217,7 @@ class _RequestObserver:
             return False
         self._detach()
         self._delivery.report(ReleaseJob(self._lease.grant.job_id, self._lease.grant.token))
-        if self._lease.is_cancelled:
+        if self._lease.is_cancelled and _revocations_can_be_announced():
             self._request._announce_revoked("cancelled", False, None, False)
         else:
             worker_state().task_ready(self._request)
@@ -272,6 +274,19 @@ def _unwrapped(error: Untyped) -> Untyped:
     return error.restore() if type(error).__name__ == "UnpickleableExceptionWrapper" else error
 
 
+@assumption("how Celery announces a revoked task", otherwise="the result of a cancelled task stays PENDING")
+def _revocations_can_be_announced() -> bool:
+    announce = import_module("celery.worker.request").Request._announce_revoked
+    return bool(signature_of(announce).bind(None, "cancelled", False, None, False))
+
+
+@assumption("the callbacks of Celery's Request", otherwise="jobs do not get the outcomes of their tasks")
+def _requests_use_their_callbacks() -> bool:
+    execute = import_module("celery.worker.request").Request.execute_using_pool
+    is_wrapped = execute.__globals__["__name__"] != "celery.worker.request"  # by a tracing library
+    return is_wrapped or {*_RequestObserver.WRAPPED} <= {*execute.__code__.co_names}
+
+
 def _failure(error: BaseException, info: Untyped) -> Failure:
     trace = _CELERY_FRAME.sub("", str(info.traceback)).encode(errors="backslashreplace").decode()
     return describe(error)._replace(trace=trace[-TRACE_CHARS_MAX:])
@@ -282,6 +297,7 @@ def _on_task_received(sender: Untyped, request: Untyped, **_: object) -> None:
     if isinstance(message, Message) and (delivery := message.delivery) and delivery.lease:
         # Register the delivery here too, because Celery's message protocol 1 has no id header.
         _by_task[str(request.id), delivery.grant.token] = delivery
+        _requests_use_their_callbacks()
         _RequestObserver(request, sender.pool, delivery, delivery.lease)
 
 

@@ -13,58 +13,17 @@ import threading
 import time
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import TypeVar
 
 import greenback
-import sniffio
 import trio
 
 from quorker.client.gateway import sync_code
+from quorker.testing.loop_state import NO_LOOP, LoopState, seeming
+from quorker.testing.loop_state import current_state as current_state  # noqa: PLC0414
 from quorker.values.aliases import UserFunction
 
 T = TypeVar("T")
-
-
-class LoopState(NamedTuple):
-    """Holds the thread-local state by which asyncio and sniffio recognize the running event
-    loop."""
-
-    library: str | None = None
-    loop: asyncio.AbstractEventLoop | None = None
-    task: asyncio.Task[object] | None = None
-    generator_hooks: tuple[Any, Any] = (None, None)
-
-
-NO_LOOP: Final = LoopState()
-
-
-def current_state() -> LoopState:
-    loop = asyncio._get_running_loop()
-    task = None if loop is None else asyncio.current_task(loop)
-    hooks = sys.get_asyncgen_hooks()
-    return LoopState(sniffio.thread_local.name, loop, task, (hooks.firstiter, hooks.finalizer))
-
-
-@contextmanager
-def seeming(new: LoopState) -> Generator[None]:
-    """Make asyncio and sniffio see the event loop of `new` as the running loop until the block
-    ends."""
-    before = current_state()
-    _change(before, new)
-    try:
-        yield
-    finally:
-        _change(current_state(), before)
-
-
-def _change(old: LoopState, new: LoopState) -> None:
-    if old.loop is not None and old.task is not None:
-        asyncio.tasks._leave_task(old.loop, old.task)
-    sniffio.thread_local.name = new.library
-    asyncio._set_running_loop(new.loop)
-    if new.loop is not None and new.task is not None:
-        asyncio.tasks._enter_task(new.loop, new.task)
-    sys.set_asyncgen_hooks(*new.generator_hooks)
 
 
 def wait(step: Callable[[], Awaitable[T]], on_trio: LoopState) -> T:

@@ -16,11 +16,11 @@ from itertools import chain, takewhile
 from typing import Any, Final, TypeAlias, overload
 
 from quorker.tasks import AppHost
-from quorker.testing.faults.event_loops import NO_LOOP, seeming
 from quorker.testing.faults.plan import FAULTS, FaultPoint, Plan, from_replay, to_replay
 from quorker.testing.faults.simulation import FaultSimulation
 from quorker.testing.faults.story import usual_cure
 from quorker.testing.faults.world import World, open_world
+from quorker.testing.loop_state import NO_LOOP, seeming
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.signatures import signature_of
 

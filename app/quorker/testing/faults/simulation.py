@@ -6,7 +6,6 @@ from __future__ import annotations
 import math
 import random
 import re
-import sys
 from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
@@ -24,7 +23,7 @@ from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.tasks import AppHost
 from quorker.testing.draining import DAY_MS, TestingStopped
 from quorker.testing.faults.caller import Caller, GreenletExecutor, ProcessDied, SimulatedProcess, here
-from quorker.testing.faults.event_loops import call_without_loop, replaced, virtual_time
+from quorker.testing.faults.event_loops import call_without_loop, virtual_time
 from quorker.testing.faults.plan import LEASE_SECONDS, FaultPoint, Plan, Subject, When, call_text
 from quorker.testing.faults.story import RunStory, is_called_by_user, user_line
 from quorker.testing.memory_gateway import MemoryGateway
@@ -34,6 +33,7 @@ from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SCHEDULED, TAKEABLE
 from quorker_core.packing import UserValue
 from quorker_transport.member.memory import MemoryStore
+from quorker_transport.task_order import tasks_ordered_by
 
 RESTART_SECONDS: Final = 5.0
 IDLE_MS_MAX: Final = 3600 * 1000
@@ -162,12 +162,10 @@ class FaultSimulation:
         """Let time pass, then run until no job can run. Raises `TestingStopped` if that takes more
         than a day."""
         clock = MockClock()
-        scheduler = sys.modules["trio._core._run"]
-        in_order = [(scheduler, "_ALLOW_DETERMINISTIC_SCHEDULING", True), (scheduler, "_r", InOrder())]
         start_wt = self.memory.wt - self._ms
         with (
+            tasks_ordered_by(InOrder()),
             virtual_time(lambda: self._ms, lambda: start_wt + _read_clock(self._ms), _sleep),
-            replaced(in_order),
         ):
             try:
                 trio.run(self._run, requests, least_ms, clock, clock=clock)

@@ -27,6 +27,11 @@ class Command(BaseCommand):
         "'dev' runs a cluster that restarts when the code changes. Without arguments, it lists all commands."
     )
     requires_system_checks = ()  # `dev` must also start while the code has a mistake
+    _is_program = False
+
+    def run_from_argv(self, argv: list[str]) -> None:
+        self._is_program = True  # `call_command` does not come through here.
+        super().run_from_argv(argv)
 
     def add_arguments(self, parser: CommandParser) -> None:
         parser.add_argument(
@@ -48,7 +53,7 @@ class Command(BaseCommand):
         before = {name: os.environ.get(name) for name in variables}
         os.environ.update(variables)
         try:
-            exit_code = main(words, is_program=getattr(self, "_called_from_command_line", False))
+            exit_code = main(words, is_program=self._is_program)
         finally:
             _restore(before)
         if exit_code:

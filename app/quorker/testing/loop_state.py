@@ -1,0 +1,79 @@
+"""Changes which event loop and task seem to run in this thread, so that a test can run one event
+loop inside another."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Any, Final, NamedTuple
+
+import sniffio
+
+from quorker_transport.assumptions import assumption
+
+
+class LoopState(NamedTuple):
+    """Holds the thread-local state by which asyncio and sniffio recognize the running event
+    loop."""
+
+    library: str | None = None
+    loop: asyncio.AbstractEventLoop | None = None
+    task: asyncio.Task[object] | None = None
+    generator_hooks: tuple[Any, Any] = (None, None)
+
+
+NO_LOOP: Final = LoopState()
+
+
+def current_state() -> LoopState:
+    try:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    except RuntimeError:
+        loop, task = None, None
+    hooks = sys.get_asyncgen_hooks()
+    return LoopState(sniffio.thread_local.name, loop, task, (hooks.firstiter, hooks.finalizer))
+
+
+@contextmanager
+def seeming(new: LoopState) -> Generator[None]:
+    """Make asyncio and sniffio see the event loop of `new` as the running loop until the block
+    ends."""
+    _loops_can_be_nested()
+    before = current_state()
+    _change(before, new)
+    try:
+        yield
+    finally:
+        _change(current_state(), before)
+
+
+def _change(old: LoopState, new: LoopState) -> None:
+    # From Python 3.14 on, the running task belongs to the thread, so hiding its loop is not enough.
+    if old.loop is not None and old.task is not None:
+        asyncio.tasks._leave_task(old.loop, old.task)
+    sniffio.thread_local.name = new.library
+    asyncio._set_running_loop(new.loop)
+    if new.loop is not None and new.task is not None:
+        asyncio.tasks._enter_task(new.loop, new.task)
+    sys.set_asyncgen_hooks(*new.generator_hooks)
+
+
+@assumption("asyncio's record of the running loop and task", otherwise="tests of jobs may fail or hang")
+def _loops_can_be_nested() -> bool:
+    """Start a task in a new loop. If the running task is not hidden, asyncio refuses to."""
+
+    async def own_state() -> LoopState:
+        return current_state()
+
+    state, loop = current_state(), asyncio.SelectorEventLoop()
+    try:
+        _change(state, NO_LOOP)
+        task = loop.create_task(own_state())
+        loop.call_soon(loop.stop)
+        loop.run_forever()
+    finally:
+        _change(NO_LOOP, state)
+        loop.close()
+    return task.result().task is task and current_state() == state

@@ -1,0 +1,23 @@
+"""An assumption about a private part is checked once, and a wrong one is reported."""
+
+from quorker_transport.assumptions import assumption
+
+
+def test_assumption_that_holds_is_checked_once_and_says_nothing(caplog):
+    checked = []
+    holds = assumption("a part", otherwise="it fails")(lambda: checked.append(1) is None)
+    assert (holds(), holds(), checked, caplog.text) == (True, True, [1], "")
+
+
+def test_wrong_assumption_warns_once_and_names_the_consequence(caplog):
+    holds = assumption("the queue of a library", otherwise="jobs are late")(lambda: False)
+    assert (holds(), holds()) == (False, False)
+    [warning] = caplog.records
+    assert (warning.name, warning.levelname) == ("quorker", "WARNING")
+    assert "relies on the queue of a library" in warning.message
+    assert "As a result, jobs are late" in warning.message
+
+
+def test_check_that_raises_counts_as_wrong(caplog):
+    assert not assumption("a part", otherwise="it fails")(lambda: object()._gone)()
+    assert "has no attribute '_gone'" in caplog.text

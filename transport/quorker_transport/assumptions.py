@@ -1,0 +1,41 @@
+"""Checks what quorker assumes about private parts of Python and of libraries.
+
+Any release may change a private part, and the feature that relies on it would then fail without a
+sign. So each use has a check, which runs once in a process and logs a warning if it fails.
+`docs/private-parts.md` lists the uses.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from functools import cache, wraps
+
+logger = logging.getLogger("quorker")
+
+
+def assumption(about: str, *, otherwise: str) -> Callable[[Callable[[], bool]], Callable[[], bool]]:
+    """Decorate a function that returns whether the private part `about` works as expected. Only its
+    first call runs it. `otherwise` tells users what goes wrong if it returns False or raises."""
+
+    def decorate(check: Callable[[], bool]) -> Callable[[], bool]:
+        @cache
+        @wraps(check)
+        def holds() -> bool:
+            try:
+                if check():
+                    return True
+                why = ""
+            except Exception as error:  # noqa: BLE001  # A changed private part may raise anything.
+                why = f" ({error!r:.200})"
+            logger.warning(
+                "quorker relies on %s, which is missing or works differently here, on Python %s%s. As a "
+                "result, %s. Upgrade quorker, or return to the previous version of Python or of the library",
+                *(about, sys.version.split()[0], why, otherwise),
+            )
+            return False
+
+        return holds
+
+    return decorate

@@ -11,7 +11,7 @@ import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
-from contextvars import ContextVar
+from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
@@ -37,7 +37,7 @@ from quorker_core.jobs.commands.job_log import (
 )
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
-from quorker_core.packing import UserValue
+from quorker_core.packing import Decoded, UserValue
 from quorker_core.session_terms import Resolve
 
 
@@ -54,10 +54,11 @@ class StopState(Protocol):
 
 
 class ReadsParent(Protocol):
-    """Reads the result of the parent of a job."""
+    """Reads the result of the parent of a job, and the details of the job itself."""
 
     def result(self) -> UserValue: ...
     async def aresult(self) -> UserValue: ...
+    def own_details(self) -> Decoded: ...
 
 
 @record
@@ -138,6 +139,24 @@ def job_context(
 _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
 in_job: Final[Callable[[], object]] = partial(_running.get, None)
 """Returns a true value inside a job. Every enqueue calls it, because `current_job` is slower."""
+
+
+own_task: Final[ContextVar[object]] = ContextVar("quorker_own_task", default=None)
+"""The async task or thread in which the worker has called the function of the job. It is None in a
+worker process, which uses its main thread."""
+
+
+older_threads: Final[ContextVar[frozenset[object]]] = ContextVar("quorker_older_threads", default=frozenset())
+
+
+def note_older_threads() -> None:
+    """Note the threads that exist now, because no later job can have started them."""
+    older_threads.set(frozenset(threading.enumerate()))
+
+
+def is_of_current_job(context: Context) -> bool:
+    """Return whether code with these context variables belongs to the current job."""
+    return context.get(_running) == _running.get()
 
 
 def enter_job(job: JobContext | Callable[[], JobContext]) -> None:

@@ -497,9 +497,7 @@ def read_after_timeout(job_id: str, problem: str) -> Operation[Fields]:
 def wait_finished(job_id: str, timeout: float) -> WaitFinished:
     """Return the request to wait for a job. If the caller is itself a job, other jobs may meanwhile
     use its worker slot and its share of a concurrency limit."""
-    if not in_job():
-        return WaitFinished(job_id, timeout)
-    return WaitFinished(job_id, timeout, current_job.queue, (current_job.id, current_job.fence))
+    return WaitFinished(job_id, timeout, current_job.queue if in_job() else "")
 
 
 def result_of(
@@ -530,7 +528,7 @@ def _job_goes_on() -> bool:
 
 
 class Parent:
-    """Reads the result of a job's parent."""
+    """Reads the result of a job's parent, and the job itself, through the job's connection."""
 
     def __init__(self, grant: JobGrant, gateway: Gateway, read: ReadResult) -> None:
         self._grant = grant
@@ -545,6 +543,10 @@ class Parent:
     async def aresult(self) -> UserValue:
         """Like `result`, for async code."""
         return await run_operation(self._reading(), self._gateway)
+
+    def own_details(self) -> JobDetailRow:
+        """Return the stored details of the running job itself to sync code."""
+        return JobDetailRow.of(run_operation_sync(read_job(self._grant.job_id, "job_details"), self._gateway))
 
     def _reading(self) -> Operation[UserValue]:
         """Read the parent's result without waiting. The parent finished before a worker received

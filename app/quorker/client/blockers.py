@@ -11,6 +11,7 @@ from typing import Final
 from urllib.parse import quote
 
 from quorker.client.gateway import QueryRequest
+from quorker.client.lending import WAITER_NOTE
 from quorker.client.operations import Operation
 from quorker.records import Blocker, instant
 from quorker.values.failure import error_line
@@ -28,6 +29,7 @@ _RUN_NOW: Final = (
 )
 _REQUEUE_AWAITED: Final = "Fix the cause and run `quorker job requeue {subject}`."
 _DELETES_MORE: Final = "also deletes the jobs that wait for its success"
+_NO_DEADLOCK: Final = "Let its task finish other work before it waits, or give the tasks different limits."
 _OVERRIDES: Final = "That overrides the limit in the code until you reset the rule."
 
 _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
@@ -83,6 +85,11 @@ _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {
         "Wait, or if more jobs may safely run at once, run `quorker limit set {subject} --concurrency {higher}`. "
         + _OVERRIDES,
         _LIMIT,
+    ),
+    "deadlock": (
+        "Job {subject} waits for this job and holds its limit, but cannot lend its place, because {detail}.",
+        "Wait until that job is idle, or run `quorker job delete {subject}`, which stops it. " + _NO_DEADLOCK,
+        _JOB,
     ),
     "rate": (
         "The rate limit {subject} allows its next start at {until}.",
@@ -165,8 +172,23 @@ def read_blockers(job: JobDetailRow) -> Operation[list[Blocker]]:
         if job.state == ENQUEUED and not (yield from is_served(job.queue)):
             seen.append(BlockerRow(code="no_worker", subject=job.queue))
         return [_in_words(job, each) for each in seen] or [_unknown(job)]
-    facts = map(BlockerRow.of, rows or ())
+    facts = [*map(BlockerRow.of, rows or ())]
+    if any(each.code in ("concurrency", "tenant") for each in facts):
+        facts[:0] = yield from _busy_waiter(job)
     return [_in_words(job, each) if each.code in _TEXTS else _unknown(job) for each in facts]
+
+
+def _busy_waiter(job: JobDetailRow) -> Operation[list[BlockerRow]]:
+    """Return the blocker for a running job that has noted that it waits for this one, and that it
+    cannot lend its place. Only the worker of that job can know this."""
+    match (job.parameters.get(WAITER_NOTE) or "").split(" ", 2):
+        case [waiter_id, token, reason]:
+            found = yield QueryRequest("job_details", {"job_id": waiter_id})
+            if found and found["lease"] and str(found["lease"]["token"]) == token:
+                return [BlockerRow(code="deadlock", subject=waiter_id, detail=reason)]
+        case _:
+            pass
+    return []
 
 
 def describe_unfinished(job: JobDetailRow) -> Operation[str]:

@@ -21,7 +21,7 @@ from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import asyncio, in_trio_run, trio
 from quorker.values.aliases import CoroutineOf
-from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import (
     NOT_RECALLED,
@@ -29,7 +29,6 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueBatch,
     EnqueueJobs,
     EnqueueUnique,
-    LendPlace,
 )
 from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
@@ -41,8 +40,6 @@ if TYPE_CHECKING:  # Worker processes start sooner without these imports.
     from quorker_transport.client.session_driver import SessionDriver
 
 T = TypeVar("T")
-FIRST_PAUSE_SECONDS: Final = 0.02
-PAUSE_SECONDS_MAX: Final = 10.0
 
 
 @record
@@ -77,14 +74,16 @@ class WaitFinished:
 
     If the caller is itself a job, `slot_of` names the caller's queue. After a second, the worker
     takes an extra job from that queue. Otherwise jobs that wait for other jobs could fill all
-    slots. `lease` is the caller's job id and token. They are needed to lend the caller's share of a
-    concurrency limit to the awaited job.
+    slots. `lending` does the same for the caller's place under a concurrency limit.
     """
 
     job_id: str
     timeout: float
     slot_of: str = ""
-    lease: tuple[str, int] | None = None
+
+    @property
+    def may_lend(self) -> bool:
+        return bool(self.slot_of) and self.timeout > KEEP_SLOT_SECONDS
 
 
 @record
@@ -159,9 +158,9 @@ async def perform(connection: Connection, request: LoopRequest) -> Decoded:
             return (await connection.query(name, args, consistency=consistency)).value
         case WaitFinished(job_id, timeout):
             try:
-                if not request.slot_of or timeout <= KEEP_SLOT_SECONDS:
+                if not request.may_lend:
                     return await connection.wait_finished(job_id, timeout)
-                return await _wait_in_job(connection, request)
+                return await _wait_lending_slot(connection, request)
             except trio.TooSlowError:
                 raise JobPending(f"job {job_id} did not finish within {timeout:g} s") from None
         case ReadStatus():
@@ -191,24 +190,6 @@ async def _submit_each(connection: Connection, commands: Sequence[Command]) -> l
     if errors:
         raise errors[0]
     return values
-
-
-async def _wait_in_job(connection: Connection, request: WaitFinished) -> None:
-    """Wait for a job from inside another job. Meanwhile, other jobs may use the waiting job's
-    worker slot and its share of a concurrency limit."""
-    if request.lease is None:
-        return await _wait_lending_slot(connection, request)
-    failure = None
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_lend_place, connection, *request.lease, request.job_id)
-        try:
-            await _wait_lending_slot(connection, request)
-        except Exception as error:  # noqa: BLE001  # Raised again below, so that no ExceptionGroup wraps it.
-            failure = error
-        nursery.cancel_scope.cancel()
-    if failure is not None:
-        raise failure
-    return None
 
 
 async def _wait_lending_slot(connection: Connection, request: WaitFinished) -> None:
@@ -577,29 +558,3 @@ def _run_in_loop(token: trio.lowlevel.TrioToken, act: Callable[..., object], *ar
 def _run_in_loop_if_any(token: trio.lowlevel.TrioToken, act: Callable[[], object]) -> None:
     with suppress(trio.RunFinishedError):
         token.run_sync_soon(act)
-
-
-async def _lend_place(connection: Connection, job_id: str, token: int, awaited_id: str) -> None:
-    """While the job `job_id` waits for another job, lend its share of a concurrency limit. The
-    share goes to one job at a time: a job that `job_id` depends on and that the limit blocks. This
-    function runs until it is cancelled, or until there is certainly nothing to lend.
-
-    `quorker_core.jobs.tenants.lending` has the rules. If the limit blocks no such job, this
-    function only sends queries.
-    """
-    args = {"job_id": job_id, "token": token, "awaited_id": awaited_id}
-    pause = FIRST_PAUSE_SECONDS
-    while True:
-        await trio.sleep(pause)
-        pause = min(2 * pause, PAUSE_SECONDS_MAX)
-        try:
-            found = (await connection.query("borrower", args)).value
-            if not found["can_lend"]:
-                return
-            if found["job_id"] and await connection.submit(LendPlace(job_id, token, found["job_id"])):
-                pause = FIRST_PAUSE_SECONDS
-        except InvalidInput:
-            return  # The member runs an older version, which does not know the query.
-        except QuorkerError:
-            # Try again. If the outage lasts, the request that waits for the job raises the error.
-            continue

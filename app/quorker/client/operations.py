@@ -12,7 +12,16 @@ from types import CoroutineType
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.body_scope import run_now
-from quorker.client.gateway import Gateway, QueryRequest, Request, perform, refuse_blocking, wait_for
+from quorker.client import lending
+from quorker.client.gateway import (
+    Gateway,
+    QueryRequest,
+    Request,
+    WaitFinished,
+    perform,
+    refuse_blocking,
+    wait_for,
+)
 from quorker.client.lock_requests import GrantedLock, why_lost
 from quorker.filters import NO_FILTERS, CallHooks, FilterChain, call_hooks, call_hooks_blocking
 from quorker.values.aliases import CoroutineOf
@@ -98,6 +107,8 @@ def _answer(request: OperationRequest, gateway: Gateway) -> CoroutineOf[object]:
             return wait_for(request)
         case CoroutineType():
             return request
+        case WaitFinished(may_lend=True):
+            return lending.wait_async(gateway, request)
         case _:
             return gateway.request(request)  # type: ignore[arg-type]  # coroutines cannot arrive here: the case above handles them
 
@@ -110,6 +121,8 @@ def _answer_blocking(request: OperationRequest, gateway: Gateway) -> Decoded:
             return request.result()
         case CoroutineType():
             return run_now(request)
+        case WaitFinished(may_lend=True):
+            return lending.wait_blocking(gateway, request)
         case _:
             return gateway.request_blocking(request)  # type: ignore[arg-type]  # coroutines cannot arrive here: the case above handles them
 

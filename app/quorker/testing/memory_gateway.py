@@ -68,6 +68,8 @@ class MemoryGateway:
     """Sends the requests of a test to the in-memory store. Async jobs share a thread, and can wait
     for each other."""
 
+    lending_helpers = ("task",)  # No other job runs while sync code waits.
+
     def __init__(self, memory: MemoryStore, connection: MemoryConnection, drains: Drains) -> None:
         self.cluster = f"test store at {id(memory):#x}"
         self._memory = memory

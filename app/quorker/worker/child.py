@@ -23,7 +23,7 @@ from typing import Final, NoReturn
 from quorker.client.gateway import Request, inherit_gateway
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
-from quorker.context import JobLogWriter, enter_job, job_context
+from quorker.context import JobLogWriter, enter_job, job_context, note_older_threads
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
 from quorker.durable.step_calls import not_interrupted
@@ -336,6 +336,7 @@ class WorkerProcess:
             start_process()
         except BaseException as error:  # noqa: BLE001  # the job waits for another process
             return "unready", one_line(describe(error))
+        note_older_threads()
         if not self._follows_loggers and setup is not None:
             self._follows_loggers = True
             follow_loggers(setup.loggers, self._pipe.send_log)

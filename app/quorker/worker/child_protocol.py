@@ -134,8 +134,8 @@ def request_to_wire(request: Request) -> list[object]:
             return ["submit_each", list(map(encode, commands))]
         case QueryRequest(name, args, consistency):
             return ["query", name, args, consistency]
-        case WaitFinished(job_id, timeout, slot_of, lease):
-            return ["wait", job_id, timeout, slot_of, lease]
+        case WaitFinished(job_id, timeout, slot_of):
+            return ["wait", job_id, timeout, slot_of]
         case TakeLock(lock):
             return _lock_to_wire(lock)
         case ReadStatus() | HoldLock():
@@ -163,8 +163,8 @@ def request_from_wire(wire: Decoded) -> Request:
             return SubmitEach(tuple(map(decode, list_of(commands))))
         case ["query", str(name), args, "local" | "linearizable" as consistency]:
             return QueryRequest(name, args, consistency)
-        case ["wait", str(job_id), timeout, str(slot_of), lease]:
-            return WaitFinished(job_id, timeout, slot_of, lease and (lease[0], lease[1]))
+        case ["wait", str(job_id), timeout, str(slot_of)]:
+            return WaitFinished(job_id, timeout, slot_of)
         case ["lock", str(resource), int(ttl_ms), timeout] if ttl_ms > 0:
             return TakeLock(LockRequest(resource, ttl_ms, timeout))
         case _:

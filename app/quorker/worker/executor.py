@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import sys
+import threading
 from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final, Protocol
@@ -12,7 +13,7 @@ import trio
 
 from quorker.client.gateway import Gateway, wait_for
 from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
-from quorker.context import Notes, StopState, enter_job, timeout_seconds
+from quorker.context import Notes, StopState, enter_job, own_task, timeout_seconds
 from quorker.durable.runner import body_function, code_of, durable_function
 from quorker.hooks import RunOnAsyncio
 from quorker.runtime.django_connections import (
@@ -150,6 +151,7 @@ class Executor:
         thread can read `current_job.is_cancelled`, and its result is dropped."""
 
         def attempt() -> object:
+            own_task.set(threading.current_thread())
             try:
                 return call()
             finally:

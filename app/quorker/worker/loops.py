@@ -24,6 +24,7 @@ import sniffio
 import trio
 
 from quorker.client.gateway import async_library
+from quorker.context import own_task
 from quorker.runtime.importing import Postponed
 from quorker.runtime.late_imports import asyncio
 from quorker.runtime.loop_choice import host_loop
@@ -196,6 +197,7 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
 async def outcome_of(start: Start) -> Callable[[], object]:
     """Await the coroutine, and return a function that returns its result or raises its error.
     Raising a `SystemExit` here would end the loop for all jobs."""
+    own_task.set(asyncio.current_task())
     try:
         result = await start()
     except asyncio.CancelledError:

@@ -10,14 +10,14 @@ import os
 import threading
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
-from contextvars import copy_context
+from contextvars import Context, copy_context
 from functools import partial
 from importlib.metadata import version
 from typing import Final
 
 import trio
 
-from quorker.context import JobContext, JobLogSender, job_context
+from quorker.context import JobContext, JobLogSender, job_context, note_older_threads, own_task
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
@@ -163,6 +163,7 @@ class Worker:
         self._job_logs = job_logs
         self._attempts = Attempts(gateway, app, executor, is_alone=settings.is_alone)
         self._variables = copy_context()  # Each job gets a copy of these context variables.
+        self._variables.run(note_older_threads)
         self._jobs: dict[int, GrantedJob] = {}  # the jobs that have not ended, by token
         self._backlog = Backlog(settings.slots)
         self._recent = RecentJobs()
@@ -320,13 +321,15 @@ class Worker:
     async def _runner(self) -> None:
         """Run jobs of the backlog, one at a time, until the worker ends."""
         scope, run = ReusedScope(), PrefetchRun(self._backlog, self._on_put_back)
+        variables = self._variables.copy()
+        variables.run(own_task.set, trio.lowlevel.current_task())
         with closing(scope):
             while True:
                 self._waking_runners -= 1
-                await self._run_startable_jobs(scope, run)
+                await self._run_startable_jobs(scope, run, variables)
                 await self._idle_runners.park()
 
-    async def _run_startable_jobs(self, scope: ReusedScope, run: PrefetchRun) -> None:
+    async def _run_startable_jobs(self, scope: ReusedScope, run: PrefetchRun, variables: Context) -> None:
         while (job := self._backlog.take(now := self._clock.monotonic())) is not None:
             self._turn_ends = self._turn_ends or now + TURN_SECONDS
             name = job.grant.task
@@ -338,7 +341,7 @@ class Worker:
             while job is not None:
                 work = self._run(job, task, chain, scope, allowed_run)
                 work = _in_sentry_scope(job.grant, work) if self._uses_sentry else work
-                await watch_for_blocking(watched, work, self._variables.copy().run, self._before_job_waits)
+                await watch_for_blocking(watched, work, variables.copy().run, self._before_job_waits)
                 job = run.following.popleft() if run.following else None
             self._backlog.busy -= 1
             if now > self._turn_ends > 0:

@@ -204,7 +204,9 @@ class Survey:
         can_lend = bool(job.token and store.level >= 6 and (_rules(job).tenant or _rules(job).key))
         # The query says that the job waits for itself. The answer must name no borrower, because a
         # running job never borrows a share of a limit.
-        expected = {"can_lend": can_lend, "job_id": None}
+        expected = Having(can_lend=can_lend, job_id=None)
+        if job.token and store.leases[job.token].lent_to in store.leases:
+            expected = Having(can_lend=True, job_id=None, is_lent=True)
         self._expect("borrower", expected, job_id=job.id, token=job.token or 1, awaited_id=job.id)
         self._blockers(job)
 

@@ -15,6 +15,7 @@ import pytest
 from quorker.cli import main
 from quorker.cli.options import ClientOptions
 from quorker.client import blockers
+from quorker.client.lending import WAITER_NOTE
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.queries.rows import BlockerCode
@@ -323,6 +324,15 @@ def concurrency(world):
     first, job, *_ = (world.limited(key, limit=1) for key in ("export/1",) * 3 + ("export/2",) * 2)
     finish = by_hand(lambda: world.complete(first), {first: "Succeeded", **runs(job)})
     return job, Way({"run_rules": CHANGED, **runs(job)}, "overrides the limit in the code"), finish
+
+
+@scene
+def deadlock(world):
+    world.worker()
+    parent, job = (world.limited("ledger", limit=1) for _ in range(2))
+    world.do(c.SetJobParameter(job, WAITER_NOTE, "{} {} it is busy".format(*world.held(parent))))
+    lend = by_hand(lambda: world.do(c.LendPlace(*world.held(parent), job)), runs(job))
+    return job, Way({**deleted(parent), **runs(job)}, "stops it"), lend
 
 
 @scene

@@ -15,7 +15,8 @@ from typing import Final, NoReturn, Protocol, TypeVar
 import greenback
 import trio
 
-from quorker.client.gateway import Request, sync_code
+from quorker.client.gateway import Request, WaitFinished, sync_code
+from quorker.client.lending import wait_in_task
 from quorker.context import enter_job, timeout_seconds
 from quorker.durable.runner import durable_function
 from quorker.tasks import RegisteredTask
@@ -193,6 +194,8 @@ class Caller:
     async def perform(self, request: Request) -> Decoded:
         """Send a request to the store, after waiting until the store is reachable."""
         await self.process.connection.wait_healed()
+        if isinstance(request, WaitFinished) and request.may_lend:
+            return await wait_in_task(self.process.gateway.request_among_jobs, request)
         return await self.process.gateway.request_among_jobs(request)
 
     def perform_blocking(self, request: Request) -> Decoded:

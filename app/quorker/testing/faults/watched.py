@@ -169,6 +169,8 @@ class WorldGateway:
     """Passes each request to the gateway of the simulated process that makes it. The test's own
     code uses the gateway `of_test`, which gets no faults."""
 
+    lending_helpers = ()  # `Caller.perform` lends, so that its requests get no faults.
+
     def __init__(self, of_test: MemoryGateway) -> None:
         self.cluster = of_test.cluster
         self._of_test = of_test

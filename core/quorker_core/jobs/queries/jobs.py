@@ -134,6 +134,7 @@ def job_details(tables: Tables, job_id: AnyJobId) -> JobDetailRow | None:
         start_by_wt=tables.start_by.get(job_id, 0),
         continuations=list(islice(tables.continuations.children.get(job_id, ()), 1000)),
         batch=found.spec.batch_id or None,
+        at_wt=found.spec.at_wt or 0,
     )
 
 

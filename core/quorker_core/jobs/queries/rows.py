@@ -193,6 +193,7 @@ class JobDetailRow(JobSummaryRow):
 
     `expires_in_ms` is None if the job is never removed, and `start_by_wt` is when it is deleted
     unless it has started. `behind` is the first job of its ordered key, if that is another job.
+    `at_wt` is the start time that its caller has asked for, or 0.
     """
 
     timeout_ms: int
@@ -211,6 +212,7 @@ class JobDetailRow(JobSummaryRow):
     continuations: Sequence[str]
     batch: str | None
     behind: str = ""
+    at_wt: int = 0
 
 
 class StoredJobRow(ReplyRow):
@@ -268,7 +270,7 @@ class JobLogRow(ReplyRow):
 BlockerCode: TypeAlias = Literal[
     "delay", "retry", "debounce", "postponed", "isolated",
     "parent", "batch", "sleep", "signal", "child", "step_retry",
-    "queue_paused", "tenant", "ordered", "limit_paused", "concurrency", "rate",
+    "queue_paused", "tenant", "ordered", "limit_paused", "concurrency", "deadlock", "rate",
     "no_worker", "unknown_task", "old_version", "workers_paused", "workers_offline", "workers_busy",
     "quarantined", "storage_api",
 ]  # fmt: skip
@@ -566,10 +568,12 @@ class HeldKeyRow(ReplyRow):
 
 class BorrowerRow(ReplyRow):
     """Names the job that could start now through `LendPlace`, if any. If `can_lend` is false, there
-    will never be such a job, so the caller can stop asking."""
+    will never be such a job, so the caller can stop asking. While `is_lent` is true, another job
+    uses the caller's place."""
 
     can_lend: bool
     job_id: str | None
+    is_lent: bool = False
 
 
 # Tasks and charts -------------------------------------------------------------------------------

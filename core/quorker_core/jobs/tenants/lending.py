@@ -4,8 +4,9 @@ A parent that waits for its child still counts as running for its tenant and its
 fills the limit, the child could never start. The parent's worker therefore looks for the blocked
 job with `find_borrower`, and sends `LendPlace`. That job starts at once, beyond the limit.
 
-A lease lends its place to one job at a time, so no more jobs *work* than the limit allows. Only
-concurrency is lent: order, rates, pauses and expiry apply as usual.
+A lease lends its place to one job at a time. The worker lends only while the parent is idle, and
+keeps it idle while `is_lent` is true (see `quorker.client.lending`). So no more jobs *work* than
+the limit allows. Only concurrency is lent: order, rates, pauses and expiry apply as usual.
 """
 
 from __future__ import annotations
@@ -40,6 +41,30 @@ def lend_place(tables: Tables, command: LendPlace, lease: Lease, _: Job) -> Repl
     (grant,) = hand_over(tables, session, borrower.spec.queue, [borrower])
     tables.leases[lease.token] = lease._replace(lent_to=grant.token)
     return done(grant.token)
+
+
+def is_lent(tables: Tables, lease: Lease) -> bool:
+    """Return whether another job uses the place of a lease.
+
+    A borrower may lend the place again and then lose its lease. The store does not record who has
+    the place after that, but it shows as a later job that is one too many for its limit.
+    """
+    if not lease.lent_to or lease.lent_to in tables.leases:
+        return bool(lease.lent_to)
+    working = [each for each in tables.leases.values() if each.lent_to not in tables.leases]
+    of_tenant = [each for each in working if each.tenant == lease.tenant != ""]
+    of_key = [each for each in working if each.limit_key == lease.limit_key != ""]
+    if 0 < tables.run_rules.effective("tenant", lease.tenant).concurrency < len(of_tenant) and any(
+        each.token > lease.lent_to for each in of_tenant
+    ):
+        return True
+    return any(each.token > lease.lent_to and 0 < _limit_of(tables, each) < len(of_key) for each in of_key)
+
+
+def _limit_of(tables: Tables, lease: Lease) -> int:
+    job = tables.jobs.get(lease.job_id)
+    options = job and job.spec.start
+    return tables.run_rules.effective("limit", lease.limit_key).applied_to(options).limit if options else 0
 
 
 def find_borrower(tables: Tables, lease: Lease, awaited_id: str) -> str | None:

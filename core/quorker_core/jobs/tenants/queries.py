@@ -27,7 +27,7 @@ from quorker_core.jobs.records.sessions import LeaseKind
 from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.commands import LendPlace, RuleKind
 from quorker_core.jobs.tenants.counts import Tenant
-from quorker_core.jobs.tenants.lending import find_borrower
+from quorker_core.jobs.tenants.lending import find_borrower, is_lent
 from quorker_core.jobs.tenants.limiters import Limiter, LimitQueue
 from quorker_core.jobs.tenants.rule_table import GROUP_END
 
@@ -150,6 +150,8 @@ def borrower(tables: Tables, job_id: AnyJobId, token: Token, awaited_id: AnyJobI
     if lease is None or lease.job_id != job_id:  # This member may not have applied the grant yet.
         return BorrowerRow(can_lend=can_lend and not tables.has_come_to(token), job_id=None)
     can_lend = can_lend and bool(lease.tenant or lease.limit_key) and lease.kind is not LeaseKind.FETCHED
+    if is_lent(tables, lease):
+        return BorrowerRow(can_lend=can_lend, job_id=None, is_lent=True)
     return BorrowerRow(
         can_lend=can_lend, job_id=find_borrower(tables, lease, awaited_id) if can_lend else None
     )

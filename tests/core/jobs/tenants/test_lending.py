@@ -21,6 +21,11 @@ class Parent(RestartingPair):
         args = {"job_id": self.id, "token": self.token(self.id), "awaited_id": awaited_id}
         return self.store.query("borrower", args)["job_id"]
 
+    @property
+    def is_lent(self):
+        args = {"job_id": self.id, "token": self.token(self.id), "awaited_id": "any"}
+        return self.store.query("borrower", args).get("is_lent", False)
+
     def lend(self, job_id):
         return self.do(c.LendPlace(self.id, self.token(self.id), job_id)) is not None
 
@@ -37,6 +42,33 @@ def test_children_run_one_at_a_time_in_the_concurrency_slot_of_their_waiting_par
     assert parent.lend(second)
     parent.complete(second)
     assert parent.store.jobs[other].state == "Enqueued"
+
+
+@pytest.mark.parametrize("rules", [OF_TENANT, OF_KEY])
+def test_place_stays_lent_if_its_borrower_passes_it_on_and_is_deleted(rules):
+    parent = Parent(rules)
+    child, grandchild, other = parent.jobs(3, start=rules)
+    assert not parent.is_lent
+    assert parent.lend(child)
+    assert parent.do(c.LendPlace(child, parent.token(child), grandchild))
+    assert parent.is_lent
+    parent.do(c.DeleteJob(child))
+    assert parent.is_lent
+    assert parent.borrower(other) is None
+    parent.complete(grandchild)
+    assert not parent.is_lent
+    assert parent.borrower(other) == other
+
+
+def test_parent_has_its_place_back_while_another_parent_lends():
+    rules = c.StartOptions("k", 2)
+    parent = Parent(rules)
+    parent.worker(1)
+    other, child, others_child = parent.jobs(3, start=rules)
+    assert parent.lend(child)
+    assert parent.do(c.LendPlace(other, parent.token(other), others_child))
+    parent.complete(child)
+    assert not parent.is_lent
 
 
 def test_concurrency_slot_is_lent_to_the_job_that_the_awaited_job_depends_on():

@@ -1,0 +1,128 @@
+"""Finds out whether all code of a job stands still while the job waits for another job.
+
+A job is idle if each of its async tasks is in `aresult()`, or waits for other tasks of the job in a
+way that cannot end before one of those does. No thread may be at work for it either.
+
+Neither asyncio nor trio says what a task waits for, so this module reads some of their private
+attributes. Whatever it does not recognize counts as work. If those attributes change, jobs lend
+less and say why, but no limit is exceeded.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+import sysconfig
+import threading
+from collections.abc import Collection, Iterator
+from contextvars import Context
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final
+
+from quorker.client.gateway import async_library
+from quorker.context import is_of_current_job, older_threads, own_task
+from quorker.runtime.late_imports import asyncio, trio
+
+_OWN_TASKS: Final = ("quorker.client.", "quorker_transport.")
+_POOL: Final = "concurrent.futures.thread"
+_AWAITED_THREADS: Final = ("WorkerThread.", "SyncToAsync.")
+"""These classes of trio, anyio and asgiref work for an async task, which is busy meanwhile."""
+
+
+def current_task() -> object:
+    return asyncio.current_task() if async_library() == "asyncio" else trio.lowlevel.current_task()
+
+
+def own_caller() -> object:
+    """Return the async task or thread that runs the function of the current job."""
+    return own_task.get() or threading.main_thread()
+
+
+def tasks_of_job() -> set[object]:
+    """Return the tasks on this event loop that inherit from the current job."""
+    if async_library() == "asyncio":
+        return {task for task in asyncio.all_tasks() if _may_be_of_job(task)}
+    tasks = set(_with_descendants(trio.lowlevel.current_root_task()))
+    return {
+        task
+        for task in tasks
+        if task is own_caller() or (is_of_current_job(task.context) and not task.name.startswith(_OWN_TASKS))
+    }
+
+
+def _may_be_of_job(task: Any) -> bool:
+    # Python 3.11 shows the context of a task only to the garbage collector.
+    found = [task.get_context()] if hasattr(task, "get_context") else gc.get_referents(task)
+    contexts = [each for each in found if isinstance(each, Context)]
+    return not contexts or any(map(is_of_current_job, contexts))
+
+
+def _with_descendants(task: Any) -> Iterator[Any]:
+    yield task
+    for nursery in task.child_nurseries:
+        for child in nursery.child_tasks:
+            yield from _with_descendants(child)
+
+
+def waits_only_for(task: Any, others: Collection[object]) -> bool:
+    """Return whether an async task can continue only after one of the `others` has ended."""
+    if hasattr(task, "child_nurseries"):
+        nursery = task.child_nurseries[-1] if task.child_nurseries else None
+        is_leaving = getattr(nursery, "_parent_waiting_in_aexit", False)
+        return is_leaving and _are_among(getattr(nursery, "child_tasks", ()), others)
+    awaited: Any = getattr(task, "_fut_waiter", None)
+    if awaited is None or awaited.done():
+        return False
+    return awaited in others or _are_among(
+        [each for each in _joined(task, awaited) if not each.done()], others
+    )
+
+
+def _are_among(tasks: Collection[object], others: Collection[object]) -> bool:
+    return bool(tasks) and all(task in others for task in tasks)
+
+
+def _joined(task: Any, awaited: Any) -> Collection[Any]:
+    """Return what a task awaits in asyncio's `gather`, `wait_for` or a task group."""
+    if hasattr(awaited, "_children"):
+        return list(awaited._children)
+    innermost = task.get_coro()
+    while hasattr(getattr(innermost, "cr_await", None), "cr_frame"):
+        innermost = innermost.cr_await
+    if (frame := getattr(innermost, "cr_frame", None)) is None:
+        return ()
+    if frame.f_code.co_qualname.startswith("TaskGroup."):
+        return list(getattr(frame.f_locals.get("self"), "_tasks", ()))
+    return [frame.f_locals["fut"]] if frame.f_code is asyncio.wait_for.__code__ else ()
+
+
+def busy_thread() -> threading.Thread | None:
+    """Return a thread that may be at work for the current job, besides the job's own thread.
+
+    A thread does not say who started it, so this may name a thread of another job.
+    """
+    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]  # It is documented, despite its underscore.
+    known = (own_caller(), threading.current_thread(), threading.main_thread())
+    others = (each for each in threading.enumerate() if each not in known)
+    return next((each for each in others if _may_work(each, frames.get(each.ident or 0))), None)
+
+
+def _may_work(thread: threading.Thread, innermost: FrameType | None) -> bool:
+    if innermost is None or thread.name.startswith("quorker"):
+        return False
+    stack = [frame for frame, _ in walk_stack(innermost)]
+    modules = [str(frame.f_globals.get("__name__")) for frame in stack]
+    if any(frame.f_code.co_qualname.startswith(_AWAITED_THREADS) for frame in stack):
+        return False
+    if _POOL in modules:
+        return modules[0] != _POOL  # Otherwise the thread waits for work.
+    if thread in older_threads.get():
+        return False
+    # Daemon threads of libraries send metrics or keep connections alive.
+    return not thread.daemon or not all(map(_is_of_library, stack, modules))
+
+
+def _is_of_library(frame: FrameType, module: str) -> bool:
+    folders = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<frozen")
+    return module.startswith("quorker") or frame.f_code.co_filename.startswith(folders)

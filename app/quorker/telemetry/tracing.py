@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
-from typing import Any, Final
+from secrets import randbits
+from typing import Any, Final, NamedTuple
 
 from opentelemetry import context, trace
 from opentelemetry.trace import Link, NonRecordingSpan, Span, SpanContext, SpanKind, StatusCode
@@ -48,6 +49,7 @@ class Tracing(Filter):
     def enqueuing(self, call: Enqueuing) -> None:
         span = self._tracer.start_span(
             f"enqueue {call.task}",
+            context=trace.set_span_in_context(_parent_of_new_work()),
             kind=SpanKind.PRODUCER,
             attributes=_attributes("send", call.queue, call.task),
         )
@@ -132,29 +134,62 @@ class Tracing(Filter):
         span.end()
 
 
-_UNSAMPLED: Final = trace.set_span_in_context(
-    NonRecordingSpan(SpanContext(trace_id=1, span_id=1, is_remote=False)), context.Context()
-)
+# ---------------------------------------- replays
+#
+# OpenTelemetry has no switch to drop spans, but its default sampler drops the children of a span
+# that is not sampled. So a replay gets an unsampled copy of its real parent span. A span that the
+# body opens during the replay may still be open when new work begins, which must not be dropped.
+
+_REPLAY: Final = context.create_key("quorker-replay")
+
+
+class _Replay(NamedTuple):
+    """`real` is the span around the body, and `muted` takes its place during the replay."""
+
+    real: Span
+    muted: Span
 
 
 class _BodyContext(context.Context):
-    """This context returns an unsampled span as the current span while a durable task replays its
-    recorded steps. The default sampler then drops the spans that the task starts."""
+    """This context has the muted span as its current span while the body replays."""
 
     def get(self, key: str, default: Any = None, /) -> Any:
-        is_muted = key in _UNSAMPLED and current_job.is_replaying
-        return _UNSAMPLED[key] if is_muted else super().get(key, default)
+        found: Any = super().get(key, default)
+        if not current_job.is_replaying:
+            return found
+        replay: Any = super().get(_REPLAY)
+        return trace.set_span_in_context(replay.muted, context.Context()).get(key, found)
 
 
 @contextmanager
 def without_replayed_spans() -> Generator[None]:
     """Drop the spans that a durable task starts in this block while it replays its recorded
     steps."""
-    token = context.attach(_BodyContext(context.get_current()))
+    real = trace.get_current_span()
+    ids = real.get_span_context()
+    # Without a span around the body, the replay is a trace of its own.
+    trace_id, span_id = (ids.trace_id, ids.span_id) if ids.is_valid else (randbits(128), randbits(64))
+    replay = _Replay(real, NonRecordingSpan(SpanContext(trace_id, span_id, is_remote=False)))
+    token = context.attach(_BodyContext(context.set_value(_REPLAY, replay)))
+    observers = step_observers.set((*step_observers.get(), _outside_of_replayed_spans))
     try:
         yield
     finally:
+        step_observers.reset(observers)
         context.detach(token)
+
+
+def _parent_of_new_work() -> Span:
+    """Return the current span, unless a replay has opened and dropped it."""
+    current, replay = trace.get_current_span(), context.get_value(_REPLAY)
+    if not isinstance(replay, _Replay) or current_job.is_replaying or current.is_recording():
+        return current
+    is_dropped = current.get_span_context().trace_id == replay.muted.get_span_context().trace_id
+    return replay.real if is_dropped else current
+
+
+def _outside_of_replayed_spans(_: StepTry) -> AbstractContextManager[object]:
+    return trace.use_span(_parent_of_new_work(), record_exception=False, set_status_on_exception=False)
 
 
 def _shortened(tracestate: str) -> str:

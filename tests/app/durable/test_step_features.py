@@ -12,6 +12,7 @@ import pytest
 from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
+from opentelemetry.sdk.trace.sampling import ALWAYS_ON, DEFAULT_ON
 
 from quorker import NO_RETRY, App, BadPayload, InvalidInput, JobFailed, Retry, WaitTimeout, current_job
 from quorker.telemetry.tracing import Tracing
@@ -113,6 +114,49 @@ def test_replays_repeat_no_progress_log_line_or_span(app, store, caplog):
         (1, False),
         (2, True),
     ]
+
+
+@pytest.mark.parametrize("sampler", [DEFAULT_ON, ALWAYS_ON], ids=["default", "always_on"])
+def test_new_work_inside_a_replayed_span_stays_in_the_trace_of_its_attempt(app, store, sampler):
+    provider = TracerProvider(sampler)
+    provider.add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
+    app.add_filter(Tracing(provider))
+
+    @app.task
+    def ship(): ...
+
+    @app.task(durable=True)
+    def order():
+        with provider.get_tracer("shop").start_as_current_span("order"):
+            current_job.sleep(1)
+            app.step(ship.function)()
+            ship.enqueue()
+
+    order.enqueue(), order.enqueue()
+    store.run(2)
+
+    def traces(name):
+        return {span.context.trace_id for span in spans.get_finished_spans() if span.name == name}
+
+    assert len(traces("process ship")) == 2
+    assert traces("process ship") == traces("step ship")
+    assert traces("process ship") | traces("order") <= traces("process order")
+
+
+def test_step_inside_a_replayed_span_is_traced_without_a_span_of_the_attempt(app, store):
+    """A worker process has no such span."""
+    (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
+    tracer = provider.get_tracer("shop")
+
+    @app.task(durable=True)
+    def order():
+        with tracer.start_as_current_span("order"):
+            current_job.sleep(1)
+            app.step(lambda: tracer.start_span("charge").end())()
+
+    order.enqueue(), order.enqueue()
+    store.run(2)
+    assert len({span.context.trace_id for span in spans.get_finished_spans() if span.name == "charge"}) == 2
 
 
 def test_replay_does_not_repeat_the_log_lines_of_a_finished_gather_branch(app, store):

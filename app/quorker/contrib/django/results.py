@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import builtins
 import inspect
+import logging
+from contextlib import suppress
 from datetime import UTC, datetime
 from functools import update_wrapper
 from types import FunctionType
@@ -23,21 +25,26 @@ from quorker.contrib.django.tasks_api import (
     AnyResult,
     AnyTask,
     BaseTaskBackend,
+    InvalidTask,
     Task,
     TaskContext,
     TaskError,
     TaskResult,
     TaskResultDoesNotExist,
     TaskResultStatus,
+    normalize_json,
     task_finished,
     task_started,
 )
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import describe
 from quorker.values.payload import decode_call, decode_result
+from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
+
+logger = logging.getLogger("quorker.django")
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -99,14 +106,21 @@ def new_result(task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs) -> Tas
 
 
 def running_result(task: AnyTask, job: JobContext, args: Args, kwargs: Kwargs) -> AnyResult:
-    """Return the result object of an attempt that starts in this process. The names of earlier
-    workers are unknown, so they are empty."""
-    result = new_result(task, job.id, args, kwargs)
-    start = now()
-    change(
-        result, status=TaskResultStatus.RUNNING, started_at=start, last_attempted_at=start, enqueued_at=None
-    )
-    result.worker_ids.extend([*[""] * (job.attempt - 1), f"fence {job.fence}"])
+    """Return the result object of an attempt that starts in this process.
+
+    Some fields are only in the store. They cost a query, so they are read only if the task or a
+    receiver of its signals can see them. Django's own receivers only log the id and the status.
+    """
+    result, start = new_result(task, job.id, args, kwargs), now()
+    change(result, started_at=start, enqueued_at=None)
+    if task.takes_context or len(task_started.receivers) > 1 or len(task_finished.receivers) > 1:
+        try:
+            _add_details(result, job.parent.own_details(), task.backend)
+        except (QuorkerError, InvalidTask) as error:  # The task can run without them.
+            logger.warning("the TaskResult of job %s lacks its stored fields: %s", job.id, error)
+    change(result, status=TaskResultStatus.RUNNING, last_attempted_at=start, finished_at=None)
+    # Django counts the attempts by this list. A delivery that was lost or released is no attempt.
+    result.worker_ids[:] = [*[""] * job.attempt, *result.worker_ids][-job.attempt :]
     return result
 
 
@@ -127,13 +141,20 @@ def error_of(error_type: str, trace: str) -> TaskError:
 
 def result_of(details: JobDetailRow, backend: str) -> AnyResult:
     """Return the result object of a job that `read_details` has read."""
-    task = task_at(details.task).using(priority=details.priority, queue_name=details.queue, backend=backend)
-    args, kwargs = decode_call(details.args)
+    result = new_result(task_at(details.task), details.id, *decode_call(details.args))
+    _add_details(result, details, backend)
+    if details.state == SUCCEEDED:
+        _set_return_value(result, decode_result(details.result or b""))
+    return result
+
+
+def _add_details(result: AnyResult, details: JobDetailRow, backend: str) -> None:
+    """Fill in what the store knows about a job, except for its arguments and its return value."""
     states = details.history[::-1]
     starts = [state for state in states if state.name == PROCESSING]
-    result = new_result(task, details.id, args, kwargs)
     change(
         result,
+        backend=backend,
         status=_status(details.state),
         enqueued_at=_instant(details.created_wt / 1000),
         started_at=_instant(starts[0].at_wt / 1000) if starts else None,
@@ -148,9 +169,18 @@ def result_of(details: JobDetailRow, backend: str) -> AnyResult:
         for state in states
         if "error_type" in state.data
     )
-    if details.state == SUCCEEDED:
-        change(result, _return_value=decode_result(details.result or b""))
-    return result
+    run_after = _instant(details.at_wt / 1000) if details.at_wt else None
+    task = result.task.using(
+        priority=details.priority, queue_name=details.queue, run_after=run_after, backend=backend
+    )
+    change(result, task=task)
+
+
+def _set_return_value(result: AnyResult, value: object) -> None:
+    """Set the return value as JSON data, as Django does. Other values stay as they are."""
+    with suppress(TypeError, ValueError):
+        value = normalize_json(value)
+    change(result, _return_value=value)
 
 
 def now() -> datetime:
@@ -193,7 +223,7 @@ def run_django_task(*args: object, **kwargs: object) -> object:
         _finish(sender, result, TaskResultStatus.FAILED)
         raise
     else:
-        change(result, _return_value=value)
+        _set_return_value(result, value)
         _finish(sender, result, TaskResultStatus.SUCCESSFUL)
         return value
 

@@ -22,6 +22,7 @@ __all__ = [
     "TaskResult",
     "TaskResultDoesNotExist",
     "TaskResultStatus",
+    "normalize_json",
     "task_backends",
     "task_enqueued",
     "task_finished",
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
     from django.tasks.base import Task, TaskContext, TaskError, TaskResult, TaskResultStatus
     from django.tasks.exceptions import InvalidTask, InvalidTaskBackend, TaskResultDoesNotExist
     from django.tasks.signals import task_enqueued, task_finished, task_started
+    from django.utils.json import normalize_json
 
     AnyTask: TypeAlias = Task[..., Any]
     AnyResult: TypeAlias = TaskResult[..., Any]
@@ -51,4 +53,6 @@ else:
     TaskResultDoesNotExist = _errors.TaskResultDoesNotExist
     task_enqueued, task_started = _signals.task_enqueued, _signals.task_started
     task_finished = _signals.task_finished
+    _json = "django.utils.json" if django.VERSION >= (6, 0) else "django_tasks.utils"
+    normalize_json = import_module(_json).normalize_json
     AnyTask, AnyResult = Task, TaskResult

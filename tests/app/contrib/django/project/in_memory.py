@@ -7,6 +7,7 @@ import gc
 import os
 import threading
 from contextlib import suppress
+from datetime import timedelta
 
 import django
 import pytest
@@ -22,11 +23,11 @@ from django.test import TestCase, override_settings
 from store.jobs import app
 from store.tasks import app_echo, async_echo, call_api, echo, price, report, send_receipt, task
 
-from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected, TaskGroup
+from quorker import NO_RETRY, App, BadPayload, BlockingCall, InvalidInput, NotConnected, Retry, TaskGroup
 from quorker.contrib.django import as_app_task, enqueue_on_commit, enqueue_on_commit_of, task_options
 from quorker.contrib.django.apps import QuorkerConfig
 from quorker.contrib.django.management.commands.quorker import Command
-from quorker.contrib.django.tasks_api import InvalidTask, InvalidTaskBackend, task_backends
+from quorker.contrib.django.tasks_api import InvalidTask, InvalidTaskBackend, task_backends, task_finished
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
@@ -122,6 +123,49 @@ def test_async_django_task_runs_in_a_test(quorker):
     result = async_echo.enqueue(5)
     quorker.drain()
     assert async_echo.get_result(result.id).return_value == 5
+
+
+seen = []
+
+
+@task(takes_context=True)
+@task_options(retry=Retry(max=1, delays=[60]))
+def fails_once(context, *values):
+    seen.append(fields_of(context.task_result))
+    if context.attempt == 1:
+        raise ConnectionError
+    return values
+
+
+def fields_of(result):
+    given = result.task
+    options = given.priority, given.queue_name, given.run_after, result.backend
+    errors = [each.exception_class for each in result.errors]
+    return options, result.args, result.enqueued_at, result.started_at, errors, result.attempts
+
+
+def test_result_has_the_same_fields_in_the_task_and_outside_of_it(quorker):
+    seen.clear()
+    later = quorker.now + timedelta(minutes=5)
+    job_id = fails_once.using(priority=3, queue_name="mail", run_after=later).enqueue(b"text", (1, 2)).id
+    quorker.run(hours=1)
+    result = fails_once.get_result(job_id)
+    options, values = (3, "mail", later, "default"), ["text", [1, 2]]
+    times = result.enqueued_at, result.started_at
+    assert seen == [(options, values, *times, [], 1), (options, values, *times, [ConnectionError], 2)]
+    assert (fields_of(result), result.return_value) == (seen[-1], values)
+    assert result.enqueued_at < result.started_at < result.last_attempted_at
+
+
+def test_receiver_of_a_signal_sees_the_stored_fields(quorker):
+    def receive(task_result, **_):
+        seen[:] = task_result.task.priority, task_result.enqueued_at, task_result.return_value
+
+    task_finished.connect(receive)
+    result = echo.using(priority=-1).enqueue(b"text")
+    quorker.drain()
+    task_finished.disconnect(receive)
+    assert seen == [-1, echo.get_result(result.id).enqueued_at, "text"]
 
 
 def test_task_can_be_enqueued_without_arguments_that_its_decorator_supplies(quorker):

@@ -56,8 +56,8 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (300, "leader"): {
         "calls": (487, 515),
         "task switches": (4.1, 4.5),
-        "bytes sent": (54, 60),
-        "bytes written": (30, 34),
+        "bytes sent": (45, 51),
+        "bytes written": (24, 28),
     },
     (300, "follower"): {"calls": (43, 55)},
 }

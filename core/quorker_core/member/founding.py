@@ -34,4 +34,5 @@ def draw_founding(store: JobStore, level: int, seed: int, now_wt: int) -> bytes:
 def committed_identity(durable: DurableState, store: JobStore) -> str:
     """Return the identity that a member's store will have once it has replayed its log, or ""."""
     committed = (entry for entry in durable.entries if entry.index <= durable.hard_state.commit_index)
-    return store.identity or next(filter(None, map(founding_in, committed)), b"")[:IDENTITY_BYTES].hex()
+    foundings = (founding for entry in committed if (founding := founding_in(entry)))
+    return store.identity or next(foundings, b"")[:IDENTITY_BYTES].hex()

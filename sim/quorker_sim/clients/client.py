@@ -286,7 +286,9 @@ class SimClient(SessionClient, EnqueuingClient):
     def _report_completed(self) -> None:
         tokens, self._completed = tuple(self._completed), []
         if tokens:
-            self.submit(c.CompleteJobs(tokens, (b"done",) * len(tokens)), OUTCOME_MS)
+            member = self.connection and self._dialed
+            level = member.replica.store.level if member and member.raft else 0
+            self.submit(c.CompleteJobs.shortened(tokens, (b"done",) * len(tokens), level), OUTCOME_MS)
             self._prefetch(len(tokens) + 1)
 
     def _stop(self, token: int) -> None:

@@ -507,10 +507,10 @@ class ModelCommands:
         if len(command.tokens) != len(command.results):
             return (1, "bad_command", "")
         refused: list[int] = []
-        for token in command.tokens:
+        for token in (command.base + each for each in command.tokens):
             job_id = next((job.id for job in self.state.jobs.values() if job.token == token), "")
             if self._complete(c.CompleteJob(job_id, token))[0]:
-                refused.append(token)
+                refused.append(token - command.base)
         return (0, tuple(refused))
 
     def _fail(self, command: c.FailJob) -> Reply:

@@ -55,6 +55,11 @@ class Sender(Protocol):
         """Return whether the cluster's format level is known to support this kind of command."""
         ...
 
+    @property
+    def level(self) -> int:
+        """Return a format level that the cluster is known to have reached."""
+        ...
+
 
 class TimedSender(Sender, Protocol):
     """A session whose commands can have their own timeouts."""
@@ -204,13 +209,19 @@ class Completions:
         completed, self._completed = self._completed, []
         if completed:
             grants, results, _ = zip(*completed, strict=True)
-            command = CompleteJobs(tuple(map(_TOKEN, grants)), results)
-            self._sender.submit_nowait(command, partial(self._on_answer, completed))
+            tokens = tuple(map(_TOKEN, grants))
+            if len(tokens) > 1:
+                command = CompleteJobs.shortened(tokens, results, self._sender.level)
+            else:
+                command = CompleteJobs(tokens, results)
+            self._sender.submit_nowait(command, partial(self._on_answer, completed, command.base))
 
-    def _on_answer(self, completed: list[Completed], refused: Decoded, error: QuorkerError | None) -> None:
+    def _on_answer(
+        self, completed: list[Completed], base: int, refused: Decoded, error: QuorkerError | None
+    ) -> None:
         if error is None:
             self._on_answered(len(completed) - len(refused))
-            again = [each for each in completed if each[0].token in refused] if refused else []
+            again = [each for each in completed if each[0].token - base in refused] if refused else []
         elif isinstance(error, Rejected):
             again = completed
         else:

@@ -241,6 +241,10 @@ class SessionDriver:
         return self._level() >= kind.LEVEL
 
     @property
+    def level(self) -> int:
+        return self._level()
+
+    @property
     def lease_seconds(self) -> float:
         """Return for how many more seconds the session is certain to live, by this process's
         clock."""

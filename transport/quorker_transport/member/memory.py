@@ -215,6 +215,10 @@ class MemoryConnection:
         return False
 
     @property
+    def level(self) -> int:
+        return 0
+
+    @property
     def cluster_identity(self) -> str:
         return ""
 

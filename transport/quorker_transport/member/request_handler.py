@@ -384,7 +384,8 @@ class ConnectedClient:
         store = self._node.replica.store
         if store.identity != self._told_identity:
             self._told_identity = store.identity
-            self._send_notice(Notice(0, requests.IDENTITY_NOTICE, (store.identity, store.token_offset)))
+            payload = pack((store.identity, store.token_offset))
+            self._link.send(requests.NoticeMessage(0, requests.IDENTITY_NOTICE, payload))
         match message:
             case Replies():
                 index = self._node.replica.store_index

@@ -158,10 +158,22 @@ class CompleteJob(Command):
 @declare(102, level=4, urgency=Urgency.REPORT)
 class CompleteJobs(Command):
     """Complete the job of each token with the result at the same index. Return the refused
-    tokens."""
+    tokens.
+
+    The command and its reply have each token as its difference from `base`, which saves bytes.
+    """
 
     tokens: Annotated[tuple[int, ...], bounds.tokens]
     results: Annotated[tuple[bytes, ...], bounds.small_results]
+    base: Annotated[int, bounds.TOKEN, FromLevel(7)] = 0
+
+    @classmethod
+    def shortened(cls, tokens: tuple[int, ...], results: tuple[bytes, ...], level: int) -> CompleteJobs:
+        """Return the command for these tokens, with a `base` if this format level accepts one."""
+        if level < 7:
+            return cls(tokens, results)
+        base = min(tokens)
+        return cls(tuple([token - base for token in tokens]), results, base)
 
 
 @declare(72, urgency=Urgency.REPORT)

@@ -30,7 +30,8 @@ def encode(command: Command) -> Wire:
     if isinstance(command, EnqueueJobs):
         return [command.OP, new_jobs_to_wire(command.jobs)]
     if type(command) is CompleteJobs:
-        return [CompleteJobs.OP, [*command.tokens], [*command.results]]
+        wire: Wire = [CompleteJobs.OP, [*command.tokens], [*command.results]]
+        return [*wire, command.base] if command.base else wire
     return to_wire(command)
 
 

@@ -112,7 +112,10 @@ def complete_jobs(kernel: Kernel, command: CompleteJobs) -> Reply:
     """Store the results of several jobs, and reply with the tokens that were stale."""
     if len(command.tokens) != len(command.results):
         return rejected("bad_command", "there must be one result for each token")
-    return done(_complete(kernel, command.tokens, command.results))
+    if not (base := command.base):
+        return done(_complete(kernel, command.tokens, command.results))
+    stale = _complete(kernel, [base + each for each in command.tokens], command.results)
+    return done(tuple([token - base for token in stale]))
 
 
 def _complete(kernel: Kernel, tokens: Iterable[int], results: Iterable[bytes]) -> tuple[int, ...]:

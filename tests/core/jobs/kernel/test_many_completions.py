@@ -50,6 +50,18 @@ def test_bulk_completion_needs_a_result_for_each_token() -> None:
     assert lone.state(job_id) == "Processing"
 
 
+@pytest.mark.parametrize("level", [6, NEWEST])
+def test_tokens_are_sent_as_differences_where_the_level_allows_it(level) -> None:
+    lone = LoneStore(level=level)
+    lone.worker()
+    (job_id,) = lone.enqueue(SIMPLE)
+    token = lone.take_grant().token
+    command = CompleteJobs.shortened((token + 5, token), (b"", b""), level)
+    assert command.tokens == ((5, 0) if level > 6 else (token + 5, token))
+    assert lone.do(command) == command.tokens[:1]
+    assert lone.state(job_id) == "Succeeded"
+
+
 def test_job_index_is_correct_after_many_changes_without_a_query_in_between() -> None:
     lone = LoneStore(careful=False)
     worker = lone.worker(slots=8)

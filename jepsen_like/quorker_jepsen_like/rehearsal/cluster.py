@@ -46,7 +46,9 @@ class SecuredCluster(ProcessCluster):
         super().__init__(directory, 3)
         self.hosts = {number: free_addresses(1, host)[0] for number, host in HOSTS.items()}
         self.addresses = {node: self.hosts[node] for node in self.addresses}
-        self.units = dict.fromkeys(self.addresses, (APP, "--members", self.member_list))
+        self.units: dict[int, Sequence[str]] = dict.fromkeys(
+            self.addresses, (APP, "--members", self.member_list)
+        )
         self.data: dict[int, Path] = {}
         self.pythons: dict[int, Path | None] = {}
         self.worker: Service | None = None

@@ -28,6 +28,7 @@ from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.clock import wall_ms
 from quorker_transport.hangfire_api.storage import StorageConnection
+from quorker_transport.member.job_history import HistoryService
 from tests.e2e.upgrades.conftest import WHEEL, WHEEL_OF_0_2
 from tests.support.local_cluster import cluster_configs, local_cluster
 
@@ -325,3 +326,17 @@ async def test_new_member_fills_more_gaps_than_one_request_lists(tmp_path, monke
         new = await add_member(cluster, 2, tmp_path)
         await wait_until(lambda: new.job_history.gaps == first.job_history.gaps, "it has copied the rest")
         assert len(new.job_history.gaps) == 10
+
+
+async def idle(_):
+    await trio.sleep_forever()
+
+
+async def test_new_member_reports_its_gap_before_anything_else_has_read_its_history(tmp_path, monkeypatch):
+    """Operators replace the next member when the finding is gone, so it must not be late."""
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        await fill(cluster)
+        for name in ("run", "repair"):
+            monkeypatch.setattr(HistoryService, name, idle)
+        new = await add_member(cluster, 2, tmp_path)
+        assert "history_gap" in [each["code"] for each in (await new.query("findings", {})).value]

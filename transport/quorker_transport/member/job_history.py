@@ -43,7 +43,7 @@ from quorker_core.jobs.history.table import HistoryState
 from quorker_core.jobs.queries import catalogue
 from quorker_core.jobs.queries.rows import HistoryStatusRow, RetentionRow
 from quorker_core.jobs.records.finished import Record
-from quorker_core.member.findings import HISTORY_GAP, Finding
+from quorker_core.member.findings import FINDINGS_QUERY, HISTORY_GAP, Finding
 from quorker_core.member.replica import Replica, submit_own
 from quorker_core.packing import Decoded
 from quorker_core.wire.records import pack
@@ -201,6 +201,8 @@ class HistoryService:
 
     async def query(self, name: str, args: dict[str, Decoded], from_memory: Callable[[], object]) -> object:
         """Answer a query from memory and disk, or with `from_memory` if it needs no history."""
+        if name == FINDINGS_QUERY and not self._has_looked:
+            await self.sync()  # This opens the history, whose gaps are not reported before that.
         if name == STATUS_QUERY:
             return await self._status()
         if name == COPY_QUERY:

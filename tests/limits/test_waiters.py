@@ -20,7 +20,7 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.wire.requests import UNANSWERED_MAX, WAITS_MAX
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport.client import lock_waits
+from quorker_transport import lock_waits
 from quorker_transport.client.client import open_client
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.hangfire_api.storage import StorageConnection

@@ -17,7 +17,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 
 if TYPE_CHECKING:  # Worker processes start sooner without trio.
-    from quorker_transport.client.lock_waits import LockWaits
+    from quorker_transport.lock_waits import LockWaits
 
 Consistency: TypeAlias = Literal["local", "linearizable"]
 
@@ -84,8 +84,6 @@ class Status:
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]
 LENT_MAX: Final = 64
-# Held locks are checked this often, because timers stop while the machine is suspended.
-LOCK_WATCH_SECONDS: Final = 0.2
 
 
 class WorkerHandle(Protocol):

@@ -24,13 +24,13 @@ from quorker_core.jobs.queries.rows import LockRow, TicketRow
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.clock import monotonic_ms
-from quorker_transport.connection import LOCK_WATCH_SECONDS, Connection
+from quorker_transport.connection import Connection
 
 log = logging.getLogger("quorker.app.lock_line")
 T = TypeVar("T")
 JOIN_SECONDS: Final = 30.0  # The store has this long to reply, even if the lock's timeout is shorter.
 RETRY_SECONDS: Final = 0.05
-WATCH_SECONDS: Final = LOCK_WATCH_SECONDS
+WATCH_SECONDS: Final = 0.2  # short, because timers stop while the machine is suspended
 RELEASE_SECONDS: Final = 1.0
 NO_SESSION: Final = 0
 OVER: Final = "its time to live is over"
@@ -262,7 +262,7 @@ async def _until_lost(connection: Connection, held: GrantedLock, release: trio.E
     holders = connection.locks.holders
     with holders.place(held._replace(token=0)) as place:  # Without tokens, the locks of a session are equal.
         while not (reason := why_lost(connection, held)) and not release.is_set():
-            holders.check_within(_seconds_left(connection, held))
+            holders.check_within(_seconds_to_check(connection, held))
             if await holders.sleep(place, release.wait):
                 _check_holders(connection)
     return reason
@@ -272,16 +272,16 @@ def _check_holders(connection: Connection) -> None:
     """Wake the holders whose locks are lost, and plan the next check."""
     holders = connection.locks.holders
     different: set[GrantedLock] = {place.subject for place in holders}
-    left = {held: _seconds_left(connection, held) for held in different if not why_lost(connection, held)}
-    holders.check_within(min(left.values(), default=math.inf))
+    left = {held: _seconds_to_check(connection, held) for held in different if not why_lost(connection, held)}
+    holders.check_within(min(left.values(), default=WATCH_SECONDS))
     for place in holders:
         if place.subject not in left:
             place.wake()
 
 
-def _seconds_left(connection: Connection, held: GrantedLock) -> float:
+def _seconds_to_check(connection: Connection, held: GrantedLock) -> float:
     left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000
-    return max(0.001, left)
+    return max(0.001, min(left, WATCH_SECONDS))
 
 
 async def release_lock(connection: Connection, resource: str, number: int, seconds: float) -> str:

@@ -69,11 +69,11 @@ from quorker_transport.alarm import Alarm
 from quorker_transport.client.answers import error_of_read, grant_in, status_in
 from quorker_transport.client.following import follow_members, start_at_leader
 from quorker_transport.client.job_waits import JobWaits
-from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.client.route import Route
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
+from quorker_transport.lock_waits import LockWaits
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_addresses
 from quorker_transport.network.handshake import Credentials

@@ -18,8 +18,8 @@ from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.packing import Decoded
 from quorker_core.wire.requests import WAITS_MAX
-from quorker_transport.client.line import Line, Place
 from quorker_transport.connection import QueryResult
+from quorker_transport.line import Line, Place
 
 CHECK_SECONDS: Final = 1.0
 

@@ -36,9 +36,9 @@ from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts, Sender
-from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
+from quorker_transport.lock_waits import LockWaits
 from quorker_transport.machine import this_machine
 from quorker_transport.network.reachability import explained
 

@@ -37,9 +37,9 @@ from quorker_core.member.store_health import store_findings
 from quorker_core.packing import Decoded
 from quorker_core.session import check_size
 from quorker_core.session_terms import LEASE_SHARE, Resolve
-from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.client.session_driver import JobReceiver, OnCancel, lend_slot
 from quorker_transport.connection import Consistency, QueryResult, Status
+from quorker_transport.lock_waits import LockWaits
 
 FIRST_WT: Final = 1_767_225_600_000  # 2026-01-01 UTC
 SESSION_TTL_MS: Final = 24 * 3600 * 1000

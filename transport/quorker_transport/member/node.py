@@ -38,12 +38,12 @@ from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
 from quorker_core.session import SessionConfig
 from quorker_core.session_terms import Resolve
 from quorker_core.wire.requests import ProposeRefused
-from quorker_transport.client.lock_waits import LockWaits
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
 from quorker_transport.directory.disk import Disk
 from quorker_transport.directory.snapshots import SnapshotMover
+from quorker_transport.lock_waits import LockWaits
 from quorker_transport.machine import this_machine
 from quorker_transport.member import events, workers
 from quorker_transport.member.config import NodeConfig

@@ -28,7 +28,6 @@ from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, NewJob
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
 from quorker_core.packing import Decoded
-from quorker_core.wire.requests import WAITS_MAX
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
@@ -74,7 +73,6 @@ class ClusterClient:
     def __init__(self, settings: ClientSettings) -> None:
         """Start the connection's thread, without waiting for the cluster."""
         refuse_green_threads()
-        self.waits = trio.Semaphore(WAITS_MAX)
         self.gateway: LoopGateway
         self._thread = LoopThread(partial(self._open, settings))
         self._thread.start()

@@ -118,7 +118,7 @@ async def wait_changed(client: ClusterClient, key: str, seen: Stored | None) -> 
             if found is not None and found != seen:
                 return found
             await _wait_written(client, key, found)
-        except (OperationError, trio.WouldBlock) as error:
+        except OperationError as error:
             if not (isinstance(error, Rejected) and error.reason == "precondition_failed"):
                 await trio.sleep(RETRY_SECONDS)
 
@@ -132,13 +132,9 @@ async def _wait_written(client: ClusterClient, key: str, current: Stored | None)
     placeholder = CreateJob(
         _placeholder_id(key), PLACEHOLDER_TASK, b"", DEFAULT_QUEUE, (), int(WAIT_SECONDS * 2000)
     )
-    client.waits.acquire_nowait()
-    try:
-        await client.connection.submit(Transaction(unchanged, (placeholder,)))
-        with suppress(trio.TooSlowError):
-            await client.connection.wait_finished(placeholder.job_id, WAIT_SECONDS)
-    finally:
-        client.waits.release()
+    await client.connection.submit(Transaction(unchanged, (placeholder,)))
+    with suppress(trio.TooSlowError):
+        await client.connection.wait_finished(placeholder.job_id, WAIT_SECONDS)
 
 
 def _placeholder_id(key: str) -> str:

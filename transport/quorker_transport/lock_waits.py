@@ -10,6 +10,7 @@ For this case, the first caller of each lock reads its ticket every `CHECK_SECON
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -19,8 +20,7 @@ import trio
 
 from quorker_core.jobs.queries.rows import TicketRow
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
-from quorker_transport.client.line import Line
-from quorker_transport.connection import LOCK_WATCH_SECONDS
+from quorker_transport.line import Line
 
 CHECK_SECONDS: Final = 5.0
 # The store limits the sum of a session's locks and tickets. Half of it is left for other locks.
@@ -39,10 +39,10 @@ class _Callers:
 
 class LockWaits:
     """Tracks the callers of one connection that wait for locks. `holders` has the tasks that watch
-    whether a held lock is lost."""
+    whether a held lock is lost, which plan their checks themselves."""
 
     def __init__(self) -> None:
-        self.holders = Line[Any](LOCK_WATCH_SECONDS)
+        self.holders = Line[Any](math.inf)
         self._callers: dict[str, _Callers] = {}
         self._admitted = 0
 

@@ -102,12 +102,14 @@ async def add_member(operator: Operator, node: int) -> None:
     await operator.check_data(node)
 
 
-@procedure("runbook.md#no_leader")
+@procedure("runbook.md#no_leader", "runbook.md#follow-the-plan-of-quorker-doctor")
 async def lose_majority_for_a_while(operator: Operator) -> None:
     cluster = operator.cluster
     await cluster.kill(2, 3)
     await operator.wait_finding("no_leader")
-    await operator.follow("quorker doctor", "--timeout 10", says="no_leader", code=EXIT_REFUSED)
+    await operator.follow(
+        "quorker doctor", "--timeout 10", says="PLAN(?s:.*)Start members 2", code=EXIT_REFUSED
+    )
     await operator.follow("quorker member remove", "9 --timeout 3", code=EXIT_NO_QUORUM)
     await cluster.recover()
 
@@ -127,7 +129,7 @@ async def repair_corruption(operator: Operator) -> None:
         await operator.follow("quorker wal", code=EXIT_DAMAGED, DIRECTORY=data)
         await cluster.start(node)
         await operator.check_data(node)
-        operator.check(list(data.glob("*.damaged-*")), f"member {node} has kept no damaged files")
+        operator.check(list(data.rglob("*.damaged-*")), f"member {node} has kept no damaged files")
         await operator.follow("quorker status", says="3 vote, 1 may fail")
 
 
@@ -145,16 +147,18 @@ def _damage(path: Path) -> None:
 async def replace_disk(operator: Operator) -> None:
     cluster = operator.cluster
     await cluster.kill(3)
+    await operator.follow("quorker backup", says=BACKED_UP, FILE="n3.backup", DIRECTORY=cluster.data_path(3))
     shutil.rmtree(cluster.data_path(3))
     await operator.start_member(operator.printed("quorker node"))
     await operator.check_data(3)
+    await operator.follow("quorker doctor", says="member 3")
     await cluster.kill(3)
     shutil.rmtree(cluster.data_path(3))
     await cluster.start(3, "--rejoin-if-empty")
     await operator.check_data(3)
 
 
-@procedure("runbook.md#second_cluster")
+@procedure("operations.md#a-second-or-a-replaced-cluster", "runbook.md#second_cluster")
 async def end_second_cluster(operator: Operator) -> None:
     """Let a member begin a cluster of its own on a new disk, and bring it back."""
     cluster = operator.cluster
@@ -164,7 +168,8 @@ async def end_second_cluster(operator: Operator) -> None:
     with operator.load.may_lose_jobs():
         await operator.start_member(f"quorker node {APP} --id 3")
         await operator.wait_finding("second_cluster")
-        await operator.follow("quorker status", says="second_cluster", HOST=host, PORT=port)
+        await operator.follow("quorker doctor", says="second_cluster", code=EXIT_REFUSED)
+        await operator.follow("quorker status --address", says="second_cluster", HOST=host, PORT=port)
         await operator.follow("quorker job ls", HOST=host, PORT=port)
         await cluster.stop(3)
     data.rename(data.with_name("aside"))
@@ -269,6 +274,8 @@ async def recover_from_lost_majority(operator: Operator) -> None:
         # A stale backup has only what its member has, so let that member catch up first.
         await operator.check_data(2)
         await cluster.kill(*(node for node in cluster.addresses if node != 2))
+        await operator.wait_finding("no_leader")
+        await operator.follow("quorker doctor", "--timeout 10", says="--stale", code=EXIT_REFUSED)
         await operator.follow("quorker backup", says=BACKED_UP)
         await _give_up_members(operator)
     await operator.follow("quorker restore", says="member 1 of cluster shop")

@@ -59,7 +59,7 @@ async def start_missing_worker(operator: Operator) -> None:
 async def delete_jobs_of_unknown_task(operator: Operator) -> None:
     await operator.run("quorker job enqueue renamed --unchecked")
     await operator.wait_finding("task_without_worker")
-    await operator.follow("quorker job delete", says="deleted 1 job", TASK="renamed")
+    await operator.follow("quorker job delete", says="deleted 1 job", TASK="renamed", QUEUE="default")
     await operator.wait_finding("task_without_worker", is_reported=False)
 
 

@@ -70,7 +70,7 @@ LEFT_OUT: Final = frozenset(
         *_keys("sizes", "unpacked_jobs option_sets bucket_rows chunk_items reseal_every joined_bytes"),
         *_keys("sizes", "segment_items segment_chars snapshot_rows sync_bytes session_window group_commands"),
         *_keys("sizes", "group_bytes overtaking_commands slots_per_step digests unconfirmed_reads"),
-        *_keys("sizes", "ended_sessions log_marks"),
+        *_keys("sizes", "ended_sessions log_marks entry_work"),
         *_keys("jobs", "visitors ttl retransmit stuck slots piece rounds history_max invisibility"),
         *_keys("jobs", "pending_groups max_lost_deliveries supports upgrades_to max_jobs least_retention"),
         *_keys("jobs", "max_locks durable_jobs max_bytes compare_entries expire_all"),

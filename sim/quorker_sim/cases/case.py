@@ -397,6 +397,7 @@ class SizeKnobs:
     unconfirmed_reads: int = within(0, 0, MANY)  # reads that a member tracks to know the age of its state
     ended_sessions: int = within(0, 0, MANY)  # ended sessions whose routes a leader remembers
     log_marks: int = within(0, 0, MANY)  # log kept for a follower, in quarters of machine.keep_bytes; min 4
+    entry_work: int = within(0, 0, MANY)  # jobs that the commands of one log entry change; a command counts 2
 
 
 @dataclass(frozen=True, slots=True)

@@ -46,6 +46,7 @@ SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
         "unconfirmed_reads": (1, 3),
         "ended_sessions": (1, 3),
         "log_marks": (4, 15),
+        "entry_work": (4, 63),
     },
 }
 """Lists the limits that a seed may lower, each with the range from which its new value is drawn."""

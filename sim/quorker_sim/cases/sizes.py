@@ -22,7 +22,7 @@ from quorker_core.jobs.kernel import snapshot, store
 from quorker_core.jobs.records import job_map, ordered, retention, table
 from quorker_core.jobs.schedules import plan as recurring_plan
 from quorker_core.jobs.storage_api import table as collections
-from quorker_core.member import divergence, reads, replica, snapshot_plan
+from quorker_core.member import divergence, entry_work, reads, replica, snapshot_plan
 from quorker_sim.cases.case import SizeKnobs
 
 CONSTANTS: Final[dict[str, tuple[str, tuple[ModuleType, ...]]]] = {
@@ -45,6 +45,7 @@ CONSTANTS: Final[dict[str, tuple[str, tuple[ModuleType, ...]]]] = {
     "unconfirmed_reads": ("UNDER_WAY_MAX", (reads,)),
     "ended_sessions": ("SESSIONS_SPARE", (replica,)),
     "log_marks": ("MARKS_HELD_BACK", (snapshot_plan,)),
+    "entry_work": ("ENTRY_WORK_MAX", (entry_work,)),
 }
 """Maps each field of `SizeKnobs` to its constant, and to the modules that read the constant."""
 

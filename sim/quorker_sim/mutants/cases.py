@@ -22,6 +22,7 @@ from quorker_sim.cases.case import (
     OpKind,
     Point,
     RaftKnobs,
+    SizeKnobs,
     Target,
     Trap,
     at_level,
@@ -415,6 +416,11 @@ def overloaded(seed: int) -> Case:
         events_max=4 * case.events_max,
         jobs={"rounds": 1, "work_ms": 5, "pending_groups": 3},
     )
+
+
+def small_entries(seed: int) -> Case:
+    """Return a case like `overloaded`, in which few commands fill a log entry."""
+    return replace(overloaded(seed), sizes=SizeKnobs(entry_work=6), prompt=True)
 
 
 def repeating(seed: int) -> Case:

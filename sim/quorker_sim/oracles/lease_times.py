@@ -39,6 +39,7 @@ from quorker_core.jobs.commands.catalogue import (
     SuspendSessions,
 )
 from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.member import entry_work
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
@@ -343,8 +344,14 @@ class AbsentSessions:
             return
         # Commands that are already waiting are appended first. If they do not fit into one entry,
         # each may need its own entry.
-        is_backlog = replica._groups_bytes > replica.config.batch_bytes_max
-        entries_ahead = len(replica._groups) if is_backlog else 0
+        waiting = [decode_group(group.bytes) for group in replica._groups]
+        work = [
+            entry_work.work_of(store, each.session, wire) for each in waiting for _, wire in each.commands
+        ]
+        if sum(work) >= entry_work.ENTRY_WORK_MAX - entry_work.COMMAND_WORK:
+            entries_ahead = len(work)
+        else:
+            entries_ahead = len(waiting) if replica._groups_bytes > replica.config.batch_bytes_max else 0
         for session_id, through in replica.connected_through.items():
             session = store.sessions.get(session_id)
             if through == peer and session is not None and session.slots:

@@ -20,6 +20,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import clocks, disk_trouble, silence, store_health
 from quorker_core.member.findings import KINDS
+from quorker_core.member.last_backup import BACKUP_KEY, last_backup_in
 from quorker_core.raft import rejoin
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
@@ -550,3 +551,15 @@ async def test_damaged_history_is_logged_and_its_gap_is_not_forgotten_while_a_me
         monkeypatch.setattr(node.job_history.archive, "gaps", lambda *_, **__: ((1, 2),))
     assert "member 3 does not answer" in (await operator.run("history forget-gaps", (1,))).err
     await operator.run("history forget-gaps --force")
+
+
+async def test_old_backup_is_reported_until_a_new_one_is_complete(operator, node, tmp_path):
+    await operator.run(f"backup {tmp_path}/first.backup --warn-after 1h")
+    two_hours_ago = str(last_backup_in(node.replica.store).made_wt - 7_200_000)
+    await node.submit(c.SetRangeInHash(BACKUP_KEY, (("made_wt", two_hours_ago),)))
+    finding = await operator.sees("backup_old")
+    assert finding["summary"] == "the last complete backup is 2 hours old"
+    assert re.search(r"^backup +2 h ago$", (await operator.run("status")).out, re.MULTILINE)
+    new = {"FILE": tmp_path / "second.backup"}
+    await operator.carries_out(finding, "run `quorker backup FILE --verify`", values=new)
+    await operator.sees_end("backup_old")

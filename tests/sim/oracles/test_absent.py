@@ -7,6 +7,8 @@ from typing import Any
 
 import pytest
 
+from quorker_core.jobs.commands.batch import encode_group
+from quorker_core.jobs.commands.catalogue import KeepAlive, encode
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.replica import ReplicaConfig
 from quorker_core.raft.config import RaftConfig
@@ -31,7 +33,8 @@ def told(lone: LoneStore, session: int, leader: Leader, waiting: int = 0) -> Abs
     raft = SimpleNamespace(acting_as=leader, term=TERM)
     config = ReplicaConfig(RaftConfig(1))
     replica: Any = SimpleNamespace(raft=raft, store=lone.store, connected_through={session: 3}, config=config)
-    replica._groups, replica._groups_bytes = [None] * waiting, waiting * config.batch_bytes_max
+    group = SimpleNamespace(bytes=encode_group(session, 0, [(1, encode(KeepAlive()))]))
+    replica._groups, replica._groups_bytes = [group] * waiting, waiting * config.batch_bytes_max
     absent = AbsentSessions()
     absent.on_member_gone(replica, 3, GONE_NS)
     return absent

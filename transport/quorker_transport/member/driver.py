@@ -421,7 +421,7 @@ class Driver:
             # Apply a long log in chunks, so that other tasks can run.
             if number > 1 and raft.applying_paused:
                 break
-            if number and raft.applied_index < raft.applying_index and monotonic_ms() > until_ms:
+            if number and raft.applied_index < raft.commit_index and monotonic_ms() > until_ms:
                 break
             has_effects = self._perform_effects()
             if self._outbox.messages:

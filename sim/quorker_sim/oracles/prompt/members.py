@@ -2,6 +2,7 @@
 
 * Each group of commands is forwarded, refused or appended at once. A leader may queue it only while
   it has as many entries in flight as it may have.
+* No entry holds up the members with more commands and new jobs than `ENTRY_WORK_MAX`.
 * Clients are told at once of refusals, of a new route, and of replies that they have missed.
 * A caller's wait ends with the entry that it waits for.
 * A leader wakes up for its maintenance, and saves a snapshot if a follower needs one.
@@ -12,8 +13,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from quorker_core.jobs.commands.batch import decode_entry, decode_group
+from quorker_core.jobs.commands.catalogue import EnqueueJobs
 from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.member import entry_work
 from quorker_core.member.effects import Forward, Refused
+from quorker_core.member.log_time import batch_in
 from quorker_core.member.member import (
     Member,
     MemberEffect,
@@ -37,6 +42,11 @@ NOTABLE: Final = frozenset({Persist, Forward, Refused, LeaderChanged})
 CHECK_EVERY_MS: Final = 10  # the interval of the expensive checks
 
 
+def _last_command(group: bytes) -> tuple[int, int]:
+    session_id, _, commands = decode_group(group)
+    return session_id, commands[-1][0]
+
+
 class WatchedMember(Member[SimConnection]):
     """Behaves as a `Member`, but raises a violation if the member leaves a request or due work
     waiting. The driver must call `check_at_rest` when it has performed all effects."""
@@ -44,8 +54,9 @@ class WatchedMember(Member[SimConnection]):
     def __init__(self, replica: Replica, upgrade: Upgrade | None = None) -> None:
         super().__init__(replica, upgrade)
         self.snapshot_failed_ms: int | None = None
-        # These groups of commands from clients have not been forwarded, refused or appended yet.
-        self._held: dict[bytes, SimConnection] = {}
+        # These groups of commands from clients have not been forwarded, refused or appended yet. A
+        # leader may append a group in parts, so each is known by its last command.
+        self._held: dict[tuple[int, int], SimConnection] = {}
         self._owed: list[tuple[SimConnection, type]] = []  # messages that the next drain must send
         self._checked_ms = 0
 
@@ -55,7 +66,7 @@ class WatchedMember(Member[SimConnection]):
     # ------------------------------------------------------------------ inputs
 
     def submit(self, client: SimConnection, group: bytes) -> None:
-        self._held[group] = client
+        self._held[_last_command(group)] = client
         super().submit(client, group)
 
     def attach(self, client: SimConnection, session_id: int) -> None:
@@ -82,23 +93,33 @@ class WatchedMember(Member[SimConnection]):
 
     def _note(self, effect: object, effects: Sequence[object]) -> None:
         if type(effect) is Persist:
-            if self._held:
-                written = b"".join([entry.data for entry in effect.entries])
-                self._held = {group: client for group, client in self._held.items() if group not in written}
+            for batch in filter(None, map(batch_in, effect.entries)):
+                self._note_appended(decode_entry(batch).groups)
             if self.replica.is_leader and self._free_rounds() < 0:
                 raise self._broken("has too many entries in flight")
         elif type(effect) is Forward:
-            self._held.pop(effect.group, None)
+            self._held.pop(_last_command(effect.group), None)
         elif type(effect) is Refused:
             self._note_refusal(effect, effects)
         elif type(effect) is LeaderChanged and effect.leader != NOBODY:
             self._owed += [(client, RouteChanged) for client in self.clients]
 
+    def _note_appended(self, groups: list[bytes]) -> None:
+        for group in groups if self._held else ():
+            self._held.pop(_last_command(group), None)
+        # A short group is not split, and the leader adds its own commands beyond the limit.
+        of_clients = [group for group in groups if session_of(group)] if self.replica.is_leader else []
+        if sum(map(len, of_clients)) > entry_work.FEW_COMMANDS_BYTES:
+            wires = [wire for group in of_clients for _, wire in decode_group(group).commands]
+            new_jobs = sum(len(wire[1]) for wire in wires if wire[0] == EnqueueJobs.OP)
+            if len(wires) > 1 and len(wires) + new_jobs > entry_work.ENTRY_WORK_MAX:
+                raise self._broken(f"appends {len(wires)} commands with {new_jobs} new jobs as one entry")
+
     def _note_refusal(self, refused: Refused, effects: Sequence[object]) -> None:
         if refused.origin != self.replica.node_id:
             if not any(type(each) is RefuseForwarded and each.to == refused.origin for each in effects):
                 raise self._broken(f"does not tell n{refused.origin} of a refusal")
-        elif (client := self._held.pop(refused.group, None)) and session_of(refused.group):
+        elif (client := self._held.pop(_last_command(refused.group), None)) and session_of(refused.group):
             self._owed.append((client, ProposeRefused))
 
     def _check_told(self, effects: Sequence[MemberEffect[SimConnection]]) -> None:

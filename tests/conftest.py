@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import pytest
-from hypothesis import HealthCheck, settings
+from hypothesis import HealthCheck, given, settings, strategies
 
 from tests.support.chromium import open_chromium
 
@@ -84,6 +84,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def pytest_collection_finish() -> None:
     """Spare the garbage collector the modules and the 10,000 collected tests, which never die."""
+    # Hypothesis looks for the referrers of its random generator in its first test, and warns if it
+    # finds none. Frozen objects cannot be found, so that test must come first.
+    given(strategies.none())(lambda _: None)()
     gc.collect()
     gc.freeze()
 

@@ -17,7 +17,8 @@ from pathlib import Path
 from typing import Final
 
 ROOT: Final = Path(__file__).parents[1]
-PYTHONS: Final = os.environ.get("PYTHONS", "3.11 3.12 3.13").split()
+SUPPORTED: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
+PYTHONS: Final = os.environ.get("PYTHONS", "").split() or SUPPORTED
 """Versions or paths of interpreters."""
 FOR_TOOLS: Final = ("bench", "docs", "lint", "notebooks", "test")  # extras that no user of quorker needs
 NAME_AND_LOWEST: Final = re.compile(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)(?:; *(.*))?")

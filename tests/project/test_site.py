@@ -15,7 +15,14 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "mkdocs.yml").read_text()
 NAVIGATION = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
-FOR_CONTRIBUTORS = ("architecture.md", "benchmarks.md", "chaos.md", "contributing.md", "decisions/")
+FOR_CONTRIBUTORS = (
+    "architecture.md",
+    "benchmarks.md",
+    "chaos.md",
+    "contributing.md",
+    "private-parts.md",
+    "decisions/",
+)
 
 
 def test_every_page_for_users_is_in_the_navigation():

@@ -10,6 +10,7 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Callable
+from contextvars import Context
 from functools import cache, wraps
 
 logger = logging.getLogger("quorker")
@@ -39,3 +40,13 @@ def assumption(about: str, *, otherwise: str) -> Callable[[Callable[[], bool]], 
         return holds
 
     return decorate
+
+
+def in_own_thread(check: Callable[[], bool]) -> bool:
+    """Run a check that starts an event loop, because the calling thread may already have one."""
+    # Import it here, because `import quorker` does not need it.
+    from concurrent.futures import ThreadPoolExecutor
+
+    with ThreadPoolExecutor(1, "quorker-check") as pool:
+        ended = Context().run(pool.submit, check)
+    return ended.result()

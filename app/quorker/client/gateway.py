@@ -244,10 +244,11 @@ def async_library() -> str | None:
         return "trio"
     # If another thread is still importing asyncio, the function is missing, and no asyncio loop
     # runs here.
-    running_loop = getattr(sys.modules.get("asyncio"), "_get_running_loop", None)
-    if running_loop is not None and running_loop() is not None:
-        return "asyncio"
-    return None
+    running_loop = getattr(sys.modules.get("asyncio"), "get_running_loop", None)
+    try:
+        return "asyncio" if running_loop is not None and running_loop() else None
+    except RuntimeError:
+        return None
 
 
 def refuse_blocking(instead: str) -> None:

@@ -23,6 +23,7 @@ from typing import Any, Final
 from quorker.client.gateway import async_library
 from quorker.context import is_of_current_job, older_threads, own_task
 from quorker.runtime.late_imports import asyncio, trio
+from quorker_transport.assumptions import assumption, in_own_thread
 
 _OWN_TASKS: Final = ("quorker.client.", "quorker_transport.")
 _POOL: Final = "concurrent.futures.thread"
@@ -67,6 +68,47 @@ def _with_descendants(task: Any) -> Iterator[Any]:
 
 def waits_only_for(task: Any, others: Collection[object]) -> bool:
     """Return whether an async task can continue only after one of the `others` has ended."""
+    is_known = _trio_shows_waits() if hasattr(task, "child_nurseries") else _asyncio_shows_waits()
+    return is_known and _waits_only_for(task, others)
+
+
+_LENDS_LESS: Final = "a job that waits in a subtask does not lend its place under a limit"
+
+
+@assumption("what a trio task waits for", otherwise=_LENDS_LESS)
+def _trio_shows_waits() -> bool:
+    async def look() -> bool:
+        parent, seen = trio.lowlevel.current_task(), list[bool]()
+
+        async def child() -> None:
+            seen.append(_waits_only_for(parent, [trio.lowlevel.current_task()]))
+
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(child)
+            seen.append(not _waits_only_for(parent, nursery.child_tasks))
+        return seen == [True, True]
+
+    return in_own_thread(lambda: trio.run(look))
+
+
+@assumption("what an asyncio task waits for", otherwise=_LENDS_LESS)
+def _asyncio_shows_waits() -> bool:
+    async def look() -> bool:
+        parent, seen = asyncio.current_task(), list[bool]()
+
+        async def child() -> None:
+            seen.append(_waits_only_for(parent, [asyncio.current_task()]) and not _waits_only_for(parent, []))
+
+        await asyncio.create_task(child())
+        await asyncio.gather(child())
+        async with asyncio.TaskGroup() as group:
+            group.create_task(child())
+        return seen == [True] * 3
+
+    return in_own_thread(lambda: asyncio.run(look()))
+
+
+def _waits_only_for(task: Any, others: Collection[object]) -> bool:
     if hasattr(task, "child_nurseries"):
         nursery = task.child_nurseries[-1] if task.child_nurseries else None
         is_leaving = getattr(nursery, "_parent_waiting_in_aexit", False)

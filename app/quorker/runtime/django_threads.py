@@ -29,11 +29,14 @@ from typing import Any, Final, Self
 
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
+from django.db.transaction import Atomic
 
 from quorker.runtime.late_imports import trio
 from quorker.runtime.pausing import PausableTask, running_task
 from quorker.values.aliases import UserFunction
+from quorker_transport.assumptions import assumption
 
 logger = logging.getLogger("quorker.worker")
 
@@ -83,6 +86,7 @@ class JobConnections:
     """
 
     def __init__(self, name: str, lent: Mapping[str, Any] | None) -> None:
+        _atomic_uses_the_known_methods()
         self.may_pause = lent is None
         self._name = name
         self._lent = lent or {}
@@ -199,6 +203,16 @@ class JobConnections:
                 f"{self._name} cannot use the database {alias!r} here, because another of its async tasks "
                 f"awaits inside transaction.atomic(), and the query would join that transaction: {_REMEDY}"
             )
+
+
+@assumption(
+    "how Django's atomic() uses a connection",
+    otherwise="a query of an async task may run outside of the transaction that surrounds it",
+)
+def _atomic_uses_the_known_methods() -> bool:
+    used = inspect.unwrap(Atomic.__enter__).__code__.co_names
+    has_methods = all(hasattr(BaseDatabaseWrapper, name) for name in _MAY_WAIT)
+    return has_methods and {*_BEGIN_BLOCKS, "atomic_blocks"} <= {*used}
 
 
 @contextmanager

@@ -24,6 +24,7 @@ from weakref import WeakSet
 
 from quorker.runtime.late_imports import asyncio, trio
 from quorker.values.aliases import UserFunction
+from quorker_transport.assumptions import assumption, in_own_thread
 
 AnyCoroutine: TypeAlias = Coroutine[Any, Any, Any]
 
@@ -185,6 +186,7 @@ def _asyncio_loop() -> asyncio.AbstractEventLoop | None:
 def follow_subtasks() -> None:
     """Make the tasks pausable that a `PausableTask` starts on the running event loop."""
     if (loop := _asyncio_loop()) is None:
+        _trio_runs_replaced_coroutines()
         trio.lowlevel.add_instrument(_instrument())
     elif loop not in _loops_with_factory:
         _loops_with_factory.add(loop)
@@ -210,3 +212,27 @@ def _instrument() -> trio.abc.Instrument:
             task.coro = _like_its_parent(task.coro)
 
     return FollowSubtasks()
+
+
+@assumption(
+    "the coroutine of a new trio task",
+    otherwise="the subtasks of a job do not use the job's database connections of Django",
+)
+def _trio_runs_replaced_coroutines() -> bool:
+    has_run = threading.Event()
+
+    async def replacement() -> None:
+        has_run.set()
+
+    class Replace(trio.abc.Instrument):
+        def task_spawned(self, task: trio.lowlevel.Task) -> None:
+            if task.name == "replaced":
+                task.coro.close()
+                task.coro = replacement()
+
+    async def spawn() -> bool:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(trio.lowlevel.checkpoint, name="replaced")
+        return has_run.is_set()
+
+    return in_own_thread(lambda: trio.run(spawn, instruments=[Replace()]))

@@ -18,6 +18,7 @@ from quorker.context import current_job
 from quorker.filters import Enqueued, Enqueuing, Filter, Performed, Performing
 from quorker.values.failure import qualified_name
 from quorker_core.errors import InvalidInput
+from quorker_transport.assumptions import assumption
 
 logger = logging.getLogger("quorker.filters")
 
@@ -161,10 +162,26 @@ class _BodyContext(context.Context):
         return trace.set_span_in_context(replay.muted, context.Context()).get(key, found)
 
 
+@assumption("how OpenTelemetry reads its context", otherwise="a replay exports its spans again")
+def _spans_are_read_with_get() -> bool:
+    span = NonRecordingSpan(SpanContext(1, 1, is_remote=False))
+
+    class WithSpan(context.Context):
+        def get(self, key: str, default: Any = None, /) -> Any:
+            return span
+
+    token = context.attach(WithSpan())
+    try:
+        return trace.get_current_span() is span
+    finally:
+        context.detach(token)
+
+
 @contextmanager
 def without_replayed_spans() -> Generator[None]:
     """Drop the spans that a durable task starts in this block while it replays its recorded
     steps."""
+    _spans_are_read_with_get()
     real = trace.get_current_span()
     ids = real.get_span_context()
     # Without a span around the body, the replay is a trace of its own.

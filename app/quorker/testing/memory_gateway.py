@@ -78,11 +78,11 @@ class MemoryGateway:
 
     async def request(self, request: Request) -> Decoded:
         request = as_received(request)
-        if async_library() == "trio":
+        if (library := async_library()) == "trio":
             await trio.lowlevel.checkpoint()
             if self._drains.is_draining:
                 return await self._answer_among_jobs(request)
-        elif isinstance(loop := asyncio._get_running_loop(), SteppedLoop) and loop.is_stepped:
+        elif library and isinstance(loop := asyncio.get_running_loop(), SteppedLoop) and loop.is_stepped:
             return await loop.wait_in_trio(partial(self._answer_among_jobs, request))
         if isinstance(request, WaitFinished):
             # Run the jobs, unless `drain` is already running them. In that case the caller is a

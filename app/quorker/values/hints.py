@@ -158,7 +158,7 @@ def _part_for(value: object, parts: tuple[Annotation, ...]) -> Annotation:
 
 
 def type_name(wanted: Annotation) -> str:
-    return str(getattr(wanted, "__name__", wanted))
+    return str(wanted if get_origin(wanted) in UNIONS else getattr(wanted, "__name__", wanted))
 
 
 # ---------------------------------------- fields

@@ -20,14 +20,7 @@ from quorker.client.lending import wait_in_task
 from quorker.context import enter_job, timeout_seconds
 from quorker.durable.runner import durable_function
 from quorker.tasks import RegisteredTask
-from quorker.testing.faults.event_loops import (
-    NO_LOOP,
-    VirtualLoop,
-    VirtualSelector,
-    current_state,
-    seeming,
-    wait,
-)
+from quorker.testing.faults.event_loops import VirtualLoop, VirtualSelector, wait
 from quorker.testing.faults.plan import (
     CLOCK_JUMPS,
     FROZEN_SECONDS,
@@ -40,6 +33,7 @@ from quorker.testing.faults.plan import (
     fault_text,
 )
 from quorker.testing.faults.story import RunStory, StoryLine, Who, user_line
+from quorker.testing.loop_state import NO_LOOP, current_state, seeming
 from quorker.testing.memory_gateway import MemoryGateway, enter_worker_process
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import Failure, timed_out

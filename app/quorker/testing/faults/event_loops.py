@@ -20,7 +20,6 @@ import trio
 
 from quorker.client.gateway import sync_code
 from quorker.testing.loop_state import NO_LOOP, LoopState, seeming
-from quorker.testing.loop_state import current_state as current_state  # noqa: PLC0414
 from quorker.values.aliases import UserFunction
 
 T = TypeVar("T")

@@ -1,0 +1,135 @@
+"""`docs/private-parts.md` lists every use of a private part, and each use checks its assumption."""
+
+import ast
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = pytest.mark.slow
+
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/private-parts.md").read_text()
+ROWS = re.findall(r"^\| `([\w/]+\.py)` \|(.*)\| *(.*?) \|$", PAGE, re.MULTILINE)
+SOURCES = [
+    path
+    for folder in ("core", "transport", "sim", "app", "jepsen_like")
+    for path in sorted((ROOT / folder).rglob("*.py"))
+    if {"mutants", "oracles"}.isdisjoint(path.parts)  # They reach into quorker itself.
+]
+DOCUMENTED = {"_exit", "_getframe", "_current_frames", "_asdict", "_field_defaults", "_fields", "_make", "_replace"}  # fmt: skip
+OWN = {"_made_by", "_quorker"}  # Another file of quorker defines these.
+PRIVATE = re.compile(r"_[A-Za-z]\w*")
+PATCHES = re.compile(
+    r"\b(settrace|setprofile|get_referents|get_referrers|opname|setLogRecordFactory|meta_path"
+    r"|set_task_factory|__class__(?= = )|coro(?= = ))\b"
+)
+PATCHED_BY_NAME = re.compile(r"""["']((?:asyncio|concurrent|os|socket|threading|time|trio)\.[\w.]+)["']: """)
+
+
+def private_parts(source):
+    """Return the private names that the code uses but does not define, and the signs of patches."""
+    defined, used = set(), set()
+    for node in ast.walk(ast.parse(source)):
+        match node:
+            case ast.FunctionDef(name=name) | ast.AsyncFunctionDef(name=name) | ast.ClassDef(name=name):
+                defined.add(name)
+            case ast.Attribute(value=ast.Name(id="self" | "cls"), attr=name):
+                defined.add(name)
+            case ast.Attribute(value=ast.Call(func=ast.Name(id="super"))):
+                pass
+            case ast.Attribute(attr=name):
+                used.add(name)
+            case ast.Call(
+                func=ast.Name(id="getattr" | "hasattr" | "setattr"), args=[_, ast.Constant(name), *_]
+            ):
+                used.add(name)
+            case ast.Call(func=ast.Name(id="import_module"), args=[ast.Constant(name)]):
+                used.update(name.split("."))
+            case ast.Subscript(value=ast.Attribute(attr="modules"), slice=ast.Constant(name)):
+                used.update(name.split("."))
+            case ast.Import(names=names):
+                used.update(part for each in names for part in each.name.split("."))
+            case ast.ImportFrom(module=module, names=names) if module != "_typeshed":
+                used.update(module.split("."), [each.name for each in names])
+    private = set(filter(PRIVATE.fullmatch, used - defined - DOCUMENTED - OWN))
+    replaced = re.findall(r"(\w+) = .*# type: ignore\[method-assign", source)
+    return {*private, *replaced, *PATCHES.findall(source), *PATCHED_BY_NAME.findall(source)}
+
+
+def checks_in(path):
+    return re.findall(r"^@assumption\(.*?^def (\w+)", path.read_text(), re.MULTILINE | re.DOTALL)
+
+
+def test_search_finds_private_parts_and_patches():
+    source = """
+import celery._state
+from asyncio import _enter_task
+class Own:
+    def _method(self, other):
+        other._method(), self._field, os._exit(1), task._fut_waiter, getattr(future, "_children")
+        sys.modules["_signal"], sys.settrace(None)
+"""
+    assert private_parts(source) == {
+        "_state",
+        "_enter_task",
+        "_fut_waiter",
+        "_children",
+        "_signal",
+        "settrace",
+    }
+
+
+def test_page_names_every_private_part_beside_its_file():
+    missing = []
+    for path in SOURCES:
+        file = path.relative_to(ROOT).as_posix()
+        text = " ".join(what + check for listed, what, check in ROWS if listed == file)
+        parts = {*private_parts(path.read_text()), *checks_in(path)}
+        missing += [
+            f"{file}: {part}" for part in sorted(parts) if not re.search(rf"\b{part}\b", text, re.IGNORECASE)
+        ]
+    assert missing == []
+
+
+def test_each_listed_check_exists_and_is_called():
+    listed = [(file, check) for file, _, checks in ROWS for check in re.findall(r"`(_\w+)`", checks)]
+    assert [file for file, _, _ in ROWS if not (ROOT / file).exists()] == []
+    assert [each for each in listed if each[1] not in checks_in(ROOT / each[0])] == []
+    assert [each for each in listed if (ROOT / each[0]).read_text().count(f"{each[1]}()") < 2] == []
+
+
+ALL_CHECKS = """
+import importlib, sys, trio, django.conf
+import django.utils.autoreload, sqlalchemy.orm, uvicorn.supervisors.basereload, werkzeug._reloader
+django.conf.settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3"}})
+django.setup()
+
+async def in_a_task(check):
+    return check()
+
+for module, name in (each.split(":") for each in sys.argv[1:]):
+    check = getattr(importlib.import_module(module), name)
+    print(name, check() if name == "_trio_asks_the_generator" else trio.run(in_a_task, check))
+"""
+
+
+def test_every_assumption_holds_on_this_python_and_these_libraries():
+    checks = {
+        name: ".".join(path.relative_to(ROOT).with_suffix("").parts[1:])
+        for path in SOURCES
+        for name in checks_in(path)
+    }
+    command = [
+        sys.executable,
+        "-W",
+        "error",
+        "-c",
+        ALL_CHECKS,
+        *(f"{checks[name]}:{name}" for name in checks),
+    ]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert (done.stdout.splitlines(), done.stderr) == ([f"{name} True" for name in checks], "")
+    assert len(checks) > 10

@@ -105,6 +105,7 @@ class RunningStep(NamedTuple):
     id: str
     version: int
     should_stop: Callable[[], bool]
+    has_timeout: bool
 
 
 class StepTry(NamedTuple):

@@ -156,7 +156,7 @@ def note_older_threads() -> None:
 
 def is_of_current_job(context: Context) -> bool:
     """Return whether code with these context variables belongs to the current job."""
-    return context.get(_running) == _running.get()
+    return context.get(_running) == _running.get(None)
 
 
 def enter_job(job: JobContext | Callable[[], JobContext]) -> None:

@@ -26,7 +26,7 @@ RunOnAsyncio: TypeAlias = Callable[[Callable[[], CoroutineOf[UserValue]]], Await
 WorkerHook: TypeAlias = tuple[UserFunction, Loop | None]
 
 # sniffio keeps the name of the running event loop in this context variable.
-_LOOP_VARIABLE: Final = "current_async_library_cvar"
+LOOP_VARIABLE: Final = "current_async_library_cvar"
 _at_process_start: Final[list[UserFunction]] = []
 _at_process_stop: Final[list[UserFunction]] = []
 
@@ -156,7 +156,7 @@ def adopt_variables(source: Context, since: Context | None = None) -> None:
     unset = object()
     for variable, value in source.items():
         is_changed = since is None or since.get(variable, unset) is not value
-        if is_changed and variable.name != _LOOP_VARIABLE:
+        if is_changed and variable.name != LOOP_VARIABLE:
             variable.set(value)
 
 

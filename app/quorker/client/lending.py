@@ -100,7 +100,7 @@ class _Wait:
         seconds, refusals = FIRST_PAUSE_SECONDS, 0
         while not await pause(seconds) and not self.is_over:
             try:
-                found = await self._ask(*self._lease)
+                found = await self._ask()
                 if not found.can_lend:
                     return
                 reason = found.job_id and await self._lend_to(found.job_id)
@@ -141,7 +141,7 @@ class _Wait:
         is_idle = all(each in waiting or waits_only_for(each, callers) for each in callers)
         if not is_idle or callers != callers_before or self.is_over:
             return "another of its async tasks can continue meanwhile"
-        if isinstance(self.caller, threading.Thread) and current_step.get():
+        if isinstance(self.caller, threading.Thread) and (step := current_step.get()) and step.has_timeout:
             return "it waits in a sync step that has a timeout"
         thread = busy_thread()
         return f"the thread {thread.name} may be working for it" if thread else ""
@@ -190,15 +190,19 @@ class _Wait:
 
     async def _is_back(self) -> bool:
         was_lending, borrower = bool(self._place.lending), self._place.borrower
-        own = await self._ask(*self._lease, "linearizable")
+        own = await self._ask("linearizable")
         if not own.can_lend:
             return True
         if was_lending or own.is_lent:
             return False
-        # Members of 0.4.0 leave out `is_lent`. A borrower can lend for as long as it has its lease.
-        return borrower is None or not (await self._ask(*borrower)).can_lend
+        return borrower is None or not await self._is_running(*borrower)  # 0.4.0 leaves out `is_lent`.
 
-    async def _ask(self, job_id: str, token: int, consistency: Consistency = "local") -> BorrowerRow:
+    async def _is_running(self, job_id: str, token: int) -> bool:
+        found = await self._send(QueryRequest("job_details", {"job_id": job_id}))
+        return bool(found and found["lease"] and found["lease"]["token"] == token)
+
+    async def _ask(self, consistency: Consistency = "local") -> BorrowerRow:
+        job_id, token = self._lease
         args = {"job_id": job_id, "token": token, "awaited_id": self._awaited_id}
         return BorrowerRow.of(await self._send(QueryRequest("borrower", args, consistency)))
 

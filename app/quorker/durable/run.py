@@ -16,13 +16,14 @@ from quorker.client.gateway import Gateway, QueryRequest, SubmitOne, async_libra
 from quorker.client.large_values import load, store
 from quorker.client.operations import Operation, run_operation, run_operation_sync
 from quorker.client.step_records import read_steps, stored_record
-from quorker.context import current_job
+from quorker.context import current_job, in_job, is_of_current_job
 from quorker.durable.key_order import KeyOrder
 from quorker.durable.loops import in_thread, start_in_background, yield_to_loop
 from quorker.durable.matching import Compared, RecordedDigests
 from quorker.durable.notes import note_record, noted_in
 from quorker.durable.readings import NOTE_NAME, Readings
 from quorker.durable.threads import ThreadWork, wait_for_threads
+from quorker.hooks import LOOP_VARIABLE
 from quorker.options import DurableOptions
 from quorker.steps import AnyStep
 from quorker.values.aliases import Args, Kwargs, UserFunction
@@ -425,6 +426,26 @@ class BodyRun:
             yield
         finally:
             ended.set_result(None)
+
+    @contextmanager
+    def in_context_of_job(self) -> Generator[None]:
+        """Give a thread of the body the context variables of its job during this block. Variables
+        that the thread has set keep their values, unless it has inherited them from another job."""
+        own = copy_context()
+        if self._context.copy().run(is_of_current_job, own):
+            yield
+            return
+        is_stale = bool(in_job())
+        tokens = [
+            variable.set(value)
+            for variable, value in self._context.items()
+            if (is_stale or variable not in own) and variable.name != LOOP_VARIABLE
+        ]
+        try:
+            yield
+        finally:
+            for token in tokens:
+                token.var.reset(token)
 
     async def wait_for_threads(self) -> None:
         """Wait for the threads that the body has left running, because they may yet call a step."""

@@ -60,7 +60,7 @@ async def call_step(branch: Branch, step: AnyStep, key: str, args: Args, kwargs:
     if step.undo is not None and run.only_replays:
         run.to_undo.append(_copied(call))
     if key:
-        with run.running_keyed_step():
+        with run.running_keyed_step(), run.in_context_of_job():
             return await (_result if branch.is_called_by_owner else _result_in_turn)(branch, call)
     # Only a step with a key may be cancelled, for example when it loses a race with another step.
     with branch.uninterrupted(place):
@@ -252,7 +252,8 @@ def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
 
 async def _perform(run: BodyRun, call: StepCall, tries: int) -> object:
     """Call the function of a step. Inside it, calls are not recorded."""
-    step, running = call.step, RunningStep(call.id, run.version, run.step_should_stop)
+    step = call.step
+    running = RunningStep(call.id, run.version, run.step_should_stop, step.timeout is not None)
     start = partial(step.replacement or step.function, *call.args, **call.kwargs)
     is_main = run.code.is_alone and bool(process_body) and process_body[0].is_called_by_owner
     hidden = process_body.pop() if is_main else None

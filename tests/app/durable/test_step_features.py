@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from datetime import timedelta
 from functools import partial
@@ -157,6 +158,33 @@ def test_step_inside_a_replayed_span_is_traced_without_a_span_of_the_attempt(app
     order.enqueue(), order.enqueue()
     store.run(2)
     assert len({span.context.trace_id for span in spans.get_finished_spans() if span.name == "charge"}) == 2
+
+
+@pytest.mark.parametrize("takes_key_in_thread", [False, True])
+def test_step_in_a_thread_has_the_context_of_its_job(app, store, takes_key_in_thread):
+    (provider := TracerProvider()).add_span_processor(SimpleSpanProcessor(spans := InMemorySpanExporter()))
+    app.add_filter(Tracing(provider))
+
+    @app.step(retry=NO_RETRY)
+    def export():
+        current_job.log("exported")
+        return [current_job.id, current_job.tenant, current_job.is_cancelled]
+
+    @app.task(durable=True, retry=NO_RETRY)
+    def flow():
+        call = (lambda: export.using(key="eu")()) if takes_key_in_thread else export.using(key="eu")
+        return pool.submit(call).result()
+
+    with ThreadPoolExecutor(1) as pool:  # Both jobs use one thread.
+        for tenant in ("ann", "bob"):
+            job = flow.using(tenant=tenant).enqueue()
+            assert job.result() == [job.id, tenant, False]
+            assert str(job.log()) == "exported"
+    names = {span.context.span_id: span.name for span in spans.get_finished_spans()}
+    parents = [
+        names[span.parent.span_id] for span in spans.get_finished_spans() if span.name == "step export"
+    ]
+    assert parents == ["process flow"] * 2
 
 
 def test_replay_does_not_repeat_the_log_lines_of_a_finished_gather_branch(app, store):

@@ -124,6 +124,8 @@ def first_violation(bug, case, seeds=30):
         ("app-child-forgets-its-tenant", 8 * ["workflow"], "tasks get what was sent"),
         ("app-retries-once-more", 8 * ["enqueue"], "jobs end as declared"),
         ("worker-ignores-timeouts", 12 * ["enqueue"], "workers keep their bounds"),
+        ("busy-parent-lends-its-place", 12 * ["enqueue"], "within its limit [J21]"),
+        ("parent-leaves-its-place-lent", 12 * ["enqueue"], "within its limit [J21]"),
         ("app-result-loses-its-type", ["burst"], "readers get what was stored"),
         ("commands-ignore-the-history", ["burst", *5 * ["read"], "recall"], "finished jobs are kept [D6]"),
         ("backup-loses-a-recalled-job", ["burst", *5 * ["read"], "back-up"], "acknowledged is not lost [J1]"),

@@ -6,7 +6,7 @@ Each seed turns some options on, and each call gets a random combination of thos
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from decimal import Decimal
 from enum import Enum
@@ -209,7 +209,7 @@ class Features:
         if any(option in using for option in SHARED):
             using = {option: using[option] for option in using if option not in KEPT_BY_MERGE}
             using |= {"unique": task + ":{key}", **self._of_shared_jobs}
-        return TaskCall(
+        call = TaskCall(
             name,
             task,
             draw.choice(KEYS),
@@ -224,3 +224,7 @@ class Features:
             changes_code=not draw.below(6),
             of_body=self.of_bodies.get(task, {}),
         )
+        if call.waits_for_child and call.limit is None and "mutex" not in without:
+            # Jobs that wait are rare, so each gets a limit whose place it must lend to its child.
+            return replace(call, using={**using, "mutex": True}, options={**call.options, "mutex": True})
+        return call

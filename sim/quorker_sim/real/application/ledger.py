@@ -74,6 +74,8 @@ class Ledger:
         self.removed: list[Job] = []  # the jobs that the newest entry has removed from memory
         self.level = 0
         self.executions = Counter[str]()  # how often each step and undo has run
+        # The era, token, job id and limit of each piece of a task's code that is at work.
+        self.at_work: list[tuple[int, int, str, object]] = []
         self.changed_at: dict[str, float] = {}  # the true time at which a job last changed
         self.returned_at: dict[int, float] = {}  # the true time at which a task returned, by token
         # True if all members may lack the same records of the history.

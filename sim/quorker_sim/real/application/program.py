@@ -21,6 +21,7 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.worker import GRACE_SECONDS, NOTICE_SECONDS
 from quorker_transport.connection import Connection
 
+WITHIN_LIMIT: Final = "within its limit [J21]"
 Work: TypeAlias = Callable[[], Awaitable[object]]
 this_program: Final = ContextVar["Program"]("simulated program")
 
@@ -180,9 +181,27 @@ class Attempt:
             has_reason or not program.ledger.intents.is_quiet, IN_BOUNDS, f"{self.job_id} is stopped early"
         )
 
+    def check_limit(self) -> None:
+        """Check that no more jobs work than their limit allows. A job that waits does not work."""
+        ledger, timeline, limit = self.program.ledger, self.program.timeline, self.call.limit
+        working = {
+            job_id
+            for era, token, job_id, its_limit in ledger.at_work
+            if (era, its_limit) == (ledger.era, limit) and timeline.holds(job_id, token)
+        }
+        is_within = limit is None or len(working) <= limit[1]
+        require(is_within, WITHIN_LIMIT, f"{sorted(working)} work at once under the limit {limit}")
+
     async def work(self, ms: int) -> None:
-        if ms:
-            await trio.sleep(ms / 1000)
+        at_work, piece = self.program.ledger.at_work, (self._era, self.token, self.job_id, self.call.limit)
+        at_work.append(piece)
+        try:
+            with self.program.process.judging():
+                self.check_limit()
+            if ms:
+                await trio.sleep(ms / 1000)
+        finally:
+            at_work.remove(piece)
         with self.program.process.judging():
             self.check_still_allowed()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, Final
 
@@ -76,12 +77,19 @@ async def _check_parent(attempt: Attempt, parent_id: str) -> None:
 
 
 async def _wait_for_child(attempt: Attempt) -> None:
-    program, name = attempt.program, f"{attempt.call.name}/{attempt.token}"
+    """Wait for a child that has the limit of its parent, if the parent's limit can be shared. The
+    child may still be at work when the wait times out, and the parent may work in a subtask."""
+    program, call, name = attempt.program, attempt.call, f"{attempt.call.name}/{attempt.token}"
     program.has_lent_slots = True
-    late = {"delay": CHILD_SECONDS - 0.1} if attempt.call.work_ms > 20 else {}
-    child = program.ledger.features.call(name, "plain", NOT_FOR_CHILDREN, attempt.call.tenant, **late)
-    with suppress(QuorkerError):
-        await (await program.prepare(child).aenqueue()).aresult(CHILD_SECONDS)
+    given: Options = {"delay": CHILD_SECONDS - 0.1} if call.work_ms > 20 else {}
+    shared = {each: call.options[each] for each in ("concurrency", "mutex") if each in call.options}
+    child = program.ledger.features.call(name, "plain", NOT_FOR_CHILDREN, call.tenant, **given, **shared)
+    child = replace(child, key=call.key, work_ms=max(child.work_ms, 300)) if shared else child
+    async with trio.open_nursery() as nursery:
+        if shared and call.work_ms == 20:
+            nursery.start_soon(attempt.work, 400)
+        with suppress(QuorkerError):
+            await (await program.prepare(child).aenqueue()).aresult(CHILD_SECONDS)
 
 
 class Labelling(Filter):

@@ -21,7 +21,7 @@ FINDINGS_QUERY: Final = "findings"
 DELETES_MORE: Final = "which also deletes the jobs that wait for their success"
 SAVE_ONLY_COPY: Final = (
     "Its directory may hold the only copy of acknowledged jobs, so save them with "
-    "`quorker backup FILE --data DIRECTORY` before you change it or use --rejoin"
+    "`quorker backup FILE --data DIRECTORY` before you repair or replace it"
 )
 
 

@@ -481,7 +481,7 @@ def _compare_restores(remote: PeerIdentity, local: PeerIdentity) -> Refusal | No
     elif remote.first_index and local.first_index and remote.first_index != local.first_index:
         why = (
             f"node {remote.node_id} and node {local.node_id} have data of different restores. Stop the one "
-            "whose data you do not want to keep, move its directory aside, and start it with --members and --rejoin"
+            "whose data you do not want to keep, move its directory aside, then start it with --members and --rejoin"
         )
     else:
         return None

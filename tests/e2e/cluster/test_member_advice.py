@@ -272,3 +272,14 @@ async def test_jobs_that_an_old_copy_has_outvoted_are_saved_from_the_former_lead
     await operator.run(f"restore {tmp_path}/backup {tmp_path}/new", connects=False)
     await operator.starts(1, data_dir=tmp_path / "new", members={})
     await check_whole(three, jobs, (1,))
+
+
+async def test_member_whose_options_name_no_other_member_is_protected_by_join(operator, three, jobs, caplog):
+    await three.stop(1)
+    await operator.starts(1, members={}, rejoin_if_empty=True)
+    await wait_until(lambda: "does not fully protect node 1" in caplog.text, "it warns")
+    await three.stop(1)
+    shutil.rmtree(three.configs[1].data_dir)
+    await operator.carries_out(caplog.text, "start it with --join and the addresses of the others", member=1)
+    await check_whole(three, jobs)
+    assert caplog.text.count("does not fully protect") == 1

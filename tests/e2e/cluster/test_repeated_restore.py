@@ -110,6 +110,6 @@ async def test_member_of_an_earlier_restore_of_the_same_backup_is_refused(operat
 
         cluster.configs[3].data_dir.rename(tmp_path / "aside")
         await operator.carries_out(
-            advice, "keep, move its directory aside, and start it with --members and --rejoin", member=3
+            advice, "keep, move its directory aside, then start it with --members and --rejoin", member=3
         )
         assert await read_counter(cluster[3], consistency="linearizable") == 1

@@ -14,24 +14,35 @@ from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 from quorker_transport import lock_waits
 from quorker_transport.client.client import open_client
 from tests.e2e.upgrades.test_backup_of_a_long_history import Member
+from tests.e2e.upgrades.test_rolling_upgrade import RELEASED_APP, RELEASED_CODE
 from tests.support.calls import enqueue
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
+
+
+class MemberOfFirstRelease(Member):
+    def program(self, node):
+        return (self._python, "-c", RELEASED_CODE)
+
+    def arguments(self, node):
+        return [RELEASED_APP, *super().arguments(node)[1:]]
 
 
 async def has_waiters(client, count):
     return (await client.query("lock", {"resource": "a"})).value["waiting"] == count or None
 
 
-@pytest.mark.parametrize("release", ["released_python", "python_of_0_4"])
-async def test_waiters_for_locks_and_results(tmp_path, monkeypatch, request, release):
+@pytest.mark.parametrize(
+    ("kind", "release"), [(MemberOfFirstRelease, "released_python"), (Member, "python_of_0_4")]
+)
+async def test_waiters_for_locks_and_results(tmp_path, monkeypatch, request, kind, release):
     async def take(ttl_ms):
         held = await take_lock(client, LockRequest("a", ttl_ms, None))
         assert await release_lock(client, "a", held.token, PROCESS_PATIENCE_SECONDS) == ""
 
     monkeypatch.setattr(lock_waits, "CHECK_SECONDS", math.inf)
     async with (
-        running(Member(tmp_path, request.getfixturevalue(release))) as cluster,
+        running(kind(tmp_path, request.getfixturevalue(release))) as cluster,
         open_client([cluster.addresses[1]], default_timeout=PROCESS_PATIENCE_SECONDS) as client,
         trio.open_nursery() as nursery,
     ):

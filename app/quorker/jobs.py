@@ -38,6 +38,7 @@ from quorker.client.operations import (
     run_sync,
 )
 from quorker.client.step_records import (
+    NOTE_PREFIX,
     StepInfo,
     checked_place,
     new_signal,
@@ -432,7 +433,8 @@ def _stored_steps(job_id: str) -> Operation[list[StepRecord]]:
 def job_steps(job_id: str) -> Operation[list[StepInfo]]:
     steps: list[StepInfo] = []
     for step in (yield from _stored_steps(job_id)):
-        steps.append((yield from step_info(step)))  # noqa: PERF401  # a loop, because a comprehension cannot yield
+        if not step.place.startswith(NOTE_PREFIX):
+            steps.append((yield from step_info(step)))  # noqa: PERF401  # a comprehension cannot yield
     return steps
 
 

@@ -59,6 +59,7 @@ class Digester:
     ) -> None:
         self._noted, self._flipped = noted, flipped
         self._is_in_model = False
+        self.parts = 0  # how many values it has visited
         self.defaults: dict[Omission, None] = {}  # the values that equal their default, in order
         self.former_defaults: dict[Omission, None] = {}  # the other values that are in `noted`
         self.not_passed: list[tuple[str, object]] = []  # the name and default of other parameters
@@ -95,6 +96,7 @@ class Digester:
 
     def _text(self, value: UserValue, depth: int) -> str:
         kind = value.__class__
+        self.parts += 1
         if kind in SCALARS:
             return ascii(value)
         if depth > DEPTH_MAX:

@@ -27,7 +27,9 @@ View: TypeAlias = Callable[[Digester], bytes]
 """A function that computes the digest of a call from one form of its arguments."""
 Noted: TypeAlias = Mapping[str, AbstractSet[str]]
 VARIANTS_MAX: Final = 500
-"""At most this many combinations of defaults are tried for each view of a call."""
+PARTS_MAX: Final = 200_000
+"""For each view of a call, at most `VARIANTS_MAX` combinations of defaults are tried. For large
+arguments they are fewer, so that they visit about `PARTS_MAX` values."""
 CONVERSIONS_MAX: Final = 100
 """A job notes at most this many calls whose values the conversion has changed."""
 _NO_RECORD: Final = b"none"
@@ -99,7 +101,9 @@ def _variants(view: View, noted: Noted) -> Iterator[bytes]:
         )
         changes = chain.from_iterable(combinations(choices, count) for count in range(len(choices) + 1))
         flips = (start.symmetric_difference(change) | kept for change in changes for start in starts)
-        for flipped in dict.fromkeys(islice(flips, VARIANTS_MAX)):
+        for flipped in dict.fromkeys(
+            islice(flips, min(VARIANTS_MAX, len(starts) + PARTS_MAX // first.parts))
+        ):
             yield view(Digester(noted, flipped))
 
 

@@ -7,10 +7,11 @@ the members of a union that are stored alike, and what the marks in the data say
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping, MutableSet, Sequence
+from collections.abc import Set as AbstractSet
+from contextlib import nullcontext, suppress
 from datetime import datetime
-from typing import Any, Final
+from typing import Annotated, Any, Final, get_args, get_origin
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation, UserFunction
@@ -18,12 +19,11 @@ from quorker.values.annotations import resolved
 from quorker.values.differences import difference, warn_once, without_warnings
 from quorker.values.hints import (
     content_types,
-    field_places,
+    field_data,
     fields_of,
     is_model,
     is_object,
     is_record,
-    is_root_model,
     is_text_class,
     leaves,
     members,
@@ -46,7 +46,11 @@ from quorker.values.marks import (
 from quorker.values.objects import assembled, from_data, from_field_data, in_zone, is_secret
 from quorker_core.packing import Decoded, UserValue
 
-_COLLECTIONS: Final[dict[type, UserFunction]] = {tuple: tuple, set: set, frozenset: frozenset}
+_COLLECTIONS: Final[dict[Annotation, UserFunction]] = {
+    tuple: tuple,
+    frozenset: frozenset,
+    **dict.fromkeys((set, AbstractSet, MutableSet), set),
+}
 _PRIMITIVE_MODULES: Final = frozenset({"builtins", "types", "typing", "collections.abc"})
 
 
@@ -61,6 +65,9 @@ def to_type(data: Decoded, wanted: Annotation, where: str) -> UserValue:
         return _converted(data, wanted, where)
     if choices := [each for each in members(wanted) if _is_container_for(data, each)]:
         return _to_one_of(data, wanted, where, choices) if choices[1:] else _by_parts(data, choices[0], where)
+    rows = [each for kind, each in object_classes(wanted).items() if issubclass(kind, tuple)]
+    if data.__class__ is list and len(rows) == 1 and len(data) == len(fields_of(rows[0])):
+        return _by_fields(data, rows[0], where)
     if data.__class__ is Zoned and datetime in object_classes(wanted):
         wanted = object_classes(wanted)[datetime]
     return _settled(_converted(data, wanted, where), data, wanted, where)
@@ -178,6 +185,7 @@ def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception 
     """Convert each item of a container, or each field of a record."""
     kind, parts = split(wanted)
     if data.__class__ in (list, dict) and (types := content_types(wanted, data)) is not None:
+        _check_length(data, wanted, where)
         if data.__class__ is dict:
             key_type = parts[0] if len(parts) == 2 else Any
             return {
@@ -189,6 +197,13 @@ def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception 
     if data.__class__ in (list, dict) and is_object(kind) and is_record(kind) and not is_model(kind):
         return _by_fields(data, wanted, where)
     raise BadPayload(f"{where} cannot be made a {type_name(wanted)}: {refusal}") from refusal
+
+
+def _check_length(data: Decoded, wanted: Any, where: str) -> None:
+    """Let msgspec check the constraints in `Annotated[list[Order], Meta(max_length=10)]`."""
+    origin: Any = get_origin(wanted)
+    if origin is Annotated:
+        _converted([None] * len(data), Annotated[list, *get_args(wanted)[1:]], where)
 
 
 def _by_fields(data: Decoded, wanted: Annotation, where: str) -> UserValue:
@@ -217,7 +232,8 @@ def _to_marked_class(marked: Marked, wanted: Annotation, where: str) -> UserValu
     elif marked.mark.is_assembled:
         value = _assembled(marked, declared.get(kind, kind), where)
     else:
-        value = _converted(marked.data, declared.get(kind, kind), where)
+        with without_warnings() if marked.mark.fields else nullcontext():  # These fields are replaced.
+            value = _converted(marked.data, declared.get(kind, kind), where)
     if kind is not None and not sent.endswith(f":{kind.__qualname__}") and loaded_class(sent) is not kind:
         warn_once(
             f"a {sent} arrives as its base class {kind.__qualname__}: import its module in this process "
@@ -254,10 +270,11 @@ def _to_unnamed_class(marked: Marked, wanted: Annotation, where: str) -> UserVal
 
 
 def _assembled(marked: Marked, wanted: Annotation, where: str) -> UserValue:
-    fields, data = fields_of(wanted), dict(marked)
-    stored = {each.name: data.pop(each.key) for each in fields if each.key in data} | dict(marked.mark.fields)
+    parts = field_data(wanted, marked.data)
+    stored = {field.name: part for field, part in parts} | dict(marked.mark.fields)
+    extra = {key: marked[key] for key in marked if key not in [field.key for field, _ in parts]}
     try:
-        return assembled(wanted, _field_values(stored, wanted, where), without_extras(data))
+        return assembled(wanted, _field_values(stored, wanted, where), without_extras(extra))
     except TypeError as error:
         raise BadPayload(f"{where} is no {type_name(wanted)}: {error}") from error
 
@@ -317,14 +334,9 @@ def _settled(value: UserValue, data: Decoded, wanted: Annotation, where: str) ->
 def _with_settled_fields(
     record: UserValue, data: Decoded, wanted: Annotation, where: str, corrected: Mapping[str, object]
 ) -> UserValue:
-    parts = (
-        [(fields_of(wanted)[0], data)]
-        if is_root_model(record.__class__)
-        else [(field, data[place]) for field, place in field_places(wanted, data)]
-    )
     settled = {
         field.name: _settled(getattr(record, field.name, None), part, field.hint, f"{where}.{field.name}")
-        for field, part in parts
+        for field, part in field_data(wanted, data)
         if field.name not in corrected and has_extras(part)
     }
     return with_fields(record, settled)

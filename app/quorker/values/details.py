@@ -7,6 +7,8 @@ annotation may differ after a deploy. No detail changes what earlier releases re
 
 from __future__ import annotations
 
+from collections.abc import MutableSet
+from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import datetime
 from types import GenericAlias
@@ -17,14 +19,18 @@ from quorker.values.aliases import Annotation
 from quorker.values.conversion import to_field
 from quorker.values.differences import SCALARS, difference, without_warnings
 from quorker.values.hints import (
+    UNIONS,
     field_places,
     fields_of,
     is_model,
     is_record,
     is_root_model,
     item_hints,
+    leaves,
+    members,
     object_classes,
     private_fields_of,
+    split,
 )
 from quorker.values.marking import class_names, marked_data
 from quorker.values.marks import Mark, Marked, has_room_for_mark, with_mark, with_zone
@@ -54,6 +60,8 @@ def with_details(value: UserValue, data: Decoded, wanted: Annotation) -> Decoded
         return data | {key: with_details(item, data[key], hint) for key, item, hint in entries if key in data}
     if data.__class__ not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
         return data
+    if any(split(each)[0] in (AbstractSet, MutableSet) for each in members(wanted)):
+        return data  # Release 0.4.0 makes a list of such a set if its items have marks.
     items = value if issubclass(kind, _SEQUENCES) else _in_order_of(data, value)
     return [*map(with_details, items, data, item_hints(wanted, value))] if len(items) == len(data) else data
 
@@ -122,6 +130,8 @@ def own_annotation(value: UserValue) -> Annotation:
     """Return the annotation that describes a value, for a sender that knows no annotation."""
     kind = value.__class__
     base: Any = next(filter(kind.__mro__.__contains__, _CONTAINERS), None)
+    if is_record(kind) and not is_model(kind) and (variables := getattr(kind, "__parameters__", ())):
+        return kind[tuple([_type_argument(value, each) for each in variables])]
     if base is None or is_record(kind):
         return kind
 
@@ -130,3 +140,14 @@ def own_annotation(value: UserValue) -> Annotation:
 
     parts = (union(value), union(value.values())) if base is dict else (union(value),)
     return GenericAlias(base, (*parts, ...) if base is tuple else parts)
+
+
+def _type_argument(record: UserValue, variable: Annotation) -> Annotation:
+    """Return the union of the classes in those fields of a record that have a type variable."""
+    values = [
+        getattr(record, each.name) for each in fields_of(record.__class__) if variable in leaves(each.hint)
+    ]
+    classes = [
+        each for each in leaves(own_annotation(values)) if isinstance(each, type) and each not in UNIONS
+    ]
+    return Union[tuple(classes)]  # noqa: UP007

@@ -197,6 +197,13 @@ def field_places(wanted: Annotation, data: Decoded) -> list[tuple[StoredField, D
     return [(each, position) for position, each in enumerate(fields)] if is_row else []
 
 
+def field_data(wanted: Annotation, data: Decoded) -> list[tuple[StoredField, Decoded]]:
+    """Return the fields that the data of a record has, each with its data."""
+    if is_root_model(split(wanted)[0]):
+        return [(fields_of(wanted)[0], data)]
+    return [(field, data[place]) for field, place in field_places(wanted, data)]
+
+
 def with_fields(record: UserValue, values: Mapping[str, object]) -> UserValue:
     """Set fields without calling validators, also in frozen classes. Use the returned record."""
     if issubclass(record.__class__, tuple):

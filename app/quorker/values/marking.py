@@ -20,6 +20,7 @@ from quorker.values.conversion import to_field, to_type
 from quorker.values.differences import SCALARS, attributes_of, without_warnings
 from quorker.values.hints import (
     content_types,
+    field_data,
     fields_of,
     is_model,
     is_object,
@@ -70,7 +71,8 @@ def _marked(value: UserValue, data: Decoded, wanted: Annotation, where: str, rul
     kind = value.__class__
     if kind in SCALARS:
         return data
-    if is_record(kind) or not issubclass(kind, (dict, *_COLLECTIONS)):
+    is_row = wanted is Any and rules.is_forced and issubclass(kind, tuple)  # a named tuple in a signal
+    if (is_record(kind) and not is_row) or not issubclass(kind, (dict, *_COLLECTIONS)):
         return _marked_object(value, data, wanted, where, rules)
     hints = item_hints(wanted, value)
     if sum(content_types(each, value) is not None for each in members(wanted)) > 1:
@@ -132,7 +134,7 @@ def _marked_object(value: UserValue, data: Decoded, wanted: Annotation, where: s
         return data  # Workers of earlier releases can make only the base class.
     # An argument with a field of the wrong type is refused. But a valid model may refuse its own
     # data, and so may whatever contains it.
-    if has_room_for_mark(data) and (rules.is_result or _has_model(classes_in(value))):
+    if field_data(own_type, data) and (rules.is_result or _has_model(classes_in(value))):
         mark = mark._replace(
             fields=_unreadable_fields(value, data, own_type, where, rules), is_assembled=True
         )
@@ -149,10 +151,10 @@ def _unreadable_fields(
     """Return the data of the fields that a receiver cannot take from `data` without the class's own
     constructor. A field that a serializer has left out or masked stays so."""
     found: dict[str, object] = {}
-    for field in [each for each in fields_of(wanted) if each.key in data]:
+    for field, part in field_data(wanted, data):
         sent, got = getattr(value, field.name), _FAILED
         with suppress(Exception), without_warnings():
-            got = to_field(as_decoded(data[field.key]), field.hint, where)
+            got = to_field(as_decoded(part), field.hint, where)
         has_objects = is_record(sent.__class__) or (
             sent.__class__ in (dict, *_COLLECTIONS) and classes_in(sent)
         )

@@ -1,0 +1,102 @@
+"""Annotations work through aliases and with names that only type checkers import."""
+
+import importlib
+import sys
+from uuid import UUID
+
+import pytest
+
+from quorker.cli.task_arguments import read_call
+
+MODELS = """
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import TYPE_CHECKING
+if TYPE_CHECKING:
+    from uuid import UUID
+
+class Plan(StrEnum):
+    FREE = "free"
+
+@dataclass
+class Order:
+    user: "UUID"
+"""
+TASKS = """
+import typing
+from quorker import NO_RETRY, App
+if typing.TYPE_CHECKING:
+    import uuid as ids
+    from collections.abc import Sequence
+    from _typeshed import Incomplete
+    from . import models
+    from .models import Order, Plan
+
+app, seen = App("shop"), []
+
+@app.task(retry=NO_RETRY)
+async def place(order: Order, plans: Sequence[Plan], user: ids.UUID, rest: Incomplete, typo: Oder) -> models.Order:
+    seen[:] = order, plans, user, rest, typo
+    return order
+"""
+FUTURE = "from __future__ import annotations\n"
+lazy = pytest.mark.skipif(sys.version_info < (3, 14), reason="annotations are lazy from Python 3.14 on")
+
+
+@pytest.fixture
+def load(tmp_path, monkeypatch):
+    """Return a function that imports source as the module `tasks` of a new package."""
+    package = tmp_path / tmp_path.name
+    package.mkdir()
+    (package / "models.py").write_text(MODELS)
+    monkeypatch.syspath_prepend(tmp_path)
+
+    def load(source):
+        (package / "tasks.py").write_text(source)
+        return [importlib.import_module(f"{package.name}.{name}") for name in ("tasks", "models")]
+
+    return load
+
+
+@pytest.mark.parametrize("header", [FUTURE, pytest.param("", marks=lazy)], ids=["strings", "lazy"])
+def test_names_under_type_checking_are_converted_and_unknown_names_leave_the_others_intact(
+    load, header, caplog
+):
+    tasks, models = load(header + TASKS)
+    sent = [models.Order(UUID(int=1)), [models.Plan.FREE], UUID(int=2), [1], "a"]
+    with tasks.app.testing():
+        assert tasks.place.enqueue(*sent).result() == sent[0]
+    assert repr(tasks.seen) == repr(sent)
+    assert not caplog.text
+    assert read_call(["{}", '["free"]', "1" * 32], [], tasks.place.function)[0][2] == "1" * 32
+
+
+@pytest.mark.skipif(sys.version_info < (3, 12), reason="the `type` statement is new in Python 3.12")
+@pytest.mark.parametrize("guard", ["True", pytest.param("TYPE_CHECKING", marks=lazy)])
+def test_type_statements_and_generic_functions_are_resolved(load, guard, caplog):
+    tasks, models = load(f"""
+from typing import TYPE_CHECKING
+from quorker import App
+if {guard}:
+    from .models import Order, Plan
+type Several[T] = list[T] | None
+type Tree = Order | dict[str, Tree]
+app = App("shop")
+
+@app.task
+async def echo[T](plans: Several[Plan], tree: Tree, other: T) -> tuple[Several[Plan], Tree]:
+    return plans, tree
+""")
+    sent = [models.Plan.FREE], {"a": {"b": models.Order(UUID(int=1))}}
+    with tasks.app.testing():
+        assert repr(tasks.echo.enqueue(*sent, 1).result()) == repr(sent)
+    assert not caplog.text
+
+
+def test_annotation_that_releases_did_not_read_needs_no_msgspec(load, monkeypatch, caplog):
+    tasks, models = load(FUTURE + TASKS.replace("-> models.Order", ""))
+    monkeypatch.setitem(sys.modules, "msgspec", None)
+    with tasks.app.testing():
+        tasks.place.enqueue(None, [models.Plan.FREE], None, 1, 2).result()
+    assert tasks.seen == [None, ["free"], None, 1, 2]
+    assert "`quorker[typed]` is not installed" in caplog.text

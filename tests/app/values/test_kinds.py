@@ -1,0 +1,95 @@
+"""Each kind of value arrives as it was sent, is refused by the call, or gives a warning."""
+
+import pytest
+
+from quorker import App, BadPayload, ResultNotStored
+from quorker.values.payload import decode_call, decode_result
+from quorker.values.typed_values import (
+    checked_value,
+    packed_result,
+    packed_value,
+    typed_arguments,
+    typed_result,
+)
+from tests.support.value_kinds import CONVERTED, EQUAL, REFUSED, WARNED, portrait
+
+
+def annotated(**annotations):
+    def task(value=None): ...
+
+    task.__annotations__.update(annotations)
+    return task
+
+
+def as_argument(value, wanted):
+    function = annotated(value=wanted)
+    job = App("shop").task(runs_in="thread")(function).new_job(value)
+    return typed_arguments(function, *decode_call(job.args))[0][0]
+
+
+def as_result(value, wanted):
+    function = annotated(**{"return": wanted})
+    return typed_result(function, decode_result(packed_result(function, value, 2**16)))
+
+
+def as_signal(value, wanted):
+    return checked_value(decode_result(packed_value(value, "signal", 2**16)), wanted, "signal")
+
+
+# The sender of a signal knows no annotation, so these classes have no place for their name.
+UNNAMED_IN_SIGNALS = {"second enum of a union", "second named tuple of a union"}
+
+
+@pytest.mark.parametrize("name", EQUAL)
+@pytest.mark.parametrize("send", [as_argument, as_result, as_signal])
+def test_value_arrives_as_it_was_sent_and_without_a_warning(name, send, caplog):
+    value, wanted = EQUAL[name]
+    if send is as_signal and name == "mixed set":
+        with pytest.raises(BadPayload, match="'<' not supported"):  # A signal's sets are sorted.
+            send(value, wanted)
+        return
+    arrived = send(value, wanted)
+    if send is as_signal and name in UNNAMED_IN_SIGNALS:
+        assert "arrives as the first of them" in caplog.text
+    else:
+        assert portrait(arrived) == portrait(value)
+        assert not caplog.text
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_value_that_cannot_arrive_is_refused_by_the_call(name):
+    with pytest.raises(BadPayload):
+        as_argument(*REFUSED[name])
+
+
+@pytest.mark.parametrize("name", REFUSED)
+def test_result_that_the_call_would_refuse_never_changes_without_a_word(name, caplog):
+    try:
+        arrived = as_result(*REFUSED[name])
+    except ResultNotStored:
+        return
+    except BadPayload:
+        arrived = None
+    assert caplog.text or portrait(arrived) == portrait(REFUSED[name][0])
+
+
+@pytest.mark.parametrize("name", WARNED)
+@pytest.mark.parametrize("send", [as_argument, as_result])
+def test_value_that_may_change_is_accepted_with_a_warning(name, send, caplog):
+    send(*WARNED[name])
+    assert "arrive" in caplog.text
+
+
+@pytest.mark.parametrize("name", CONVERTED)
+def test_plain_data_becomes_the_annotated_type(name, caplog):
+    value, wanted, expected = CONVERTED[name]
+    assert portrait(as_argument(value, wanted)) == portrait(expected)
+    assert not caplog.text
+
+
+def test_warning_names_the_task_and_the_place_once_and_shows_no_value(caplog):
+    for secret in ("hunter2", "hunter3"):
+        as_argument({secret: [(secret,)]}, dict)
+    (record,) = caplog.records
+    assert "task: args[0][...][...] is a tuple, and arrives as list: annotate" in record.message
+    assert "hunter" not in record.message

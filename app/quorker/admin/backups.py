@@ -8,14 +8,16 @@ front end.
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from quorker.admin import changes, kinds, reads
-from quorker.client.gateway import QueryRequest, SubmitOne
+from quorker.admin.text import count_text
+from quorker.client.audit import audited
+from quorker.client.gateway import QueryRequest, SubmitEach, SubmitOne
 from quorker.client.operations import Operation
 from quorker_core.errors import NotApplied, Rejected
 from quorker_core.history.archive import Copy
-from quorker_core.jobs.commands.catalogue import SetRangeInHash
+from quorker_core.jobs.commands.catalogue import PauseRecurring, SetQueuePaused, SetRangeInHash
 from quorker_core.member.backup import BackupEncoder, Origin
 from quorker_core.member.last_backup import BACKUP_KEY, LastBackup
 from quorker_core.member.restore import PAUSED_BY
@@ -25,6 +27,8 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.history.backup import MemberHistory
 from quorker_transport.member.health import no_leader_remedy
 from quorker_transport.network.reachability import out_of_reach
+
+RESUMED_AT_ONCE: Final = 200
 
 Send: TypeAlias = Callable[[bytes], Awaitable[None]]
 Warn: TypeAlias = Callable[[str], None]
@@ -144,7 +148,22 @@ def resume_restored(actor: str) -> Operation[tuple[list[str], list[str]]]:
     yield from reads.clock("linearizable")  # Wait until this member has caught up with the leader.
     queues = [row.name for row in (yield from reads.queues()) if row.author == PAUSED_BY]
     schedules = [row.id for row in (yield from reads.recurring_jobs()) if row.author == PAUSED_BY]
-    for kind, names in ((kinds.QUEUE, queues), (kinds.RECURRING, schedules)):
-        for name in names:
-            yield from changes.resume(actor, kind, name)
+    if queues or schedules:
+        what = f"Resume what the restore has paused: {count_text(len(queues), 'queue')}, "
+        yield from audited(
+            _resume(actor, queues, schedules), actor, what + count_text(len(schedules), "schedule")
+        )
     return queues, schedules
+
+
+def _resume(actor: str, queues: list[str], schedules: list[str]) -> Operation[None]:
+    """Send many commands at a time, because a cluster may have thousands of schedules."""
+    for kind, command, names in (
+        (kinds.QUEUE, SetQueuePaused, queues),
+        (kinds.RECURRING, PauseRecurring, schedules),
+    ):
+        for first in range(0, len(names), RESUMED_AT_ONCE):
+            part = names[first : first + RESUMED_AT_ONCE]
+            results = yield SubmitEach(tuple([command(name, False) for name in part]))
+            for name in [name for name, result in zip(part, results, strict=True) if result is None]:
+                yield from changes.resume(actor, kind, name)  # This raises the reason for the refusal.

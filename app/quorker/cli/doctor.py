@@ -47,7 +47,7 @@ from quorker_transport.connection import Connection, Status
 from quorker_transport.member.empty_directory import is_waiting
 from quorker_transport.member.health import status_findings
 from quorker_transport.member.node import VERSION
-from quorker_transport.network.endpoint import parse_address
+from quorker_transport.network.endpoint import parse_address, split_addresses
 from quorker_transport.network.reachability import reason_of
 
 NOTHING_GIVEN: Final = DoctorOptions()
@@ -92,7 +92,7 @@ async def doctor(*, options: DoctorOptions = NOTHING_GIVEN) -> int:
     if options.data is not None:
         results += check_machine(options.data, options.secret_file)
     if options.address or options.data is None:
-        results += await check_cluster(options, options.address or (DEFAULT_ADDRESS,))
+        results += await check_cluster(options, split_addresses(options.address) or (DEFAULT_ADDRESS,))
     return EXIT_REFUSED if print_results(options.output, results) else EXIT_OK
 
 

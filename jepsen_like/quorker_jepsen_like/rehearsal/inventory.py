@@ -30,15 +30,15 @@ def _procedures_of(module: object) -> list[Procedure]:
     return [each for each in vars(module).values() if isinstance(each, Procedure)]
 
 
-# The manual's commands name the members 1 to 3, so the procedures that remove one come late.
+# The manual's commands name the members 1 to 3, so the procedures that change them come last.
 _FIRST: Final = (operations.upgrade,)
 _LAST: Final = (
     operations.move_member,
     operations.replace_dead_member,
     operations.back_up_and_restore,
-    operations.restore_paused,
     operations.recover_from_lost_majority,
     runbook.free_disk_space,
+    operations.restore_paused,
 )
 _ALL: Final = [each for module in (commands, routes, runbook, operations) for each in _procedures_of(module)]
 PROCEDURES: Final = (*_FIRST, *(each for each in _ALL if each not in (*_FIRST, *_LAST)), *_LAST)

@@ -200,6 +200,7 @@ def test_problems_of_a_real_cluster_are_found(doctor, members, capsys):
         ("warning", "election timeout differs: 1000 ms at 1; 400 ms at 2")
     ]
     assert {found[check][0][0] for check in ("names", "versions")} == {"ok"}
+    assert doctor("--address", ",".join(addresses))[1]["members"] == found["members"]
     other.send_signal(signal.SIGKILL)
     other.wait()
     until(lambda: not answer())

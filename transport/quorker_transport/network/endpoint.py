@@ -92,7 +92,12 @@ def unix_beside(text: str, directory: Path) -> str:
 
 def parse_addresses(texts: Iterable[str]) -> list[Endpoint | Path]:
     """Parse several addresses. One text may hold several "host:port", separated by commas."""
-    return [parse_address(address) for text in texts for address in _separated(text)]
+    return [parse_address(address) for address in split_addresses(texts)]
+
+
+def split_addresses(texts: Iterable[str]) -> list[str]:
+    """Return the single addresses in texts that may list several."""
+    return [address for text in texts for address in _separated(text)]
 
 
 def _separated(text: str) -> list[str]:

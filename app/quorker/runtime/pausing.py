@@ -225,7 +225,7 @@ def _trio_runs_replaced_coroutines() -> bool:
         has_run.set()
 
     class Replace(trio.abc.Instrument):
-        def task_spawned(self, task: trio.lowlevel.Task) -> None:
+        def task_spawned(self, task: Any) -> None:
             if task.name == "replaced":
                 task.coro.close()
                 task.coro = replacement()

@@ -138,17 +138,16 @@ def _is_console(handler: logging.Handler) -> bool:
 def _is_default(handler: logging.Handler) -> bool:
     """Return whether quorker or a bare `basicConfig()` made the handler. `logging.info(...)` calls
     `basicConfig()` too."""
+    is_own, formatter = isinstance(handler, DefaultHandler), handler.formatter
     is_stderr = getattr(handler, "stream", False) in (sys.stderr, sys.__stderr__)
     is_plain = type(handler) is logging.StreamHandler and not handler.filters and not handler.level
-    return isinstance(handler, DefaultHandler) or (is_plain and is_stderr and _has_default_format(handler))
+    return is_own or (is_plain and is_stderr and _is_default_format(formatter))
 
 
-def _has_default_format(handler: logging.Handler) -> bool:
+def _is_default_format(formatter: logging.Formatter | None) -> bool:
     fields = {name: f"<{name}>" for name in _NOT_EXTRA}
     try:
-        text = handler.formatter and logging.Formatter.formatMessage(
-            handler.formatter, logging.makeLogRecord(fields)
-        )
+        text = formatter and logging.Formatter.formatMessage(formatter, logging.makeLogRecord(fields))
     except (AttributeError, TypeError, ValueError):  # The format needs a number, or a field of the app.
         return False
     return text in (FORMAT % fields, logging.BASIC_FORMAT % fields)

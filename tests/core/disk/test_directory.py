@@ -376,6 +376,7 @@ def test_forked_child_does_not_release_the_lock(data_dir: Path, reopen: Callable
             reopen()
 
 
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")  # pytest-xdist has a thread.
 def test_forked_child_cannot_write(reopen: Callable[[], Disk]) -> None:
     disk = reopen()
     child = os.fork()

@@ -135,8 +135,7 @@ def print_status(
         {
             "member": f"{found.node_id} ({found.role}, term {found.term}){rejoining}"
             + (found.faulted and f", {found.faulted}"),
-            "cluster": found.cluster_id,
-            "identity": found.cluster_identity,
+            "cluster": found.cluster_id + (found.cluster_identity and f", identity {found.cluster_identity}"),
             "version": found.version and f"{found.version}, level {found.level}",
             "upgrade": raise_text(found),
             "leader": "none known" if found.leader == NOBODY else f"{found.leader}{received}",

@@ -189,7 +189,7 @@ async def test_second_cluster_of_a_member_that_lost_its_disk_is_reported_until_i
     for node in three.nodes:
         values = {"HOST:PORT": node.address}
         shown = await operator.carries_out(finding, "`quorker status --address HOST:PORT`", values=values)
-        assert re.search(f"^identity +{node.cluster_identity}$", shown, re.MULTILINE)
+        assert re.search(f"^cluster  default, identity {node.cluster_identity}$", shown, re.MULTILINE)
         (row,) = json.loads((await operator.run(f"doctor -o json --address {three[2].address}", (1,))).out)
         assert f"{node.node_id} at {node.address}" in row["found"]
     assert three[1].cluster_identity != three[2].cluster_identity

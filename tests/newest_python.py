@@ -32,6 +32,7 @@ QUICK_TESTS: Final = (
     "tests/app/durable/test_misuse.py",  # frames, threads and trace functions
     "tests/app/durable/test_timeouts.py",
     "tests/app/runtime",  # bytecode, imports and lazy annotations
+    "tests/app/test_lending.py",  # what tasks and threads wait for
     "tests/app/testing/faults/test_exploring_decorator.py",  # greenlets
     "tests/app/testing/test_app_under_test.py",  # one event loop inside another
     "tests/app/testing/test_draining.py",

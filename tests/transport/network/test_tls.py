@@ -447,5 +447,6 @@ async def test_data_that_spans_many_tls_records_arrives_whole_in_both_directions
 async def test_damaged_tls_record_ends_the_connection(pair):
     pipe, stream = pair
     await stream.transport_stream.send_all(b"\x17\x03\x03\x00\x20" + bytes(32))
-    with pytest.raises(ConnectionLost, match="bad record mac"):
+    # The words depend on the version of OpenSSL.
+    with pytest.raises(ConnectionLost, match=r"bad record mac|record layer failure"):
         await pipe.receive()

@@ -9,6 +9,7 @@ import logging
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import update_wrapper
+from importlib import import_module
 from types import FunctionType
 from typing import Final, ParamSpec, TypeVar, cast
 
@@ -43,6 +44,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
 from quorker_core.jobs.queries.rows import JobDetailRow
 from quorker_core.jobs.records.lifecycle import ENDED, PROCESSING, SUCCEEDED
+from quorker_transport.assumptions import assumption
 
 logger = logging.getLogger("quorker.django")
 
@@ -105,6 +107,18 @@ def new_result(task: Task[P, R], job_id: str, args: Args, kwargs: Kwargs) -> Tas
     )
 
 
+def _has_receivers_of_the_app() -> bool:
+    signals = task_started, task_finished
+    return not _django_has_its_own_receivers() or any(len(each.receivers) > 1 for each in signals)
+
+
+@assumption("the receivers of Django's task signals", otherwise="each Django task makes one more query")
+def _django_has_its_own_receivers() -> bool:
+    signals = import_module(f"{TaskResult.__module__.rpartition('.')[0]}.signals")
+    has_both = hasattr(signals, "log_task_started") and hasattr(signals, "log_task_finished")
+    return has_both and hasattr(task_started, "receivers")
+
+
 def running_result(task: AnyTask, job: JobContext, args: Args, kwargs: Kwargs) -> AnyResult:
     """Return the result object of an attempt that starts in this process.
 
@@ -113,7 +127,7 @@ def running_result(task: AnyTask, job: JobContext, args: Args, kwargs: Kwargs) -
     """
     result, start = new_result(task, job.id, args, kwargs), now()
     change(result, started_at=start, enqueued_at=None)
-    if task.takes_context or len(task_started.receivers) > 1 or len(task_finished.receivers) > 1:
+    if task.takes_context or _has_receivers_of_the_app():
         try:
             _add_details(result, job.parent.own_details(), task.backend)
         except (QuorkerError, InvalidTask) as error:  # The task can run without them.

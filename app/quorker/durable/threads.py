@@ -1,8 +1,8 @@
 """Follows the threads of a body, and stops a sync body that waits for a stopped thread.
 
-A thread gets no context variables from the code that starts it or gives it work. So the first body
-of a process wraps `Thread.start` and `ThreadPoolExecutor.submit`, as tracing libraries do. Outside
-of bodies, the wrappers change nothing.
+By default, a thread gets no context variables from the code that starts it or gives it work. So the
+first body of a process wraps `Thread.start` and `ThreadPoolExecutor.submit`, as tracing libraries
+do. Outside of bodies and steps, the wrappers change nothing.
 
 A call that cannot continue raises `Suspended` in its own thread. The body may then wait forever for
 that thread's result. Only the main thread can be interrupted in such a wait, by a signal. The
@@ -66,6 +66,7 @@ def follow_threads() -> None:
         run, ended = thread.run, Future[None]()
 
         def run_for_body(_: threading.Thread) -> None:
+            current_body.set(None)  # The thread inherits it with `PYTHON_THREAD_INHERIT_CONTEXT=1`.
             try:
                 with suppress(Suspended):
                     _call_for(origin, run)

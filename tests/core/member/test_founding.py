@@ -10,7 +10,9 @@ from quorker_core.jobs.records.jobs import index_of, number_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import apply_log_tail, log_tail_chunks
 from quorker_core.member.founding import draw_founding
+from quorker_core.member.machine_store import HostedMachine, store_type
 from quorker_core.member.restore import begin_anew, clock_position, first_position
+from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import LEVEL, Entry
 
 NOW = 1_800_000_000_000
@@ -74,6 +76,16 @@ def test_snapshot_and_log_tail_of_a_backup_keep_the_identity_and_the_offset():
     apply_log_tail(replayed, log_tail_chunks([entry]), "backup")
     for copy in (JobStore.restore(store.snapshot().chunks()), replayed):
         assert (copy.identity, copy.token_offset) == (store.identity, store.token_offset)
+
+
+def test_cluster_of_a_state_machine_keeps_its_identity_in_snapshots():
+    class Empty(StateMachine):
+        apply = snapshot = restore = lambda *_: None
+
+    kind = store_type(lambda: HostedMachine(Empty, print))
+    store = kind()
+    store.raise_level(2, NEWEST, draw_founding(store, NEWEST, 1, NOW))
+    assert kind.restore(store.snapshot().chunks()).identity == store.identity != ""
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,8 @@ class Readings:
     def __init__(self, records: Iterable[StepRecord], release: Release = "") -> None:
         stored = [*records]
         noted = {dict(pairs_in(each)).get(NOTE_NAME): each for each in stored if "@#" in each.place}
-        self.release: Release = next(filter(noted.__contains__, RELEASES), release)
+        found: list[Release] = [each for each in RELEASES if each in noted]
+        self.release: Release = found[0] if found else release
         self.is_noted = self.release in noted
         self._earlier = [*takewhile(lambda each: each is not noted.get(self.release), stored)]
         self._seen = self._seen_places() if self.release else set[str]()

@@ -203,7 +203,7 @@ def _check_length(data: Decoded, wanted: Any, where: str) -> None:
     """Let msgspec check the constraints in `Annotated[list[Order], Meta(max_length=10)]`."""
     origin: Any = get_origin(wanted)
     if origin is Annotated:
-        _converted([None] * len(data), Annotated[list, *get_args(wanted)[1:]], where)
+        _converted([None] * len(data), Annotated[list[None], *get_args(wanted)[1:]], where)
 
 
 def _by_fields(data: Decoded, wanted: Annotation, where: str) -> UserValue:

@@ -129,17 +129,17 @@ def _private(value: UserValue, wanted: Annotation) -> dict[str, Decoded]:
 def own_annotation(value: UserValue) -> Annotation:
     """Return the annotation that describes a value, for a sender that knows no annotation."""
     kind = value.__class__
-    base: Any = next(filter(kind.__mro__.__contains__, _CONTAINERS), None)
+    bases: list[Annotation] = [each for each in _CONTAINERS if each in kind.__mro__]
     if is_record(kind) and not is_model(kind) and (variables := getattr(kind, "__parameters__", ())):
         return kind[tuple([_type_argument(value, each) for each in variables])]
-    if base is None or is_record(kind):
+    if not bases or is_record(kind):
         return kind
 
     def union(items: UserValue) -> Annotation:
         return Union[tuple(dict.fromkeys(map(own_annotation, items))) or Any]  # noqa: UP007
 
-    parts = (union(value), union(value.values())) if base is dict else (union(value),)
-    return GenericAlias(base, (*parts, ...) if base is tuple else parts)
+    parts = (union(value), union(value.values())) if dict in bases else (union(value),)
+    return GenericAlias(bases[0], (*parts, ...) if tuple in bases else parts)
 
 
 def _type_argument(record: UserValue, variable: Annotation) -> Annotation:

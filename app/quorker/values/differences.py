@@ -65,22 +65,31 @@ def difference(sent: UserValue, got: UserValue, where: str, *, converts: bool = 
     return next(_Comparison(converts).differences(sent, got, where), "")
 
 
+def difference_in_objects(sent: UserValue, got: UserValue, where: str) -> str:
+    """Like `difference`, but outside of objects with fields, a value may have any class. Only the
+    receiver of a signal decides on those classes."""
+    return next(_Comparison(converts=True, is_typed=False).differences(sent, got, where), "")
+
+
 class _Comparison:
-    def __init__(self, converts: bool) -> None:
-        self._converts = converts
+    def __init__(self, converts: bool, is_typed: bool = True) -> None:
+        self._converts, self._is_typed = converts, is_typed
         self._seen: set[tuple[int, int]] = set()  # An object may refer to its owner.
 
     def differences(self, sent: UserValue, got: UserValue, where: str) -> Iterator[str]:
         kind = sent.__class__
         if _origin(kind) is not _origin(got.__class__):
-            yield from self._of_classes(sent, got, where)
+            if self._is_typed or is_record(kind):
+                yield from self._of_classes(sent, got, where)
         elif kind in SCALARS:
             if sent != got:
                 yield f"{where} arrives with another value"
         elif is_record(kind):
             if (pair := (id(sent), id(got))) not in self._seen:
                 self._seen.add(pair)
+                was_typed, self._is_typed = self._is_typed, True
                 yield from self._of_records(sent, got, where)
+                self._is_typed = was_typed
         elif isinstance(sent, (dict, list, tuple, set, frozenset)):
             yield from self._of_containers(sent, got, where)
         elif isinstance(sent, (datetime, time)):

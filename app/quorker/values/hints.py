@@ -158,7 +158,8 @@ def _part_for(value: object, parts: tuple[Annotation, ...]) -> Annotation:
 
 
 def type_name(wanted: Annotation) -> str:
-    return str(wanted if get_origin(wanted) in UNIONS else getattr(wanted, "__name__", wanted))
+    origin: object = get_origin(wanted)
+    return str(wanted if origin in UNIONS else getattr(wanted, "__name__", wanted))
 
 
 # ---------------------------------------- fields

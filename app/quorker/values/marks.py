@@ -158,7 +158,9 @@ def _stored_map(marked: Marked) -> dict[Decoded, Decoded]:
     mark, given = marked.mark, dict(marked) or {_WRAPPED: marked.data}
     zones = {key: each.zone for key, each in given.items() if each.__class__ is Zoned}
     entries = storable(given | {key: str(given[key]) for key in zones})
-    details = {name: kind(value) for name, kind in _DETAILS.items() if (value := getattr(mark, name))}
+    details: dict[str, Decoded] = {
+        name: kind(value) for name, kind in _DETAILS.items() if (value := getattr(mark, name))
+    }
     details |= {"zones": zones} if zones else {}
     stored = [_LABEL, list(mark.classes), dict(mark.fields), *([details] if details else [])]
     return {_SecondKey(next(iter(entries))): storable(stored), **entries}

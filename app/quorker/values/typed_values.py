@@ -29,7 +29,14 @@ from quorker.values.aliases import Annotation, Args, Kwargs, UserFunction
 from quorker.values.annotations import annotations_of, resolved
 from quorker.values.conversion import to_type_where_it_fits
 from quorker.values.details import own_annotation, with_details
-from quorker.values.differences import SCALARS, difference, is_plain, warn_once, without_warnings
+from quorker.values.differences import (
+    SCALARS,
+    difference,
+    difference_in_objects,
+    is_plain,
+    warn_once,
+    without_warnings,
+)
 from quorker.values.earlier_releases import release_in_use, to_type_as, was_converted
 from quorker.values.failure import qualified_name
 from quorker.values.hints import UNIONS, is_object, leaves, members, positional, split, type_name, with_tuples
@@ -50,6 +57,8 @@ from quorker_core.packing import Decoded, UserValue
 from quorker_core.signatures import signature_of
 
 Arguments: TypeAlias = tuple[Args, Kwargs]
+Compare: TypeAlias = Callable[[object, object, str], str]
+_CHANGE: Final = partial(difference, converts=True)
 _UNITS: Final[dict[type, str]] = {
     str: "characters",
     bytes: "bytes",
@@ -158,6 +167,7 @@ def _best_form(
     read: Callable[[bytes], dict[str, object]],
     *,
     may_refuse: bool = True,
+    compare: Compare = _CHANGE,
 ) -> bytes:
     """Return the bytes of the values `sent`: with their details, unless they arrive better without
     or do not fit the size limit. Warn if a value changes. Raises `BadPayload`."""
@@ -165,7 +175,7 @@ def _best_form(
     with suppress(Exception):  # The second try reports the error.
         arrived = read(detailed := pack(has_details=True))
     if detailed and arrived is not None and classes_in(arrived) == classes_in(sent):
-        _warn_of_changes(name, sent, arrived)
+        _warn_of_changes(name, sent, arrived, compare)
         return detailed
     packed = pack(has_details=False)
     try:
@@ -182,13 +192,15 @@ def _best_form(
         packed, without = detailed, arrived
     elif detailed is None:
         warn_once(f"{name}: a value is too large to store the classes of all its objects: pass less data")
-    _warn_of_changes(name, sent, without)
+    _warn_of_changes(name, sent, without, compare)
     return packed
 
 
-def _warn_of_changes(name: str, sent: dict[str, object], arrived: dict[str, object]) -> None:
+def _warn_of_changes(
+    name: str, sent: dict[str, object], arrived: dict[str, object], compare: Compare = _CHANGE
+) -> None:
     for where, value in sent.items():
-        if change := difference(value, arrived[where], where, converts=True):
+        if change := compare(value, arrived[where], where):
             warn_once(f"{name}: {change}: {_ADVICE}")
 
 
@@ -273,7 +285,9 @@ def packed_value(value: object, where: str, bytes_max: int) -> bytes:
         with without_warnings():
             return {"the value": checked_value(decode_result(packed), wanted, where)}
 
-    return _best_form(where, {"the value": value}, pack, read, may_refuse=False)
+    return _best_form(
+        where, {"the value": value}, pack, read, may_refuse=False, compare=difference_in_objects
+    )
 
 
 def _fits(data: object, bytes_max: int) -> bool:

@@ -11,7 +11,7 @@ from quorker.values.typed_values import (
     typed_arguments,
     typed_result,
 )
-from tests.support.value_kinds import CONVERTED, EQUAL, REFUSED, WARNED, portrait
+from tests.support.value_kinds import CONVERTED, EQUAL, NOON, REFUSED, WARNED, Report, portrait
 
 
 def annotated(**annotations):
@@ -93,3 +93,11 @@ def test_warning_names_the_task_and_the_place_once_and_shows_no_value(caplog):
     (record,) = caplog.records
     assert "task: args[0][...][...] is a tuple, and arrives as list: annotate" in record.message
     assert "hunter" not in record.message
+
+
+def test_sender_of_a_signal_warns_only_of_changes_that_no_annotation_could_prevent(caplog):
+    value = {"at": NOON.replace(tzinfo=None), "plan": "free"}
+    assert as_signal(value, Report) == value
+    assert not caplog.text
+    as_signal([WARNED["object in a field without a type"][0]], list)
+    assert "the value[...].item is a Charge, and arrives as dict" in caplog.text

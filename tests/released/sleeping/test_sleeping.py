@@ -83,9 +83,11 @@ def test_workers_of_0_4_0_and_of_this_version_take_turns_in_one_job(address):
     assert len(old) > 15
     assert new.keys() == {*CHANGED, *OTHERS}
     assert not not_in("Awaiting", flows(None, "wake", address, given=old))
-    assert not not_in(
-        "Awaiting", flows("0.4.0", "wake", address, given={name: new[name] for name in [*old, *OTHERS]})
-    )
+    states = flows("0.4.0", "wake", address, given={name: new[name] for name in [*old, *OTHERS]})
+    # 0.4.0 loses this field of an argument, so the body passes another value to its step.
+    assert not_in("Awaiting", states) == {"private attrs field": "Quarantined"}
+    behind = {name: job for name, job in new.items() if states.get(name) != "Awaiting"}
+    assert not not_in("Awaiting", flows(None, "wake", address, given=behind))
     assert not not_in("Succeeded", flows(None, "wake", address, given=new))
 
 

@@ -162,7 +162,7 @@ class SnapshotResult:
 class Attach:
     """Send the replies and notices of this session to this connection.
 
-    The member repeats the replies it keeps and all job and lock grants of the session, because
+    The member repeats the replies it keeps and all job grants of the session, because
     earlier ones may be lost. A member that lags answers once it knows the session.
     """
 

@@ -13,6 +13,7 @@ import pytest
 
 from quorker import NO_RETRY, App, JobPending, Limit, current_job
 from quorker.client import lending
+from quorker.testing import faults
 
 SECONDS = 60
 LEDGER = Limit(1, group="ledger")
@@ -149,6 +150,36 @@ def test_parent_lends_its_place_in_a_test(tmp_path, loop, way):
 
     with other.testing():
         assert outer.enqueue().result() == [1, 1]
+
+
+@pytest.mark.slow
+def test_parent_lends_its_place_on_the_loop_of_the_program(tmp_path):
+    other = App("other", runs_in="asyncio")
+    inner = other.task(concurrency=LEDGER)(child.function)
+
+    @other.task(concurrency=LEDGER, retry=NO_RETRY)
+    async def outer():
+        return await with_task_group([await inner.aenqueue(str(tmp_path)) for _ in range(2)])
+
+    async def program():
+        async with other.node(tmp_path / "data", profile="fast", workers=2):
+            return await (await outer.aenqueue()).aresult(SECONDS)
+
+    assert asyncio.run(program()) == [1, 1]
+
+
+@pytest.mark.slow
+def test_parent_lends_its_place_in_a_test_with_faults():
+    other = App("other")
+    inner = other.task(concurrency=LEDGER, name="inner")(lambda: 1)
+    outer = other.task(concurrency=LEDGER, name="outer")(lambda: inner.enqueue().result(600))
+
+    def scenario(world):
+        job = outer.enqueue()
+        world.run()
+        assert job.result() == 1
+
+    assert faults.try_faults(other, scenario, runs=0).singles
 
 
 @app.task(concurrency=LEDGER, retry=NO_RETRY)

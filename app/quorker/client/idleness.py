@@ -130,13 +130,20 @@ def _joined(task: Any, awaited: Any) -> Collection[Any]:
     if hasattr(awaited, "_children"):
         return list(awaited._children)
     innermost = task.get_coro()
-    while hasattr(getattr(innermost, "cr_await", None), "cr_frame"):
-        innermost = innermost.cr_await
+    while hasattr(inner := _awaited_by(innermost), "cr_frame"):
+        innermost = inner
     if (frame := getattr(innermost, "cr_frame", None)) is None:
         return ()
     if frame.f_code.co_qualname.startswith("TaskGroup."):
         return list(getattr(frame.f_locals.get("self"), "_tasks", ()))
     return [frame.f_locals["fut"]] if frame.f_code is asyncio.wait_for.__code__ else ()
+
+
+def _awaited_by(coroutine: object) -> Any:
+    inner: Any = getattr(coroutine, "cr_await", None)
+    if getattr(inner, "__name__", "") == "watch_for_blocking":  # This generator of the worker hides its job.
+        return inner.gi_frame.f_locals["attempt"]
+    return inner
 
 
 def busy_thread() -> threading.Thread | None:

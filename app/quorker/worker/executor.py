@@ -137,13 +137,15 @@ class Executor:
         return await self._answer_request(request)
 
     async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Awaitable[object]]) -> object:
-        async def attempt() -> object:
-            call = _call(start)
+        async def in_request_scope() -> object:
             async with django_request_scope():
-                return await (watch_for_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
+                return await start()
 
-        if "django.db" in sys.modules:
-            return await self._asyncio_loop.run(partial(with_own_connections, task.name, attempt))
+        async def attempt() -> object:
+            is_django = "django.db" in sys.modules
+            call = with_own_connections(task.name, in_request_scope) if is_django else _call(start)
+            return await (watch_for_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
+
         return await self._asyncio_loop.run(attempt)
 
     async def _run_in_thread(self, call: Callable[[], object]) -> object:

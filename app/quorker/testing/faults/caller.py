@@ -15,7 +15,7 @@ from typing import Final, NoReturn, Protocol, TypeVar
 import greenback
 import trio
 
-from quorker.client.gateway import Request, WaitFinished, sync_code
+from quorker.client.gateway import QueryRequest, Request, WaitFinished, sync_code
 from quorker.client.lending import wait_in_task
 from quorker.context import enter_job, timeout_seconds
 from quorker.durable.runner import durable_function
@@ -43,6 +43,7 @@ from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.step_watch import PROCESS_DIED
+from quorker_core.errors import NotApplied
 from quorker_core.packing import Decoded
 from quorker_transport.member.memory import MemoryConnection
 
@@ -189,8 +190,15 @@ class Caller:
         """Send a request to the store, after waiting until the store is reachable."""
         await self.process.connection.wait_healed()
         if isinstance(request, WaitFinished) and request.may_lend:
-            return await wait_in_task(self.process.gateway.request_among_jobs, request)
+            return await wait_in_task(self._request_of_lender, request)
         return await self.process.gateway.request_among_jobs(request)
+
+    async def _request_of_lender(self, request: Request) -> Decoded:
+        """Let a query time out, as on a cluster. A job cannot be cancelled while it takes its place
+        back, so it would otherwise wait forever for the connection of a dead process."""
+        with trio.move_on_after(SLOW_SECONDS if isinstance(request, QueryRequest) else math.inf):
+            return await self.process.gateway.request_among_jobs(request)
+        raise NotApplied("the store is unreachable")
 
     def perform_blocking(self, request: Request) -> Decoded:
         return self.wait(partial(self.perform, request))

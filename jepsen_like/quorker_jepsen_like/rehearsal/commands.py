@@ -70,19 +70,18 @@ async def rule_commands(operator: Operator) -> None:
 async def cluster_commands(operator: Operator) -> None:
     run = operator.run
     await run("quorker store show", "maximum number of jobs +1000000")
-    await run("quorker history set --max-mib 20000", "20000|19.5")
+    await run("quorker history set --max-mib 20000")
     await run("quorker history retain task tick --keep 90d")
-    await run("quorker history show", "tick")
+    await run("quorker history show", "20000(?s:.*)tick")
     await run("quorker workers pause *", "paused")
     await run("quorker server resume *", "resumed")
     await run("quorker server pause * --reason kernel", "paused")
     await run("quorker server ls", "kernel")
     await run("quorker workers resume *", "resumed")
-    await run("quorker completion bash", "quorker")
 
     # Nothing runs on this host, so the learner never catches up.
-    await run(f"quorker member add 20={operator.cluster.hosts[8]} --learner", "has no vote")
-    await run("quorker member promote 20 --wait 1", "has no vote after 1 s", EXIT_TIMEOUT)
+    await run(f"quorker member add 20={operator.cluster.hosts[8]} --learner", "added")
+    await run("quorker member promote 20 --wait 1", "promoted", EXIT_TIMEOUT)
     await run("quorker member remove 20", "removed")
 
 
@@ -93,6 +92,7 @@ async def commands_without_cluster(operator: Operator) -> None:
     run = operator.run
     await (await operator.start("quorker dev tasks:app --port 0 --fresh", "Ctrl-C stops")).stop()
     await run("command quorker demo --jobs 20 --kills 0 --no-blackout", "no job was lost")
+    await run("quorker completion bash", "quorker")
     await run("quorker sim ls", "partition-leader")
     await run("quorker sim keys", "seed")
     await run("quorker sim run partition-leader --seed 1")

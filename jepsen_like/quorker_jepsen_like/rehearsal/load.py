@@ -11,10 +11,13 @@ import trio
 
 from quorker.application import App
 from quorker.demo.ledger import Execution
-from quorker.demo.verdict import JobRecord
+from quorker.demo.story import read_jobs
+from quorker.demo.verdict import JobRecord, is_stuck
 from quorker_core.errors import NotApplied, Rejected, Unknown
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_jepsen_like.rehearsal.shell import eventually
+from quorker_jepsen_like.waiting import NotReached
+from quorker_transport.connection import Connection
 
 PAUSE_SECONDS: Final = 0.3
 
@@ -56,6 +59,19 @@ class Load:
         first = len(self.acknowledged)
         yield
         self.forfeited.update(self.acknowledged[first:])
+
+
+async def read_ended(connection: Connection, ids: Sequence[str]) -> dict[str, JobRecord | None]:
+    """Return the records of these jobs when all have ended, or when waiting seems useless."""
+    records = await read_jobs(connection, ids)
+
+    async def have_ended() -> bool:
+        records.update(await read_jobs(connection, [each for each in ids if is_stuck(records[each])]))
+        return not any(map(is_stuck, records.values()))
+
+    with suppress(NotReached):
+        await eventually(have_ended, "all jobs have ended")
+    return records
 
 
 def has_run(record: JobRecord | None, finished: Mapping[str, Sequence[Execution]]) -> bool:

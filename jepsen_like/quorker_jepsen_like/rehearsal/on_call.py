@@ -112,7 +112,7 @@ class Operator:
         return PLACEHOLDER.sub(lambda found: shlex.quote(str(values[found[0]])), line)
 
     async def follow(
-        self, start: str, more: str = "", *, says: str = "", code: int = 0, **values: object
+        self, start: str, more: str = "", *, says: str = "", code: int | None = 0, **values: object
     ) -> Ran:
         """Run the printed command that begins with `start`, followed by the arguments in `more`."""
         return await self.run(f"{self.printed(start, **values)} {more}".strip(), says, code)
@@ -123,8 +123,9 @@ class Operator:
 
     # ------------------------------------------------------------------ any commands
 
-    async def run(self, line: str, says: str = "", code: int = 0) -> Ran:
-        """Run a command line. It must exit with `code`, and print a match of the pattern `says`."""
+    async def run(self, line: str, says: str = "", code: int | None = 0) -> Ran:
+        """Run a command line. It must print a match of the pattern `says`, and exit with `code`
+        unless that is None."""
         self.lines.append(line)
 
         async def attempt() -> Ran | None:
@@ -136,7 +137,7 @@ class Operator:
 
         ran = await eventually(attempt, f"`{line}` finds a leader")
         wanted = f"`{line}` should exit with {code} and print {says!r}"
-        is_right = ran.code == code and re.search(says, ran.out + ran.err)
+        is_right = code in (ran.code, None) and re.search(says, ran.out + ran.err)
         self.check(is_right, f"{wanted}, but exits with {ran.code}:\n{ran.out[:1000]}{ran.err}")
         return ran
 

@@ -325,7 +325,8 @@ async def rotate_credentials(operator: Operator) -> None:
 
 @procedure("operations.md#how-much-ram-a-member-needs", short=True)
 async def lower_memory_limit(operator: Operator) -> None:
-    await operator.follow("quorker store set", "1000", says="1000 MiB")
+    await operator.follow("quorker store set", "1000")
+    await operator.run("quorker store show", "1000 MiB")
     await operator.run("quorker store set --max-mib 1536")
 
 

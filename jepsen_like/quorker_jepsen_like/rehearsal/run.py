@@ -22,13 +22,12 @@ from typing import Final
 import trio
 
 from quorker.demo.ledger import Execution, read_ledger
-from quorker.demo.story import read_jobs
 from quorker.demo.verdict import RunVerdict, completions, counted
 from quorker_jepsen_like.rehearsal import aging
 from quorker_jepsen_like.rehearsal.cluster import SecuredCluster
 from quorker_jepsen_like.rehearsal.commands import change_old_jobs
 from quorker_jepsen_like.rehearsal.inventory import PROCEDURES, uncalled
-from quorker_jepsen_like.rehearsal.load import has_run
+from quorker_jepsen_like.rehearsal.load import has_run, read_ended
 from quorker_jepsen_like.rehearsal.manual import read_manual
 from quorker_jepsen_like.rehearsal.on_call import Operator, Procedure
 from quorker_jepsen_like.rehearsal.operations import upgrade
@@ -129,8 +128,7 @@ class RehearsalPlan:
         for node in self.cluster.addresses:
             await operator.check_data(node)
         async with self.cluster.connect() as connection:
-            await aging.wait_idle(connection)
-            records = await read_jobs(connection, load.acknowledged)
+            records = await read_ended(connection, load.acknowledged)
         finished: defaultdict[str, list[Execution]] = defaultdict(list)
         for run in read_ledger(self.cluster.ledger):
             finished[run.job_id] += [run] * (run.ending == "finished")

@@ -11,7 +11,9 @@ from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
 async def look_at_health(operator: Operator) -> None:
     await operator.follow("quorker status", says="3 vote")
     await operator.follow("quorker doctor", says="member 3")
-    await operator.follow("quorker doctor --data", says="fsync", DIRECTORY=operator.cluster.data_path(1))
+    # The exit code depends on the speed of this machine's disk.
+    data = operator.cluster.data_path(1)
+    await operator.follow("quorker doctor --data", says="fsync", code=None, DIRECTORY=data)
     await operator.follow("quorker history forget-gaps")
 
 

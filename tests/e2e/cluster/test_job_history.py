@@ -340,3 +340,24 @@ async def test_new_member_reports_its_gap_before_anything_else_has_read_its_hist
             monkeypatch.setattr(HistoryService, name, idle)
         new = await add_member(cluster, 2, tmp_path)
         assert "history_gap" in [each["code"] for each in (await new.query("findings", {})).value]
+
+
+async def test_forgetting_gaps_does_not_keep_later_members_from_copying_the_history(tmp_path):
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        ids = await fill(cluster)
+        await cluster[1].submit(c.ConfigureHistory(forget_gaps=True))
+        new = await add_member(cluster, 2, tmp_path)
+        await wait_until(lambda: not new.job_history.gaps, "the history is copied")
+        assert (await new.query("history_status", {})).value["jobs"] == len(ids)
+
+
+async def test_forgotten_gap_ends_when_the_other_members_lack_the_jobs_too(tmp_path):
+    async with local_cluster(tmp_path, 1, keep_entries=0) as cluster:
+        await fill(cluster)
+        await cluster.stop(1)
+        (cluster.configs[1].data_dir / "history/jobs.sqlite").write_bytes(b"damage" * 1000)
+        await cluster.start(1)
+        await (await cluster.wait_leader()).submit(c.ConfigureHistory(forget_gaps=True))
+        await add_member(cluster, 2, tmp_path)
+        await wait_until(lambda: not any(each.job_history.gaps for each in cluster.nodes), "both have asked")
+        assert not any(each.job_history.archive.covered for each in cluster.nodes)

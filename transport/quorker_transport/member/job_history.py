@@ -77,12 +77,13 @@ class HistoryDownload:
         self,
         archive: Archive,
         state: HistoryState,
+        given_up: int,
         perform: Callable[[Callable[[Archive], Copy]], Awaitable[Copy]],
     ) -> None:
         self._archive = archive
         self._perform = perform
         self._copy = HistoryCopy(state.last, state.unwanted)
-        self._first_answer = pack((state.forgotten + 1, state.last + 1))
+        self._first_answer = pack((given_up + 1, state.last + 1))
         archive.watchers += (self._copy.watch,)
 
     async def next_answer(self) -> bytes:
@@ -122,6 +123,8 @@ class HistoryService:
         self._in_use = threading.Lock()
         # Each waiting task's event, and the condition that it waits for.
         self._sleepers: dict[trio.Event, Callable[[], object]] = {}
+        # For each other member, the record number up to which it has given all that it had.
+        self._searched: dict[int, int] = {}
         self._has_looked = self._is_closed = self._has_logged_bug = self._is_damaged = False
 
     @property
@@ -133,8 +136,20 @@ class HistoryService:
         return bool(self._first_gaps(1))
 
     def _first_gaps(self, limit: int | None, after: int = 0) -> Ranges:
+        return self.archive.gaps(max(self._given_up, after), self._replica.store.history.last, limit)
+
+    @property
+    def _given_up(self) -> int:
+        """Return the record number up to which missing records are not gaps.
+
+        `forget-gaps` stores only the newest number, not which records were lost. So a member first
+        asks each connected member once, or a new member would never copy the older records.
+        """
         state = self._replica.store.history
-        return self.archive.gaps(max(state.forgotten, after), state.last, limit)
+        if state.forgotten <= state.unwanted:
+            return state.forgotten
+        searched = [max(self._searched.get(peer, 0), state.unwanted) for peer in self._peers()]
+        return min([state.forgotten, *searched])
 
     def findings(self) -> Iterator[Finding]:
         if self._has_looked and (missing := count_of(self.gaps)):
@@ -169,6 +184,7 @@ class HistoryService:
                 raise HistoryUnavailable("the member has stopped")
             result = self.archive.perform(work, as_of, deleted)
         except HistoryDamaged as damage:
+            self._searched.clear()
             self._log_damage(damage)
             raise
         else:
@@ -195,7 +211,7 @@ class HistoryService:
 
     def download(self) -> HistoryDownload:
         """Begin a copy of the history that matches the store as it is now."""
-        return HistoryDownload(self.archive, self._replica.store.history, self._perform)
+        return HistoryDownload(self.archive, self._replica.store.history, self._given_up, self._perform)
 
     # ------------------------------------------------------------------ queries
 
@@ -423,19 +439,21 @@ class HistoryService:
             await self._sleep_until(
                 lambda: self._has_looked and self._replica.has_space and self._has_gaps and self._peers()
             )
-            for address in self._peers().values():
-                await self._fill_from(address)
+            for peer, address in self._peers().items():
+                await self._fill_from(peer, address)
             if self._has_gaps:
                 await trio.sleep(REPAIR_SECONDS)
             else:
                 log.info("the history of node %s has no gaps any more", self._config.node_id)
 
-    async def _fill_from(self, address: str) -> None:
+    async def _fill_from(self, peer: int, address: str) -> None:
         if not self._has_gaps:
             return
+        last = self._replica.store.history.last
         try:
             async with self._connect(address) as source:
                 await self._copy_gaps(source)
+            self._searched[peer] = last
         except Exception as error:  # noqa: BLE001  # no failure of the history may stop the member
             self.archive.trouble = f"copying from {address} failed: {error}"
 

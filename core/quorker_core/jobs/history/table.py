@@ -28,7 +28,7 @@ class HistoryState(Table):
         self.memory_jobs = MEMORY_JOBS
         self.max_bytes = MAX_BYTES  # 0 turns the history off
         self.last = 0  # the number of the newest record
-        self.forgotten = 0  # members do not look for missing records up to this number
+        self.forgotten = 0  # missing records up to this number are lost if no member has them
         self.deleted = 0  # the records up to this number were deleted with the whole history
         self.is_paused = False  # finished jobs stay in memory, unless a full store evicts them
         self.cursor = 0  # the `order` of the last job that was considered for moving

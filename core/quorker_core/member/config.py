@@ -33,6 +33,8 @@ class ReplicaConfig:
     full_disk_retry_ms: int = 500
     # Bytes of applied entries kept in memory (recordings made by 0.1.0 lack this field).
     keep_bytes: int = 1 << 62
+    # See `entry_work.py` (recordings made by 0.4.0 and earlier lack this field).
+    entry_work_max: int = 1 << 62
 
     @property
     def leader_silent_ms(self) -> int:

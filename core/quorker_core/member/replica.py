@@ -377,7 +377,7 @@ class Replica:
     def _take_batch(self) -> list[PendingGroup]:
         """Take as many waiting commands as fit into one entry. If a group has too much work, its
         other commands stay first in the queue."""
-        groups, size, room = self._groups, 0, entry_work.ENTRY_WORK_MAX
+        groups, size, room = self._groups, 0, self.config.entry_work_max
         if self._groups_bytes <= entry_work.FEW_COMMANDS_BYTES and len(groups) == 1:
             self._groups_bytes = 0
             return [groups.pop()]
@@ -526,7 +526,7 @@ class Replica:
         if not self.waits_to_apply:
             return False
         store, last, count, size, work = self.store, 0, 0, 0, 0
-        while self._postponed and work <= entry_work.ENTRY_WORK_MAX // 2:
+        while self._postponed and work <= self.config.entry_work_max // 2:
             entry, order = self._postponed.popleft(), store.order
             batch, last, count = batch_in(entry), entry.index, count + 1
             if batch:

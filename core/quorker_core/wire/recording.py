@@ -86,8 +86,8 @@ def _other_than_none(wanted: object) -> object:
     return only
 
 
-# Version 0.1.0 did not record these fields. Their defaults match its behavior.
-_LATER_FIELDS: Final = frozenset({"keep_bytes", "lazy_commit"})
+# Earlier versions did not record these fields. Their defaults match the behavior of those versions.
+_LATER_FIELDS: Final = frozenset({"entry_work_max", "keep_bytes", "lazy_commit"})
 
 
 def _record(wanted: Any, plain: Decoded) -> Any:

@@ -16,6 +16,7 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.store import JobStore
+from quorker_core.member import entry_work
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
 from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged
@@ -199,6 +200,7 @@ class MemberNode(MemberHost):
             pending_bytes_max=(MachineKnobs() if self.world.calm else machine).pending_bytes,
             keep_entries=machine.keep_entries,
             keep_bytes=machine.keep_bytes or NEVER,
+            entry_work_max=entry_work.ENTRY_WORK_MAX,
             maintenance_interval_ms=MAINTENANCE_MS,
             claim_every_entries=CLAIM_EVERY,
         )

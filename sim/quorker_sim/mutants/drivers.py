@@ -52,7 +52,7 @@ from quorker_sim.mutants.mutant import (
 from quorker_sim.mutants.raft import OFFERED_BEHIND_A_SNAPSHOT
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.network.links import LinkConnection, Network
-from quorker_sim.oracles.prompt.members import ANSWERS
+from quorker_sim.oracles.prompt.members import ANSWERS as AT_ONCE
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import Callback
 
@@ -86,8 +86,10 @@ def _acknowledge_renewals(_: MemberNode, connection: SimConnection, data: bytes)
             connection.to_client(connection.client.on_reply, group.session, seq, OK)
 
 
-def _without_rest(take: Callable[..., GroupPart], *given: Argument, is_first: bool) -> GroupPart:
-    return take(*given, is_first=is_first)._replace(rest=b"")
+def _without_rest(
+    take: Callable[..., GroupPart], store: Argument, group: bytes, room: int, **named: bool
+) -> GroupPart:
+    return take(store, group, room, **named)._replace(rest=b"")
 
 
 def _maintain_each_second(upkeep: Original, replica: Replica) -> object:
@@ -194,9 +196,9 @@ REPLICA: Final = (
     bug("bytes-leave-the-queue-uncounted", "Refused commands stay counted, until there is no room any more.",
         keeping(Replica, "_propose", "_groups_bytes"), oracles=TOO_MUCH, budget=40, case=cases.overloaded),
     bug("entries-have-any-work", "A leader puts all waiting commands into one entry, however many jobs they make.",
-        instead(entry_work, "work_of", always(0)), oracles=(ANSWERS,), case=cases.small_entries),
+        instead(entry_work, "work_of", always(0)), oracles=(AT_ONCE,), case=cases.small_entries),
     bug("split-groups-lose-their-rest", "A leader drops the commands of a group that did not fit into an entry.",
-        around(entry_work, "take_commands", _without_rest), oracles=(ANSWERS,), case=cases.small_entries),
+        around(entry_work, "take_commands", _without_rest), oracles=(AT_ONCE,), case=cases.small_entries),
     bug("logs-are-kept-for-the-slowest", "The log is kept for a lagging follower, however long it lags.",
         before(Replica, "snapshot_saved", lambda replica, _: replica.snapshots._saved.extendleft([0] * 5)),
         oracles=TOO_MUCH, budget=150, case=cases.lagging,

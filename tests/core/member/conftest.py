@@ -12,6 +12,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
+from quorker_core.member.entry_work import ENTRY_WORK_MAX
 from quorker_core.member.member import (
     ClientMessage,
     Member,
@@ -166,7 +167,7 @@ def start_of(*voters: int) -> DurableState:
 
 def config_of(node: int, **changes: Any) -> ReplicaConfig:
     raft = RaftConfig(node, election_timeout=ELECTION_MS, heartbeat_interval=100, seed=node)
-    return ReplicaConfig(raft, **changes)
+    return ReplicaConfig(raft, entry_work_max=ENTRY_WORK_MAX, **changes)
 
 
 @pytest.fixture

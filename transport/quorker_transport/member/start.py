@@ -24,6 +24,7 @@ from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, MemberRemoved, OperationError, QuorkerError, StorageFailed
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.store import JobStore
+from quorker_core.member import entry_work
 from quorker_core.member.changes import table_in
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.member.founding import committed_identity
@@ -280,6 +281,7 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         snapshot_after_entries=after_entries,
         keep_entries=config.keep_entries,
         keep_bytes=KEEP_BYTES,
+        entry_work_max=entry_work.ENTRY_WORK_MAX,
     )
 
 

@@ -187,18 +187,18 @@ async def test_waits_and_reads_beyond_the_limit_of_a_connection_are_queued(tmp_p
 
 
 @pytest.mark.slow
-async def test_waits_that_take_the_places_of_cancelled_waits_do_not_fail(tmp_path):
-    async with member_and_client(tmp_path) as (member, client), trio.open_nursery() as later:
-        (job_id,) = await enqueue(client)
-        async with trio.open_nursery() as first:
-            for _ in range(WAITS_MAX):
-                first.start_soon(client.wait_finished, job_id, 300)
-            await wait_until(lambda: member.driver.waiting == WAITS_MAX, "the member has the first waits")
-            first.cancel_scope.cancel()
-        for _ in range(WAITS_MAX):
-            later.start_soon(client.wait_finished, job_id, 300)
-        await trio.testing.wait_all_tasks_blocked()
-        await client.submit(c.DeleteJob(job_id))
+async def test_request_that_a_member_has_no_place_for_is_repeated(tmp_path, monkeypatch):
+    """A member counts a cancelled request a moment longer than the client does."""
+
+    async def read():
+        answers.append(await client.query("clock", {}))
+
+    answers = []
+    monkeypatch.setattr("quorker_transport.member.request_handler.UNANSWERED_MAX", 1)
+    async with member_and_client(tmp_path) as (_, client), trio.open_nursery() as nursery:
+        for _ in range(3):
+            nursery.start_soon(read)
+    assert len(answers) == 3
 
 
 @reaches("Keys in one read of the storage API", VALUES_PER_COMMAND_MAX)

@@ -47,6 +47,8 @@ def annotations_of(owner: Any) -> Annotations:
 def resolved(hint: Any) -> Annotation:
     """Return the type that a `type` alias, a `NewType` or a qualifier such as `NotRequired` stands
     for. Only the outermost type is resolved, because an alias may contain itself."""
+    if inspect.isclass(hint):
+        return hint
     for _ in range(_ALIASES_MAX):
         origin = get_origin(hint)
         head = origin or hint

@@ -83,7 +83,9 @@ def _record_with_details(value: UserValue, given: Decoded, wanted: Annotation) -
     if not issubclass(kind, tuple(declared)):
         return given  # The receiver converts the value to the annotated type.
     own, is_marked = declared.get(kind, kind), given.__class__ is Marked
-    mark, data = (given.mark, given.data) if is_marked else (Mark(class_names(kind, declared)), given)
+    mark, data = (
+        (given.mark, given.data) if is_marked else (Mark(class_names(kind, declared), is_shared=True), given)
+    )
     hints = {each.name: each.hint for each in fields_of(own)}
     fields = {
         name: with_details(getattr(value, name), each, hints[name]) for name, each in mark.fields.items()
@@ -98,6 +100,7 @@ def _record_with_details(value: UserValue, given: Decoded, wanted: Annotation) -
         data = dict(data) if data.__class__ is dict else list(data)
         for field, place in places:
             data[place] = with_details(getattr(value, field.name, None), data[place], field.hint)
+    mark = mark._replace(is_shared=mark.is_shared and not fields)
     others = [each.__qualname__ for each in declared if not issubclass(kind, each)]
     if not (is_marked or has_room_for_mark(data) or (data == {} and others and _ignores_other_keys(kind))):
         return data

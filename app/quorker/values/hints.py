@@ -33,8 +33,10 @@ def is_object(leaf: Annotation) -> bool:
     """Return whether this is a class whose values are converted to primitive data and back."""
     if not inspect.isclass(leaf):
         return False
+    if is_record(leaf):
+        return True
     values = (*_VALUES, *[getattr(sys.modules.get(module), name, ()) for module, name in _IMPORTED_VALUES])
-    return is_record(leaf) or issubclass(leaf, values)
+    return issubclass(leaf, values)
 
 
 def is_record(kind: Annotation) -> bool:
@@ -99,6 +101,8 @@ def members(wanted: Any) -> list[Annotation]:
 def object_classes(wanted: Annotation) -> dict[type, Annotation]:
     """Return the types of a union that need conversion, such as dataclasses, as a dict from class
     to annotation. Sets are left out."""
+    if inspect.isclass(wanted) and is_record(wanted):
+        return {wanted: wanted}
     kinds = [(split(each)[0], each) for each in members(wanted)]
     return {kind: each for kind, each in kinds if is_object(kind) and kind not in (set, frozenset)}
 

@@ -19,6 +19,7 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from itertools import groupby
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -55,6 +56,8 @@ class Mark(NamedTuple):
     """Whether the class refuses its own data, so that the receiver must set the fields itself."""
     is_loose: bool = False
     """Whether the receiver may make an object of an unrelated class of the data."""
+    is_shared: bool = False
+    """Whether 0.4.0 needs no mark here, so that the same mark on an earlier list item will do."""
 
 
 _DETAILS: Final[Mapping[str, Callable[[Decoded], Decoded]]] = {
@@ -70,6 +73,7 @@ class Marked(dict[Decoded, Decoded]):
 
     mark: Mark
     data: Decoded
+    repeats = 0  # how many of the following list items have the same mark, as it was stored
 
 
 class Zoned(str):
@@ -151,17 +155,39 @@ def without_extras(data: Decoded) -> Decoded:
 
 def storable(data: Decoded) -> Decoded:
     """Return the data for msgpack to encode, with each mark and zone in its hidden place."""
-    return replaced(data, lambda each: _stored_map(each) if each.__class__ is Marked else _stored_text(each))
+    kind = data.__class__
+    if kind is Marked or kind is Zoned:
+        return _stored_map(data) if kind is Marked else _stored_text(data)
+    if kind is dict:
+        return {key: storable(each) for key, each in data.items()}
+    return _stored_list(data) if kind is list or kind is tuple else data
 
 
-def _stored_map(marked: Marked) -> dict[Decoded, Decoded]:
+def _stored_list(items: Sequence[Decoded]) -> list[Decoded]:
+    """Of several objects in a row that have the same mark, only the first stores it."""
+    stored: list[Decoded] = []
+    for mark, group in groupby(items, _shared_mark):
+        first, *rest = group
+        if mark is None:
+            stored += map(storable, (first, *rest))
+        else:
+            stored += [_stored_map(first, len(rest)), *[storable(each.data) for each in rest]]
+    return stored
+
+
+def _shared_mark(item: Decoded) -> Mark | None:
+    is_shared = item.__class__ is Marked and item.mark.is_shared and has_room_for_mark(item.data)
+    return item.mark if is_shared and Zoned not in map(type, item.values()) else None
+
+
+def _stored_map(marked: Marked, repeats: int = 0) -> dict[Decoded, Decoded]:
     mark, given = marked.mark, dict(marked) or {_WRAPPED: marked.data}
     zones = {key: each.zone for key, each in given.items() if each.__class__ is Zoned}
     entries = storable(given | {key: str(given[key]) for key in zones})
     details: dict[str, Decoded] = {
         name: kind(value) for name, kind in _DETAILS.items() if (value := getattr(mark, name))
     }
-    details |= {"zones": zones} if zones else {}
+    details |= {name: each for name, each in (("zones", zones), ("repeats", repeats)) if each}
     stored = [_LABEL, list(mark.classes), dict(mark.fields), *([details] if details else [])]
     return {_SecondKey(next(iter(entries))): storable(stored), **entries}
 
@@ -183,7 +209,15 @@ def decoded_item(item: Decoded) -> Decoded:
 
 
 def decoded_list(items: Sequence[Decoded]) -> list[Decoded]:
-    return [*map(decoded_item, items)]
+    decoded = [*map(decoded_item, items)]
+    for position, first in enumerate(items, 1):
+        if first.__class__ is Marked and first.repeats:
+            first.mark, end = first.mark._replace(is_shared=True), position + first.repeats
+            rest = decoded[position:end]
+            decoded[position:end] = [
+                with_mark(each, first.mark) if has_room_for_mark(each) else each for each in rest
+            ]
+    return decoded
 
 
 def decoded_map(pairs: Sequence[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
@@ -196,7 +230,12 @@ def decoded_map(pairs: Sequence[tuple[Decoded, Decoded]]) -> dict[Decoded, Decod
     if stored.get("zones").__class__ is dict:
         entries = {key: with_zone(each, stored["zones"].get(key)) for key, each in entries.items()}
     details = {name: stored[name] for name, kind in _DETAILS.items() if stored.get(name).__class__ is kind}
-    return with_mark(entries.get(_WRAPPED, entries), Mark([*map(str, first[1])] or [""], first[2], **details))
+    marked = with_mark(
+        entries.get(_WRAPPED, entries), Mark([*map(str, first[1])] or [""], first[2], **details)
+    )
+    if stored.get("repeats").__class__ is int:
+        marked.repeats = max(0, stored["repeats"])
+    return marked
 
 
 # ---------------------------------------- classes

@@ -240,11 +240,9 @@ def _is_too_deep(value: object) -> bool:
 def _unpack(data: bytes, what: str) -> Decoded:
     packed = data.data if type(data) is LargeValue else data
     try:
-        if ZONE_LABEL_BYTES in packed:
+        if LABEL_BYTES in packed or ZONE_LABEL_BYTES in packed:
             hooks = {"object_pairs_hook": decoded_map, "list_hook": decoded_list}
             return decoded_item(unpackb(packed, strict_map_key=False, **hooks))
-        if LABEL_BYTES in packed:
-            return unpackb(packed, strict_map_key=False, object_pairs_hook=decoded_map)
         return unpackb(packed, strict_map_key=False)
     except (ValueError, TypeError, UnpackException) as error:
         if reference := reference_in(data):

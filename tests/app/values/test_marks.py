@@ -312,10 +312,16 @@ def test_signal_of_another_class_with_the_same_fields_arrives_with_a_warning(cap
 
 
 def test_value_near_the_size_limit_is_stored_without_its_classes(caplog):
-    orders = [Paid(order) for order in range(100)]
-    packed = packed_result(returning(list[Paid]), orders, 1000)
-    assert typed_result(returning(list[Paid]), decode_result(packed)) == orders
+    orders = [Receipt(Paid(order)) for order in range(20)]
+    packed = packed_result(returning(list[Receipt]), orders, 1000)
+    assert typed_result(returning(list[Receipt]), decode_result(packed)) == orders
     assert "too large to store the classes" in caplog.text
+
+
+def test_objects_of_one_class_in_a_list_share_a_mark():
+    orders = [*map(Paid, range(100)), Refunded(1), Paid(1), Paid(2)]
+    assert stored(orders, list[Paid | Refunded]).count(b":Paid") == 2
+    assert received(orders, list[Paid | Refunded], list[Refunded | Paid]) == orders
 
 
 def test_secret_arrives_but_is_not_shown_and_earlier_releases_do_not_take_its_mask():

@@ -263,6 +263,13 @@ class Archive:
         intact = within(within(available, ((start, stop),)), self.covered)
         return Copy(records, intact) if intact else self.copy(wanted)
 
+    def remove_before(self, number: int) -> bool:
+        """Remove some of the records before this number, and return whether more may be left."""
+        hits = self.database.scan(RecordScan("number", REMOVED_MAX, below=number))
+        if hits:
+            self._write((), [hit.number for hit in hits], self.covered)
+        return len(hits) == REMOVED_MAX
+
     def trim(self, lt: int, max_bytes: int, rules: Mapping[tuple[str, str], RetentionRule]) -> bool:
         """Remove some records that have expired or exceed a limit, the oldest first. Return whether
         more may be left."""

@@ -361,3 +361,23 @@ async def test_forgotten_gap_ends_when_the_other_members_lack_the_jobs_too(tmp_p
         await add_member(cluster, 2, tmp_path)
         await wait_until(lambda: not any(each.job_history.gaps for each in cluster.nodes), "both have asked")
         assert not any(each.job_history.archive.covered for each in cluster.nodes)
+
+
+async def test_member_that_missed_a_trimmed_tombstone_does_not_keep_the_outdated_record(tmp_path):
+    async with local_cluster(tmp_path, keep_entries=0) as cluster:
+        ids, leader = await fill(cluster), cluster[1]
+        await cluster.stop(3)
+        await leader.submit(c.RequeueJob(ids[0]))
+        newer = await leader.submit(c.EnqueueJobs((c.NewJob("task"),) * 300))
+        await leader.submit(c.DeleteJobs(newer))
+        await wait_until(lambda: newer[-1] not in leader.replica.store.jobs, "the newer jobs are on disk")
+        await cluster.wait_equal()
+        for node in cluster.nodes:  # as if their disks were small
+            await node.job_history._perform(lambda archive: archive.trim(0, 20_000, {}))
+            node.replica.request_snapshot()
+        await cluster.wait_compacted()
+        await cluster.start(3)
+        await cluster.wait_equal()
+        await wait_until(lambda: not cluster[3].job_history.gaps, "the history is copied")
+        assert not (await cluster[3].job_history._find_here(ids[:1])).records
+        assert await found(cluster[3], newer[-1:]) == [*newer[-1:]]

@@ -512,11 +512,26 @@ class HistoryService:
         """Copy all missing records that another member has, the oldest first."""
         done = 0
         while wanted := self._first_gaps(GAPS_MAX, after=done):
-            copy = Copy.from_wire((await source.query(COPY_QUERY, {"ranges": wanted})).value)
+            copy = await _copy_from(source, wanted)
+            if copy.covered and not (copy.records and copy.records[0].number == copy.covered[0][0]):
+                await self._follow_trim(source, copy.covered[0][0])
             await self._perform(partial(Archive.store, copy=copy))
             done = (copy.covered or wanted)[-1][1] - 1
             if copy.covered:
                 self.archive.trouble = ""
+
+    async def _follow_trim(self, source: Client, gap: int) -> None:
+        """Remove the records that the source has trimmed, if its size limit has also removed some
+        records of this gap. These may have been tombstones, so any older record may be outdated."""
+        oldest = await _copy_from(source, ((1, self._replica.store.history.last + 1),))
+        if oldest.covered and oldest.covered[0][0] == 1:
+            kept_from = min([oldest.covered[0][1], *(record.number for record in oldest.records)])
+            while kept_from > gap and await self._perform(partial(Archive.remove_before, number=kept_from)):
+                pass
+
+
+async def _copy_from(source: Client, wanted: Ranges) -> Copy:
+    return Copy.from_wire((await source.query(COPY_QUERY, {"ranges": wanted})).value)
 
 
 async def _collect(job_ids: list[str], find: Callable[[list[str]], Awaitable[Found]]) -> list[str]:

@@ -23,7 +23,7 @@ ENTRY_WORK_MAX: Final = JOBS_PER_COMMAND_MAX
 """An entry has at most this much work, unless it has only one command or one short group."""
 FEW_COMMANDS_BYTES: Final = 64  # Such a short group needs no estimate if no other group waits.
 COMMAND_WORK: Final = 2  # for decoding a command, and for storing and sending its reply
-LIST_ITEMS_PER_UNIT: Final = 200  # items of a list that are copied in the time of one unit
+ITEMS_PER_UNIT: Final = 200  # items of a list or table that are visited in the time of one unit
 
 
 class GroupPart(NamedTuple):
@@ -39,13 +39,15 @@ def take_commands(store: JobStore, group: bytes, room: int, *, is_first: bool) -
     """Split a group after the commands whose work fits into `room`. The first group of an entry
     gives at least one command. A malformed group is taken whole, and the store then ignores it."""
     unpacker, work = packing.new_unpacker(max_buffer_size=len(group), strict_map_key=False), 0
+    queues = len(store.queues)  # At their limit, a new name makes the store look for unused ones.
+    scan = queues // ITEMS_PER_UNIT if queues >= store.limits.max_queues else 0
     try:
         unpacker.feed(group)
         _, session_id, acked_below = unpacker.read_array_header(), unpacker.unpack(), unpacker.unpack()
         count, start = unpacker.read_array_header(), unpacker.tell()
         for taken in range(count):
             end = unpacker.tell()
-            more = work_of(store, session_id, unpacker.unpack()[1])
+            more = scan + work_of(store, session_id, unpacker.unpack()[1])
             if work + more > room and (taken or not is_first):
                 first = _group(session_id, acked_below, taken, group[start:end]) if taken else b""
                 return GroupPart(first, work, _group(session_id, acked_below, count - taken, group[end:]))
@@ -94,7 +96,7 @@ def _steps_and_children(store: JobStore, session_id: int, wire: Decoded) -> int:
 
 
 def _items_of_list(store: JobStore, session_id: int, wire: Decoded) -> int:
-    return store.collections.lists.size(wire[1]) // LIST_ITEMS_PER_UNIT
+    return store.collections.lists.size(wire[1]) // ITEMS_PER_UNIT
 
 
 def _inner_command(store: JobStore, session_id: int, wire: Decoded) -> int:

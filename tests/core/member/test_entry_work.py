@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group, encode_group
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import EntryApplied
 from quorker_core.member.entry_work import COMMAND_WORK, ENTRY_WORK_MAX, take_commands, work_of
@@ -72,6 +73,15 @@ def test_estimate_counts_what_a_command_changes_beyond_what_it_lists():
         step: COMMAND_WORK + 70,
     }
     assert {each: work_of(lone.store, worker, c.encode(each)) - COMMAND_WORK for each in expected} == expected
+
+
+def test_store_at_its_limit_of_queues_takes_fewer_commands_in_one_entry():
+    lone = LoneStore(StoreLimits(max_queues=1000), careful=False)
+    group = encode_group(7, 0, [(seq, c.encode(c.EnqueueJobs((JOB,)))) for seq in range(300)])
+    assert not take_commands(lone.store, group, ENTRY_WORK_MAX, is_first=True).rest
+    lone.enqueue(*(c.NewJob("task", queue=f"q{number}") for number in range(1000)))
+    taken = take_commands(lone.store, group, ENTRY_WORK_MAX, is_first=True).taken
+    assert len(decode_group(taken).commands) == 125
 
 
 WIRE = st.recursive(st.none() | st.integers(0, 150) | st.text(max_size=2), st.lists, max_leaves=12)

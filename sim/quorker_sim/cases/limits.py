@@ -204,6 +204,8 @@ def _of_custom_step(step: CustomStep, case: Case) -> Iterator[str]:
 def _of_store(case: Case) -> Iterator[str]:
     if case.store is None and case.moves:
         yield "moves: they need a job store that runs alone; add [store]"
+    if case.store and case.store.model and case.store.small_caps:
+        yield "store.small_caps: the reference model does not know the caps; leave one of the two out"
     for name in OF_CLUSTERS if case.store else ():
         if getattr(case, name):
             yield f"{name}: a run with [store] has no cluster; leave one of the two out"

@@ -18,18 +18,18 @@ from quorker_sim.world.randomness import MILLION, Stream
 COMMANDS: Final = {kind.__name__: kind for _, kind in sorted(c.COMMANDS.items())}
 OTHER_MOVES: Final = {"wait": 24, "deadline": 16, "read": 1, "repeat": 3, "set-clock": 1, "raise-level": 1}
 """Maps the moves that are not commands to their weights."""
-NEVER_OFF: Final = ("EnqueueJobs", "CompleteJob", "FailJob", "wait", "deadline", "read")
-WEIGHTS: Final = {"EnqueueJobs": 16, "WriteStep": 40, "EndRun": 16, "SignalJob": 6, "SetRule": 4}
+NEVER_OFF: Final = ("EnqueueJobs", "CompleteJob", "FailJob", "wait", "deadline", "read", "raise-level")
+WEIGHTS: Final = {"EnqueueJobs": 16, "WriteStep": 40, "EndRun": 16, "SignalJob": 6, "SetRule": 6}
 """Has the weights of the commands that a run needs most often. `_weight` estimates all others."""
 MOVES_PER_WEIGHT: Final = 4
 
 
-def store_case(seed: int, moves_max: int, level: int = 0) -> Case:
-    """Return the case of this seed. Unless `level` is given, half of the seeds begin at an older
-    format level."""
+def store_case(seed: int, moves_max: int) -> Case:
+    """Return the case of this seed. Nearly half of the seeds begin at an older format level."""
     draw = Stream(seed, "store")
-    drawn = draw.choice((NEWEST, draw.choice([*LEVELS])))
-    knobs = StoreKnobs(level or drawn, model=draw.chance(450_000))
+    level = draw.choice((NEWEST, draw.choice([*LEVELS])))
+    has_model = draw.chance(400_000)
+    knobs = StoreKnobs(level, has_model, small_caps=not has_model and draw.chance(400_000))
     placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name))
     moves = tuple(Move(name, number) for _, name, number in placed[:moves_max])
     return Case(seed, voters=1, sizes=small_sizes(seed), store=knobs, moves=moves)

@@ -28,6 +28,7 @@ class Field(NamedTuple):
     types: tuple[TypeHint, ...]
     nested: type | None
     default: object
+    may_be_none: bool
 
     @property
     def is_required(self) -> bool:
@@ -55,7 +56,8 @@ def _read_fields(record_type: TypeHint) -> tuple[Field, ...]:
     for name, default in defaults.items():
         types = alternatives(hints[name])
         nested = next((each for each in types if hasattr(each, "_fields") and default is not MISSING), None)
-        found.append(Field(name, tuple(each for each in types if each is not nested), nested, default))
+        others = tuple(each for each in types if each is not nested)
+        found.append(Field(name, others, nested, default, NoneType in get_args(hints[name])))
     return tuple(found)
 
 

@@ -107,7 +107,7 @@ class ModelCollections:
         return new
 
     def _add_range(self, op: c.AddRangeToSet) -> int:
-        values = self.sets.setdefault(op.key, {})
+        values = self.sets.setdefault(op.key, {}) if op.values else {}
         new = len(set(op.values) - set(values))
         values.update(dict.fromkeys(op.values, 0.0))
         return new

@@ -37,6 +37,23 @@ def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
     raise Violation(EXPIRES, f"maintenance is still due after {ENTRIES_MAX} entries without clients")
 
 
+def check_nothing_is_overdue(store: JobStore, model: ReferenceModel) -> None:
+    """Check that the store asks for maintenance if the time of a record in the model is over."""
+    if store.due(store.lt, store.wt):
+        return
+    state, held = model.state, all_held(model.state)
+    ends = [
+        *((job.expires, job.id) for job in state.jobs.values() if job.id not in held),
+        *((job.due_wt and state.lt + job.due_wt - state.wt, job.id) for job in state.jobs.values()),
+        *((session.expires, f"session {session.id}") for session in state.sessions.values()),
+        *((lock.expires, f"lock {name}") for name, lock in state.locks.items()),
+        *((expires, f"unique key {key}") for key, (_, expires) in state.unique.items()),
+        *((expires, f"{key} in {kind}") for (kind, key), expires in model.collections.expiries.items()),
+    ]
+    if overdue := [name for end_lt, name in ends if end_lt and end_lt <= state.lt]:
+        raise Violation(EXPIRES, f"at {state.index}, no maintenance is due for {overdue[0]}")
+
+
 def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
     index, lt, wt = store.applied_index + 1, store.lt + after_ms, store.wt + after_ms
     commands = store.due(lt, wt, has_space=False)

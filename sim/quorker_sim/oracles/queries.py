@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from zlib import crc32
 
 from quorker_core.jobs.batches.table import JobBatch
-from quorker_core.jobs.commands.new_job import StartOptions
+from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, StartOptions
 from quorker_core.jobs.commands.wire_form import to_wire
 from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
@@ -112,6 +112,7 @@ class Survey:
         if model is not None and model.state.index == self._store.applied_index:
             self._queue(model.state, self._draw.choice(QUEUES))
             self._limit_keys(model.state)
+            self._order_of_changes(model.state)
             self._collections(model.collections, self._draw.choice(("one", "two")))
 
     def _some(self, items: Iterable[T], count: int = 1) -> list[T]:
@@ -300,6 +301,7 @@ class Survey:
             (_changed_wt(each) // 100 * 100, each.spec.task, each.spec.queue)
             for each in reversed(self._by_change)
             if each.state == state and each.order > above and _changed_wt(each) >= since_wt
+            if each.spec.task != PLACEHOLDER_TASK
         )
         expected = Having(counts=[(*key, count) for key, count in counts.items()], next=None)
         self._expect("activity", expected, state=state, step_ms=100, above=above, since_wt=since_wt)
@@ -442,6 +444,12 @@ class Survey:
             for name in sorted(store.queues)
         ]
         self._expect_page("queues", rows)
+
+    def _order_of_changes(self, state: ModelState) -> None:
+        for name in self._some(sorted({job.state for job in self._jobs} - {""})):
+            there = sorted((job.entered, job.id) for job in state.jobs.values() if job.state == name)
+            rows = [Having(id=job_id) for _, job_id in there]
+            self._expect("jobs_by_state", Having(rows=rows), state=name, newest_first=False, count=len(rows))
 
     def _limit_keys(self, state: ModelState) -> None:
         queued = [job_id for entries in state.queues.values() for _, _, job_id in entries]

@@ -20,12 +20,11 @@ from quorker_core.jobs.steps.commands import ENCLOSABLE, KEEPS_CHILDREN, StepKin
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.replay import UNDO
-from quorker_sim.cases.case import QUEUES
 from quorker_sim.cases.data import TypeHint
 from quorker_sim.clients.declarations import Field, build, fields_of, options_of
 from quorker_sim.clients.drawn_requests import completed, is_well_formed, with_own_key
 from quorker_sim.clients.drawn_values import DURABLE
-from quorker_sim.store.values import DURATIONS_MS, KEYS, NAMES, StateValues
+from quorker_sim.store.values import DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues
 from quorker_sim.world.randomness import Stream
 
 RecordT = TypeVar("RecordT")
@@ -89,6 +88,8 @@ class DrawnCommands(StateValues):
             if (lease.token in store.leases.fetched) == wants[0]
             if (lease.job_id in store.steps) == wants[1] or self.draw.chance(200_000)
         ]
+        if kind is c.LendPlace:
+            leases = [lease for lease in leases if lease.tenant or lease.limit_key] or leases[:1]
         if leases:
             self.lease = self.draw.choice(leases)
             self.job_id = self.lease.job_id
@@ -114,6 +115,8 @@ class DrawnCommands(StateValues):
         return self.draw.chance(self._chances_ppm[record_type, option] >> self._failures // 2)
 
     def _field(self, record_type: type, field: Field) -> object:
+        if field.is_required and field.may_be_none and self.draw.chance(250_000):
+            return None
         return self.of(record_type.__name__, field.name, self.draw.choice(field.types), field.default)
 
     def _job(self) -> c.NewJob:
@@ -129,7 +132,7 @@ class DrawnCommands(StateValues):
                 job = job._replace(start=with_own_key(job.start))
         if self._previous and draw.chance(100_000):
             job = job._replace(parent_id="#0")
-        self._previous = job._replace(args=b"%d" % self.number())
+        self._previous = job._replace(args=self.unique_bytes())
         return self._previous
 
     # ------------------------------------------------------------------ dependent fields
@@ -145,10 +148,12 @@ class DrawnCommands(StateValues):
                 name = draw.choice(("cron", "every_ms"))
                 value = self.of("", name, str)
                 return replace(command, **{"cron": "", "every_ms": 0, name: value})
-            case c.SetRule() if self.has_model or not self.is_rare():
+            case c.SetRule() if self.has_model or draw.below(5):
                 return self._rule(command)
-            case c.SetRangeInHash() if draw.chance(300_000):
-                return self.least_retention()
+            case c.SetRangeInHash() if draw.chance(600_000):
+                return self.special_hash()
+            case c.AdvanceRecurring() if self.store.recurring:
+                return c.AdvanceRecurring(tuple(map(self._schedule_step, command.steps)))
             case c.WriteStep():
                 return self._step(command)
             case c.EndRun() if not self.is_rare():
@@ -159,9 +164,9 @@ class DrawnCommands(StateValues):
     def _subscription(self, command: c.Subscribe) -> c.Subscribe:
         """Let most workers serve all queues, so that most jobs can run."""
         draw = self.draw
-        queues = tuple(draw.sample(QUEUES, draw.choice((1, 2, 2, 2))))
+        queues = tuple(draw.sample(QUEUES, draw.choice((1, 2, 3, 3, 3))))
         if not self.is_rare():
-            weights, slots = ((each * 2)[: len(queues)] for each in (command.weights, command.slots_by_queue))
+            weights, slots = ((each * 3)[: len(queues)] for each in (command.weights, command.slots_by_queue))
             command = replace(command, weights=weights, slots_by_queue=slots)
         is_durable = self._durable_ppm and self.store.level >= c.WriteStep.LEVEL and not self.is_rare()
         durable = ((DURABLE, draw.choice((1, 2, 2))),) if is_durable else ()
@@ -172,6 +177,14 @@ class DrawnCommands(StateValues):
         settings = {name: getattr(command, name) for name in SETTINGS[command.kind]}
         is_reset = command.reset and self.draw.chance(400_000)
         return c.SetRule(command.kind, self.draw.choice(names), reset=is_reset, **settings)
+
+    def _schedule_step(self, step: c.ScheduleStep) -> c.ScheduleStep:
+        """Return a step that is meant for the current plan of a schedule, as a leader with another
+        clock or other time zones could send it."""
+        plan = self.draw.choice([*self.store.recurring.values()])
+        first_wt = max(0, plan.next_wt)
+        slots = tuple(first_wt + self.draw.choice((0, 0, *DURATIONS_MS)) for _ in step.slots[1:])
+        return c.ScheduleStep(plan.id, plan.revision, first_wt, slots, self.draw.choice((0, step.next_wt)))
 
     def _step(self, command: c.WriteStep) -> c.WriteStep:
         """Return the command with a record that a worker could write next, or rarely with any

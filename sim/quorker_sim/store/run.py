@@ -10,6 +10,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_entry, decode_group
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, BadCommand
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.sizes import resized
@@ -18,12 +19,16 @@ from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import CLOCK_ERROR_MS
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.expiry import expire_all
+from quorker_sim.oracles.expiry import check_nothing_is_overdue, expire_all
 from quorker_sim.oracles.general.changes import WatchedStore
 from quorker_sim.oracles.general.checks import GeneralChecks
+from quorker_sim.oracles.general.copies import copy_miscounts
 from quorker_sim.oracles.queries import Survey
 from quorker_sim.oracles.schedules import ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
+from quorker_sim.store.caps import OF_RULES, lowered
+from quorker_sim.store.mistakes import check_spoiled_entries, check_spoiled_snapshot
+from quorker_sim.store.reads import check_drawn_queries
 from quorker_sim.store.traffic import LogItem, Raise, Traffic
 from quorker_sim.stories.story import LOG, EventKind
 from quorker_sim.stories.trace import Trace, What
@@ -42,7 +47,8 @@ class StoreRun:
 
     def run(self) -> None:
         """Make all moves, and then let everything expire. Raises `Violation`."""
-        with resized(self.case.sizes):
+        caps = OF_RULES if self.case.store and self.case.store.small_caps else ()
+        with resized(self.case.sizes), lowered(caps, Stream(self.case.seed, "caps")):
             self._begin()
             for move in self.case.moves:
                 self._apply_all(self.traffic.play(move))
@@ -99,6 +105,7 @@ class StoreRun:
         if self._model is not None:
             self._model.on_entry(store.applied_index, batch, outcome)
             self._model.compare_touched(store)
+            check_nothing_is_overdue(store, self._model)
             self._check_schedules(batch, outcome)
         check_deadline(store)
         for job in map(store.jobs.get, outcome.finished):
@@ -122,6 +129,12 @@ class StoreRun:
         survey = Survey(self.store, draw)
         survey.check(self._model)
         self.trace.record(self.store.lt, What.CLIENT, 1, survey.checksum)
+        content = b"".join(self.store.snapshot().chunks())
+        loaded = JobStore.restore([content])
+        copy_miscounts(self.store, loaded)
+        check_drawn_queries(self.store, loaded, self.traffic.drawn)
+        check_spoiled_entries(loaded, draw)
+        check_spoiled_snapshot(content, draw)
 
     def _finish(self) -> None:
         self._tell(LOG, EventKind.PHASE, "all jobs are deleted or expire")

@@ -11,6 +11,7 @@ from quorker_core.history.recalls import Recall
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
@@ -18,6 +19,7 @@ from quorker_sim.cases.case import Case, Move
 from quorker_sim.cases.store_moves import COMMANDS
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.store.mistakes import spoiled
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -38,6 +40,8 @@ FROM_MEMBERS: Final = (
 WAITS_MS: Final = (1, 5, 20, 20, 50, 100, 100, 400, 1_500)
 NEAR_MS: Final = 5_000  # Time rarely jumps to a later deadline, because nearly everything ends there.
 CLOCK_STEPS_MS: Final = (-5_000, -2_000, -500, 3_000)
+# Some runs begin two seconds before the clocks of Europe go forward or back.
+BEGINNINGS_WT: Final = (EPOCH_MS, EPOCH_MS, 1_711_846_798_000, 1_729_990_798_000)
 REPEATED: Final = 6  # `repeat` sends one of this many newest groups of commands again.
 
 
@@ -49,7 +53,7 @@ class Traffic:
         assert case.store is not None
         self.lt = 0
         self.drawn = DrawnCommands(store, case.seed, has_model=case.store.model)
-        self.drawn.wt = EPOCH_MS
+        self.drawn.wt = self.drawn.draw.choice(BEGINNINGS_WT)
         self._store, self._seed = store, case.seed
         self._is_known = ReferenceModel().replays if case.store.model else None
         if case.store.model:  # The reference model has no history.
@@ -58,6 +62,7 @@ class Traffic:
         self._workers = draw.choice((1, 2, 2, 3))
         self._punctual_ppm = draw.choice((300_000, 800_000, MILLION))
         self._joins_ppm = draw.choice((0, 300_000, 600_000))
+        self._errors_ppm = draw.choice((0, 30_000, 150_000))
         self._groups: list[bytes] = []  # of the next entry
         self._sent: list[bytes] = []
         self._sequences: Counter[int] = Counter()
@@ -83,7 +88,7 @@ class Traffic:
             yield from self._pass(0)
         elif move.name == "repeat":
             self._groups += draw.sample(self._sent[-REPEATED:], 1)
-        elif move.name == "raise-level" and self._store.level < NEWEST and draw.chance(500_000):
+        elif move.name == "raise-level" and self._store.level < NEWEST and draw.chance(400_000):
             yield self._raise(
                 self._store, draw.choice((self._store.level + 1, self._store.level + 1, NEWEST))
             )
@@ -109,8 +114,9 @@ class Traffic:
                 del disk[replaced.job_id]
         for deferred in outcome.deferred:
             recall = Recall(self._store, deferred)
-            found = Found([disk[job_id] for job_id in recall.job_ids if job_id in disk], True)
-            self._add(0, c.encode(recall.command([found])))
+            found = Found([disk[job_id] for job_id in recall.job_ids if job_id in disk], not self._errs())
+            wire = c.encode(recall.command([found]))
+            self._groups.append(encode_group(0, 0, [(0, wire)] * self.drawn.draw.choice((1, 1, 2))))
 
     # ------------------------------------------------------------------ clients
 
@@ -134,15 +140,21 @@ class Traffic:
             return
         if (command := drawn.command(kind)) is None:
             return
-        if not session_id and not issubclass(kind, FROM_MEMBERS):
+        if not session_id and issubclass(kind, FROM_MEMBERS) == self._errs():
             session_id = (drawn.lease and not drawn.is_rare() and drawn.lease.session) or drawn.session_id()
-        self._add(session_id, c.encode(command))
+        wire = c.encode(command)
+        self._add(session_id, spoiled(wire, drawn.draw) if self._errs() else wire)
+
+    def _errs(self) -> bool:
+        """Return whether the sender makes a mistake, which the reference model would not know."""
+        return self._is_known is None and self.drawn.draw.chance(self._errors_ppm)
 
     def _add(self, session_id: int, wire: c.Wire) -> None:
         """Add a command to the next entry. A session acknowledges its replies with some delay."""
         self._sequences[session_id] += 1
         seq = self._sequences[session_id]
         acked_below = max(0, seq - self.drawn.draw.choice((0, 1, 5))) if session_id else 0
+        seq += WINDOW * (self._errs() and self.drawn.is_rare())
         self._groups.append(encode_group(session_id, acked_below, [(seq, wire)]))
 
     # ------------------------------------------------------------------ time
@@ -164,7 +176,7 @@ class Traffic:
                 self._add(session.id, c.encode(c.KeepAlive()))
         for _ in range(draw.choice((1, 3)) if draw.chance(self._punctual_ppm) else 0):
             yield from self.flush()
-            if due := self._store.due(self.lt, self.drawn.wt):
+            if due := self._store.due(self.lt, self.drawn.wt, has_space=not self.drawn.is_rare()):
                 self._groups.append(encode_group(0, 0, [(0, wire) for wire in due]))
 
 
@@ -173,8 +185,14 @@ def applied_log(case: Case, store: JobStore) -> Iterator[LogItem]:
     traffic = Traffic(case, store)
     for items in (*map(traffic.play, case.moves), traffic.flush()):
         for item in items:
-            if isinstance(item, Raise):
-                store.raise_level(store.applied_index + 1, *item)
-            else:
-                store.apply(store.applied_index + 1, item)
+            apply_item(store, item)
             yield item
+
+
+def apply_item(store: JobStore, item: LogItem) -> ApplyResult:
+    """Apply the next item of a log to the store."""
+    if isinstance(item, Raise):
+        store.raise_level(store.applied_index + 1, *item)
+    else:
+        store.apply(store.applied_index + 1, item)
+    return store.outcome

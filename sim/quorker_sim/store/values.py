@@ -12,16 +12,17 @@ from dataclasses import fields
 from types import NoneType
 from typing import Final, Literal, TypeVar, get_args, get_origin
 
-from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.capacity import CLUSTER_KEYS, LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.jobs.records.limits import StoreLimits, range_of
 from quorker_core.jobs.records.sessions import Lease
+from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cases import case
 from quorker_sim.cases.data import TypeHint
 from quorker_sim.clients.declarations import alternatives
 from quorker_sim.clients.drawn_values import DURABLE
@@ -30,6 +31,7 @@ from quorker_sim.world.randomness import Stream
 
 T = TypeVar("T")
 
+QUEUES: Final = (*case.QUEUES, "third")
 NAMES: Final = ("a", "a", "b", "c")
 KEYS: Final = ("one", "one", "two")
 TASKS: Final = ("task", "task", "report", DURABLE)
@@ -49,11 +51,13 @@ POOLS: Final[Mapping[str, Sequence[object]]] = {
     "SetRule.concurrency": (0, 1, 1, 2),
     "SetRule.waiting_max": (0, 1, 2, 5),
     "ConfigureHistory.memory_jobs": (0, 0, 2, 10),
+    "ExpireHash.expire_in_ms": (*DURATIONS_MS, 10**6, 10**9, 10**9),
+    "delta": (-1, 1, 2),
     "max_bytes": (0, 1 << 20, 1 << 20, 1 << 20),
     "paused": (True, False, False),
-    "task": TASKS,
-    "tasks": TASKS,
-    "queue": (*QUEUES, QUEUES[0]),
+    "task": (*TASKS, *TASKS, c.PLACEHOLDER_TASK),
+    "tasks": (*TASKS, c.PLACEHOLDER_TASK),
+    "queue": (*QUEUES, *QUEUES[:2]),
     "queues": QUEUES,
     "key": KEYS,
     "keys": KEYS,
@@ -61,14 +65,22 @@ POOLS: Final[Mapping[str, Sequence[object]]] = {
     "resource": ("owned", "leased 0"),
     "recurring_id": SCHEDULES,
     "id": SCHEDULES,
-    "cron": tuple(PERIODS_MS),
-    "zone": ("UTC",),
     "every_ms": (100, 300, 1_000),
     "rate_ms": (20, 100),
     "state": (*STATES, "Own"),
     "states": STATES,
     "expected_states": STATES,
     "dropped": (0, 3),
+    "keep_from": (-1, 0, 1, 3),
+    "keep_to": (-1, 0, 1, 3),
+    # arguments of queries
+    "count": (0, 1, 2, 20),
+    "start": (0, 1, 3),
+    "first": (-1, 0, 0, 2),
+    "last": (-1, 0, 1, 9),
+    "count_by": ("state", "task", "queue", "tag", "error"),
+    "search_jobs.task": (*TASKS, "t*", "*a*", "re?ort", "*x*t", "*"),
+    "args_hold": (b"1", b"2"),
 }
 """Maps `Record.field` or `field` to the values that the field can get. For a field that is a tuple,
 these are the values of its items."""
@@ -80,7 +92,7 @@ BY_TYPE: Final[Mapping[type, Sequence[object]]] = {
 }
 LIMITS: Final[Mapping[str, Sequence[int]]] = {
     "max_jobs": (6, 12, 25, 60),
-    "max_state_bytes": (12_000, 30_000, 100_000),
+    "max_state_bytes": (8_000, 12_000, 30_000, 100_000),
     "reserve_percent": (100, 150),
     "history_max": (1, 3, 6),
     "piece": (1, 2, 5),
@@ -91,6 +103,14 @@ MODELLED_LIMITS: Final = frozenset({
     "failed_ttl_ms", "timeout_grace_ms", "max_locks", "piece", "untaken_ms",
 })  # fmt: skip
 """The reference model predicts the effects of only these limits."""
+CRON_FIELDS: Final = (
+    ("", "", "0", "*/20"), ("*", "0", "30", "*/15", "50-10"), ("*", "*", "2", "*/2", "22-3/2"),
+    ("*", "*", "*", "?", "31", "L", "15W"), ("*", "*", "*", "2", "NOV-APR"), ("*", "*", "?", "SUN", "FRI-MON"),
+)  # fmt: skip
+ZONES: Final = ("UTC", "Europe/Berlin", "Europe/Berlin", "Europe/Berlin", "No/Where")
+SPECIAL_HASHES: Final = (
+    (SETTINGS_KEY, LEAST_RETENTION), (CLUSTER_KEYS[0], "1"), *((key, EVICTABLE_FIELD) for key in KEYS),
+)  # fmt: skip
 NO_JOB: Final = "0NOSUCHJOB000"
 RARELY_PPM: Final = 50_000
 
@@ -124,7 +144,18 @@ class StateValues(ABC):
             # The reference model numbers jobs differently from the store.
             "CancelBatch.after": lambda: 0 if has_model else self.draw.below(store.order),
             "SetRule.name": lambda: self.draw.choice((ALL_TENANTS, *NAMES, *KEYS)),
-            bytes: lambda: b"%d" % self.number(),
+            "CreateJob.job_id": lambda: self.draw.choice(("", "", "own", self.job_id)),
+            "awaited_id": self.reference,
+            "ticket": self._token,
+            "search_jobs.after": lambda: (
+                self.draw.choice(("created", "changed")),
+                self.draw.below(store.order),
+            ),
+            "above": lambda: self.draw.below(store.order),
+            "below": lambda: self.draw.below(2 * store.order),
+            "cron": self._cron,
+            "zone": lambda: "UTC" if has_model else self.draw.choice(ZONES),
+            bytes: self.unique_bytes,
         }
         """Maps `Record.field`, `field` or a type to a function that draws such a value."""
 
@@ -132,6 +163,10 @@ class StateValues(ABC):
         """Return a number that was not used before, by which the oracles can tell values apart."""
         self._count += 1
         return self._count
+
+    def unique_bytes(self) -> bytes:
+        """Return a new value, which is rarely large."""
+        return (b"%d" % self.number()).ljust(self.draw.log_uniform(100, 60_000) if self.is_rare() else 0)
 
     def pick(self, items: Sequence[T], otherwise: T) -> T:
         return self.draw.choice(items) if items else otherwise
@@ -144,7 +179,7 @@ class StateValues(ABC):
         draw, last = self.draw, name.rpartition(".")[2]
         hint = draw.choice(alternatives(hint))
         origin: object = get_origin(hint)
-        if origin is tuple:
+        if origin is tuple and f"{owner}.{name}" not in self.sources:
             return tuple(self._item(owner, name, each) for each in self._item_types(get_args(hint)))
         for key in (f"{owner}.{name}", last):
             if key in self.sources:
@@ -157,7 +192,7 @@ class StateValues(ABC):
             return self.any_job_id()
         if last.endswith("_ms"):
             return draw.choice(DURATIONS_MS)
-        if last.endswith(("_wt", "_from", "_until")) and not last.startswith("keep"):
+        if last.endswith(("_wt", "_from", "_until")):
             return self.wt + draw.choice((-1, 1, 1, 1)) * draw.choice(DURATIONS_MS)
         pool = get_args(hint) if origin is Literal else BY_TYPE.get(hint)
         return draw.choice([each for each in pool if each != default] or pool) if pool else self.record(hint)
@@ -171,7 +206,7 @@ class StateValues(ABC):
         length, because some of them must."""
         if types[-1] is not ...:
             return types
-        return [types[0]] * (self.draw.below(4) if self.is_rare() else self.length)
+        return [types[0]] * (self.draw.choice((0, 1, 4, 12)) if self.is_rare() else self.length)
 
     def _item(self, owner: str, name: str, hint: TypeHint) -> object:
         is_optional = NoneType in get_args(hint)
@@ -210,6 +245,17 @@ class StateValues(ABC):
     def session_id(self) -> int:
         return 1 if self.is_rare() else self.pick([*self.store.sessions], 1)
 
+    def _cron(self) -> str:
+        """Return a cron expression. Runs with the model get those that their oracle knows."""
+        if self.has_model or self.draw.chance(300_000):
+            return self.draw.choice([*PERIODS_MS])
+        parts = " ".join(map(self.draw.choice, CRON_FIELDS)).strip()
+        return (
+            self.draw.choice(("@hourly", "@never", "* *", "61 * * * *"))
+            if self.draw.chance(150_000)
+            else parts
+        )
+
     def _limited_job_id(self) -> str:
         waiting = [row[-1] for queue in self.store.queues.values() for row in queue.limited_rows]
         return self.any_job_id() if self.is_rare() else self.pick(waiting, self.job_id)
@@ -234,5 +280,8 @@ class StateValues(ABC):
         pool = LIMITS.get(name, DURATIONS_MS if name.endswith("_ms") else (1, 2, 3))
         return max(range_of(name)[0], self.draw.choice(pool))
 
-    def least_retention(self) -> c.SetRangeInHash:
-        return c.SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(self.draw.choice(DURATIONS_MS))),))
+    def special_hash(self) -> c.SetRangeInHash:
+        """Return a command that sets a hash which has a meaning for the store."""
+        key, name = self.draw.choice(SPECIAL_HASHES[:1] if self.has_model else SPECIAL_HASHES)
+        is_wrong = self.is_rare() and not self.has_model
+        return c.SetRangeInHash(key, ((name, "many" if is_wrong else str(self.draw.choice(DURATIONS_MS))),))

@@ -35,8 +35,8 @@ from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
 from quorker_sim.oracles.store_invariants import check_store
+from tests.support.drawn_logs import busy_store, drawn_log
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
 
 _codec: Any = msgpack
 
@@ -100,16 +100,13 @@ def test_invalid_command_does_not_affect_other_commands(lone: LoneStore) -> None
 @cache
 def some_state() -> list[bytes]:
     """A snapshot with a row in every table."""
-    traffic = StoreTraffic(5)
-    for _ in traffic.entries(60):
-        pass
-    return list(traffic.store.snapshot().chunks())
+    return list(busy_store().snapshot().chunks())
 
 
 def assert_total(data: bytes) -> None:
     """A replica and its restored copy agree on `data`, and neither raises nor reports a bug."""
-    one = JobStore.restore(some_state(), SMALL_LIMITS)
-    other = JobStore.restore(one.snapshot().chunks(), SMALL_LIMITS)
+    one = JobStore.restore(some_state())
+    other = JobStore.restore(one.snapshot().chunks())
     outcome = one.apply(one.applied_index + 1, data)
     assert other.apply(other.applied_index + 1, data) == outcome
     assert not [fault for fault in outcome.faults if fault.startswith("bug")]
@@ -154,7 +151,8 @@ def test_arbitrary_arguments_are_safe_to_apply(op: int, arguments: list[Any]) ->
 @settings(deadline=None)
 @given(st.integers(0, 2**32), st.data())
 def test_mutated_entries_are_safe_to_apply(seed: int, data: st.DataObject) -> None:
-    entry = bytearray(StoreTraffic(seed).entry())
+    entries = [each for each in drawn_log(seed, JobStore(level=NEWEST), 20) if isinstance(each, bytes)]
+    entry = bytearray(data.draw(st.sampled_from(entries)))
     for _ in range(data.draw(st.integers(1, 4))):
         at = data.draw(st.integers(0, len(entry) - 1))
         entry[at] = data.draw(st.integers(0, 255))

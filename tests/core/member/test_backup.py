@@ -17,18 +17,11 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import MAGIC, BackupEncoder, Origin, read_backup
 from quorker_core.member.restore import Position, begin_anew, first_position
 from quorker_sim.oracles.store_invariants import check_store
+from tests.support.drawn_logs import busy_store
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import StoreTraffic
 
 ORIGIN = Origin("shop", 1_700_000_000_000)
 FIRST = Position(epoch=7, log_index=1000)
-
-
-def busy_store():
-    traffic = StoreTraffic(7)
-    for _ in traffic.entries(150):
-        pass
-    return traffic.store
 
 
 def backup_of(store, chunk_bytes=4096):

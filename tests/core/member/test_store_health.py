@@ -19,8 +19,9 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member import store_health
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, QueueRotation, store_findings
+from quorker_sim.store.traffic import apply_item
+from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import StoreTraffic
 
 
 def limited(**limits):
@@ -38,12 +39,12 @@ def keys(lone, prefix="store"):
 def test_health_checks_work_on_any_store_and_do_not_change_it(level):
     """The leader runs them every second, so an error or a side effect would harm the cluster."""
     codes = set()
-    for seed in range(4):
-        traffic, checked = StoreTraffic(seed, level), JobStore(level=level)
-        for entry, _ in traffic.entries(250):
-            checked.apply(traffic.store.applied_index, entry)
+    for seed in range(8):
+        store, checked = JobStore(level=level), JobStore(level=level)
+        for item in drawn_log(seed, store):
+            apply_item(checked, item)
             codes.update(each.code for each in store_findings(checked, checked.wt + 10**6))
-        assert checked.digest() == traffic.store.digest()
+        assert checked.digest() == store.digest()
     assert len(codes) >= 3
 
 

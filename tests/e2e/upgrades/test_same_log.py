@@ -18,7 +18,7 @@ import subprocess
 import sys
 from dataclasses import MISSING, fields, is_dataclass
 from functools import cache, partial
-from itertools import pairwise, takewhile
+from itertools import pairwise
 from pathlib import Path
 from types import NoneType, UnionType
 from typing import Annotated, Literal, Union, get_args, get_origin, get_type_hints
@@ -44,23 +44,16 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.kernel.state import ORDINALS_FOR_COMMANDS
 from quorker_core.jobs.kernel.store import WINDOW
-from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules import commands as recurring
 from quorker_core.jobs.store import JobStore
 from quorker_jepsen_like.released import python_with
-from quorker_sim.cases.expansion import STORE
-from quorker_sim.cases.store_moves import store_case
-from quorker_sim.store.traffic import Raise, applied_log
+from quorker_sim.store.traffic import Raise
+from tests.e2e.upgrades.corpus import RELEASED, WHEELS, listed_seeds, released_log, up_to
 
 pytestmark = pytest.mark.slow
 
 APPLY_LOG = Path(__file__).with_name("apply_log.py")
-CORPUS = Path(__file__).with_name("corpus.txt")
-WHEELS = {path.name.split("-")[1]: path for path in (Path(__file__).parents[2] / "released").rglob("*.whl")}
-RELEASED = {each.since: number for number, each in LEVELS.items() if each.since in WHEELS}
-"""Maps each release that added a format level to that level."""
-LAST_RELEASED = max(RELEASED.values())
 MORE_SEEDS = int(os.environ.get("QUORKER_SEEDS", "0"))  # for a longer search
 
 # Values around bounds ---------------------------------------------------------------------------
@@ -244,22 +237,10 @@ def edge_entries():
     return entries | {"broken batches": list(broken_entries()), "full entry": [full_entry()]}
 
 
-def up_to(level, entries):
-    """Return the entries before the first one that raises the store above this format level."""
-    return [*takewhile(lambda entry: not isinstance(entry, Raise) or entry.level <= level, entries)]
-
-
 @cache
 def drawn_logs():
-    """Return the logs of the corpus. A seed of a later level runs at the last released one."""
-    listed = [int(line) for line in CORPUS.read_text().splitlines() if not line.startswith("#")]
-    logs = {}
-    for seed in (*listed, *range(10**6, 10**6 + MORE_SEEDS)):
-        case = store_case(seed, STORE.ops_max)
-        level = min(case.store.level, LAST_RELEASED)
-        entries = up_to(LAST_RELEASED, applied_log(case, JobStore(level=level)))
-        logs[f"seed {seed} at level {level}"] = level, not case.store.model, entries
-    return logs
+    seeds = *listed_seeds(), *range(10**6, 10**6 + MORE_SEEDS)
+    return {f"seed {seed}": released_log(seed) for seed in seeds}
 
 
 def shared_with(level, logs):

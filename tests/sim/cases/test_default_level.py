@@ -19,13 +19,12 @@ from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import StoreTraffic
 
 CASE = Case(seed=1, jobs=JobsKnobs())
 
 
 def test_stores_made_by_test_helpers_use_the_newest_format_level():
-    assert LoneStore().store.level == StoreTraffic(1).store.level == NEWEST
+    assert LoneStore().store.level == NEWEST
 
 
 @pytest.mark.slow

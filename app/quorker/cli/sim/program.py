@@ -11,11 +11,11 @@ from quorker.cli.sim.check import check, run_tests
 from quorker.cli.sim.fuzz import fuzz
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
-from quorker.cli.sim.score import lines, pairs, score
+from quorker.cli.sim.score import decisions, lines, pairs, score
 
 VERBS: Final = (
     *(run, replay, shrink, explain, html),
-    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants, score, lines, pairs),
+    *(replay_recording, check, check_determinism, fuzz, ls, keys, mutants, score, decisions, lines, pairs),
 )
 
 sim_program = Program(name="sim", help=HELP, result_action="return_value")

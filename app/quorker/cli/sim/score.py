@@ -1,10 +1,11 @@
-"""`quorker sim score`, `lines` and `pairs` measure the simulator: the share of generated bugs that
-ordinary runs find, the share of the code that they execute, and which pairs of job features they
-test together."""
+"""`quorker sim score`, `decisions`, `lines` and `pairs` measure the simulator: the share of
+generated bugs that ordinary runs find, the conditions and lines that they reach, and which pairs of
+job features they test together."""
 
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Callable
 from dataclasses import asdict
 from typing import Annotated, Final
 
@@ -17,12 +18,22 @@ from quorker_sim.campaign.pairs import OCCASIONS, Pairs, possible_pairs
 from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.score import mutations
+from quorker_sim.score.decisions import (
+    GOAL_PERCENT,
+    JOB_STORE,
+    STORE_RUNS,
+    conditions,
+    excuse_for,
+    reach_of,
+    undecided,
+)
 from quorker_sim.score.lines import GOALS, LineCoverage, measure_lines
 from quorker_sim.score.measure import RAFT_RUNS, measure
+from quorker_sim.score.mutations import Mutation
 from quorker_sim.score.verdicts import MutantVerdict, Result, shares
 
 PROFILES_OF_SCORE: Final = (
-    "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real"
+    "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real,store"
 )
 PROFILES_OF_LINES: Final = f"product,workflows,history,{PROFILES_OF_SCORE}"
 
@@ -47,13 +58,7 @@ def score(
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     check_range("--sample", sample, 1)
     check_range("--runs", runs, 1)
-    prefixes = tuple(only.split(","))
-    generated = mutations.generate(prefixes)
-    for prefix in prefixes:
-        if not any(each.name.startswith(prefix) for each in generated):
-            raise InvalidInput(
-                f"--only {prefix!r} matches no mutant: give a path in the core, such as raft/log.py"
-            )
+    generated = _selected(mutations.generate, only)
     results: list[Result] = []
     for result in measure(
         mutations.sample(generated, sample, sample_seed), plan.profiles, seeds, runs, plan.jobs
@@ -66,6 +71,18 @@ def score(
             )
     _print_summary(len(generated), results, output)
     return EXIT_OK
+
+
+def _selected(find: Callable[[tuple[str, ...]], list[Mutation]], only: str) -> list[Mutation]:
+    """Return the mutants that `--only` names."""
+    prefixes = tuple(only.split(","))
+    found = find(prefixes)
+    for prefix in prefixes:
+        if not any(each.name.startswith(prefix) for each in found):
+            raise InvalidInput(
+                f"--only {prefix!r} matches no mutant: give a path in the core, such as raft/log.py"
+            )
+    return found
 
 
 def _print_summary(generated: int, results: list[Result], output: Output) -> None:
@@ -88,6 +105,41 @@ def _print_summary(generated: int, results: list[Result], output: Output) -> Non
         ],
     }
     print_json(document, output)
+
+
+def decisions(
+    *,
+    only: Annotated[str, option("Beginnings of paths in the core, such as jobs/,session.py")] = "",
+    profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES_OF_LINES,
+    seeds: Annotated[
+        int, option(f"Seeds of each profile; {RAFT_RUNS} times more for bare Raft, {STORE_RUNS} for store.")
+    ] = 10,
+    jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
+    output: Output = "table",
+) -> int:
+    """List the conditions of quorker_core that decide nothing in any simulated run.
+
+    A bug in such a condition cannot show. Conditions with an excuse are counted as missed, but not
+    listed. The exit code is 1 if the job store misses its goal.
+    """
+    plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
+    watched = _selected(conditions, only)
+    missed = undecided(watched, plan.profiles, seeds, plan.jobs)
+    parts = reach_of(watched, missed)
+    if output == "table":
+        for each in (each for each in missed if not excuse_for(each)):
+            print_line(f"{each.name} in {each.function}: {each.change}")
+        rows = [(each.part, each.conditions, each.decided, f"{each.percent:.1f} %") for each in parts]
+        print_table(("part", "conditions", "decided", "share"), rows)
+        print_line(f"The goal for {JOB_STORE} is {GOAL_PERCENT} %.")
+    else:
+        document = {
+            "parts": [{**asdict(each), "percent": each.percent} for each in parts],
+            "undecided": [{**asdict(each), "excuse": excuse_for(each)} for each in missed],
+        }
+        print_json(document, output)
+    is_short = any(each.part == JOB_STORE and each.percent < GOAL_PERCENT for each in parts)
+    return EXIT_REFUSED if is_short else EXIT_OK
 
 
 def lines(

@@ -33,6 +33,13 @@ DEBOUNCE_KEEPS_ORDER: Final = 6
 Accepted: TypeAlias = Sequence[tuple[c.Command, Decoded]]
 """Lists the commands of clients that take effect in an entry, each with the value of its reply."""
 _NO_RULES: Final = c.StartOptions()
+_UPKEEP: Final = {
+    each.OP
+    for each in (
+        c.OpenSession, c.ExpireSessions, c.SuspendSessions, c.ReleaseDue, c.ExpireRecords, c.Maintain, c.SetLimits,
+        c.ClaimDigest, c.RecallJobs, c.ConfigureHistory,
+    )
+}  # fmt: skip
 _MOVE_JOBS: Final = (c.CreateJob, c.SetJobState, c.AddToQueue, c.ExpireJob, c.PersistJob)
 
 
@@ -74,11 +81,12 @@ class Calls:
         self._answered: set[tuple[int, int]] = set()
         self._lines: dict[str, dict[str, None]] = {}  # job ids by ordered key, in the order of the calls
         self._started: list[str] = []
+        self._of_slots: set[str] = set()  # the jobs for which schedules have asked in this entry
         self._first_token = 0
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult, first_token: int) -> None:
         """Check an entry. The jobs that it has created have ids from `first_token` on."""
-        self._first_token, self._started = first_token, []
+        self._first_token, self._started, self._of_slots = first_token, [], set()
         for command, value in accepted:
             self._on_accepted(command, value)
         for notice in outcome.notices:
@@ -112,7 +120,7 @@ class Calls:
             wire = self._unanswered.pop((session, seq), None) if session else next(of_members)
             if reply[0] or not wire:
                 continue
-            if not session and wire[0] == c.AdvanceRecurring.OP:
+            if not session and wire[0] not in _UPKEEP:
                 yield c.decode(wire), reply[1]
             elif session and (session, seq) not in self._answered:
                 self._answered.add((session, seq))
@@ -164,7 +172,7 @@ class Calls:
     def _on_call(self, spec: c.NewJob, job_id: str) -> None:
         rules, job = spec.start or _NO_RULES, self.jobs.get(job_id)
         may_be_deleted = bool(spec.parent_id or spec.batch_id or rules.within_ms or rules.by_wt)
-        if job is None and number_of(job_id) >= self._first_token:
+        if job is None and number_of(job_id) >= self._first_token and job_id not in self._of_slots:
             self.jobs[job_id] = CalledJob(spec, self._store.applied_index, spec.args, may_be_deleted)
             # A job that waits for a parent joins the order of its key only when the parent releases
             # it.
@@ -178,10 +186,11 @@ class Calls:
                 job.may_be_deleted |= may_be_deleted
 
     def _on_slot(self, job_id: str) -> None:
-        """Account for a slot of a schedule that was merged into a client's debounced job."""
+        """Account for a slot of a schedule, which may be merged into a client's debounced job."""
+        self._of_slots.add(job_id)
         job, stored = self.jobs.get(job_id), self._store.jobs.get(job_id)
         if job and stored and (job.spec.start or _NO_RULES).debounce:
-            if stored.spec.args != job.args:
+            if (stored.spec.args, stored.spec.headers) != (job.args, job.spec.headers):
                 self._on_merged(job, stored.spec, job_id)
             job.may_be_deleted = True  # The slot may have brought a start deadline.
 

@@ -14,6 +14,7 @@ from quorker_core.jobs.history.commands import RecallJobs
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.tables import FollowedJobs
 from quorker_core.packing import Decoded
+from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.copies import first_difference
@@ -45,7 +46,7 @@ class WatchedStore(MeteredStore):
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
         # A refused recall stores that refusal as the reply to the command that waited for it.
-        is_watched = not seq % WATCHED_EVERY and wire[:1] != [RecallJobs.OP]
+        is_watched = not seq % WATCHED_EVERY and not (is_list(wire) and wire[:1] == [RecallJobs.OP])
         before = self.snapshot() if is_watched else None
         reply = super().perform(seq, wire)
         if before and reply[0] and (change := first_difference(self.snapshot().rows(), before.rows())):

@@ -31,15 +31,18 @@ from typing import Any, Final
 
 from quorker_core.history.archive import Found
 from quorker_core.history.recalls import Recall
+from quorker_core.jobs.capacity import has_capacity
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.history.moving import load_record, move_surplus
+from quorker_core.jobs.history.recall import jobs_on_disk
 from quorker_core.jobs.kernel.store import DEFERRED
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.lifecycle import FINAL
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
+from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 
@@ -55,7 +58,7 @@ def first_difference(actual: Iterable[object], expected: Iterable[object]) -> st
     return next((f"{one!r:.400} instead of {other!r:.400}" for one, other in pairs), "")
 
 
-def _copy_miscounts(running: JobStore, loaded: JobStore) -> None:
+def copy_miscounts(running: JobStore, loaded: JobStore) -> None:
     """Excuse a known fault of format level 5, which can never change: its quotas miscount durable
     jobs that woke up, and a snapshot does not have that error. Later levels have no such counts."""
     if not running.at_level.has_exact_quotas:
@@ -71,7 +74,7 @@ class Reloaded:
         self.store = JobStore.restore(self.chunks)
         self._name = f"a store that was loaded at {running.applied_index}"
         require_invariants("the store", running, self.store)
-        _copy_miscounts(running, self.store)
+        copy_miscounts(running, self.store)
         if not keeps_history:
             self.store.history.assume_empty()
 
@@ -95,7 +98,7 @@ class Reloaded:
 SAME_ANSWERS: Final = "jobs on disk get the same answers"
 RECALLS_MAX: Final = 10  # One command may load jobs from disk this often, as one job can need another.
 _PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
-_DEPEND_ON_MEMORY: Final = frozenset({c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP})
+_DEPEND_ON_MEMORY: Final = (c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP)
 
 
 class MovingStore(JobStore):
@@ -121,7 +124,7 @@ class MovingStore(JobStore):
     def perform(self, seq: int, wire: Decoded) -> Reply:
         if self._is_recalling:
             return super().perform(seq, wire)
-        self.is_comparable &= not (wire and wire[0] in _DEPEND_ON_MEMORY)
+        self.is_comparable &= not (is_list(wire) and wire and wire[0] in _DEPEND_ON_MEMORY)
         session, reply = self.session, super().perform(seq, wire)
         for _ in range(RECALLS_MAX):
             if reply is not DEFERRED:
@@ -136,6 +139,8 @@ class MovingStore(JobStore):
         # A page of `CancelBatch` includes the finished members that are in memory, so its count and
         # cursor differ between the stores. That is also so if a durable job records it as a step.
         if isinstance(command, c.WriteStep) and isinstance(command.command, c.CancelBatch):
+            self.is_comparable = False
+        if self.session is None and jobs_on_disk(self, command):  # Only sessions can wait for recalls.
             self.is_comparable = False
         return super().handle(command, wire)
 
@@ -157,7 +162,7 @@ class OnDisk:
     def __init__(self, running: JobStore, chunks: Sequence[bytes], note: Callable[[str], None]) -> None:
         store = MovingStore.restore(chunks)
         assert isinstance(store, MovingStore)
-        _copy_miscounts(running, store)
+        copy_miscounts(running, store)
         self._store, self._running = store, running
         self._note = note
         self._move_all()
@@ -171,6 +176,8 @@ class OnDisk:
             return False
         outcome = store.apply(index, data)
         is_full = any("when it has room" in str(reply) for *_, reply in outcome.replies if reply[0])
+        # A full store may accept a command because it could evict jobs that the copy has moved.
+        is_full |= _refuses_for_room(outcome) and not has_capacity(self._running, 0)
         if not store.is_comparable or is_full:
             return False
         if any(record.replaces for record in outcome.records):
@@ -210,8 +217,11 @@ def _readable(store: JobStore, job_id: str) -> list[object]:
 
 
 def _depends_on_memory(outcome: ApplyResult) -> bool:
-    is_full = any(reply[0] and reply[1] in ("store_full", "over_quota") for _, _, reply in outcome.replies)
-    return bool(is_full or outcome.evicted or outcome.records or outcome.deferred)
+    return bool(_refuses_for_room(outcome) or outcome.evicted or outcome.records or outcome.deferred)
+
+
+def _refuses_for_room(outcome: ApplyResult) -> bool:
+    return any(reply[0] and reply[1] in ("store_full", "over_quota") for _, _, reply in outcome.replies)
 
 
 # ---------------------------------------------------------------------- drained

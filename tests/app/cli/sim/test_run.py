@@ -75,11 +75,11 @@ DOCUMENTS = {
     "keys": "keys",
     "check-determinism": "check-determinism {small}",
 }
-"""A command of each verb. `replay-recording`, `score` and `lines` are tried in other files."""
+"""A command of each verb. `replay-recording` and the measurements are tried in other files."""
 
 
 def test_json_output_tests_cover_every_sim_subcommand() -> None:
-    assert {*DOCUMENTS, "replay-recording", "score", "lines"} == {
+    assert {*DOCUMENTS, "replay-recording", "score", "decisions", "lines"} == {
         verb.__name__.replace("_", "-") for verb in VERBS
     }
 

@@ -61,3 +61,15 @@ def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
     assert main(["sim", "lines", "--profile", "short", "--seeds", "1", "--jobs", "1", "-o", "json"]) == 1
     shares = {each["package"]: each["percent"] for each in json.loads(capsys.readouterr().out)}
     assert 0 == shares["quorker.durable"] < shares["quorker_core"] < 90
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_sim_decisions_lists_the_conditions_that_one_run_leaves_undecided(capsys, monkeypatch):
+    monkeypatch.setattr("quorker_sim.score.decisions.STORE_RUNS", 1)
+    options = "--only jobs/kernel/ --profile store --seeds 1 --jobs 1 -o json"
+    assert main(["sim", "decisions", *options.split()]) == 1
+    document = json.loads(capsys.readouterr().out)
+    (part,) = document["parts"]
+    assert 0 < part["decided"] == part["conditions"] - len(document["undecided"])
+    assert {bool(each["excuse"]) for each in document["undecided"]} == {True, False}

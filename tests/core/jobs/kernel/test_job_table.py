@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import tracemalloc
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import replace
 from functools import cache
 from multiprocessing import get_context
 from weakref import ref
@@ -24,47 +23,26 @@ from quorker_core.jobs.records.jobs import job_id_of, job_ids_of, number_of
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.store_invariants import check_store
+from quorker_sim.store.traffic import apply_item
+from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import SMALL_LIMITS, StoreTraffic
-
-
-class BulkTraffic(StoreTraffic):
-    """Traffic in which half of the commands enqueue simple jobs or complete them."""
-
-    def _command(self):
-        kind = self.random.random()
-        if kind < 0.35:
-            return c.EnqueueJobs(tuple(self._simple() for _ in range(self._pick((1, 3, 5)))))
-        if kind < 0.45:
-            tokens = tuple(self._held()[1] for _ in range(self.random.randint(1, 4)))
-            return c.CompleteJobs(tokens, tuple(self._pick((b"", b"done")) for _ in tokens))
-        if kind < 0.6:
-            return CompleteJob(*self._held(), self._pick((b"", b"done")))
-        return super()._command()
-
-    def _simple(self):
-        queue = self._pick(("default",) * 9 + ("low",))
-        return NewJob(self._pick(("send", "resize")), b"x" * self.random.randint(1, 9), queue)
 
 
 @pytest.mark.slow
 @settings(max_examples=settings().max_examples // 8 + 1)
-@given(st.integers(0, 2**32), st.sampled_from([*LEVELS]), st.sampled_from([6, 2, 1]))
-def test_bulk_operations_and_packing_of_jobs_do_not_change_the_stores_state(
-    seed: int, level: int, history_max: int
-) -> None:
-    traffic, other = BulkTraffic(seed, level), JobStore(SMALL_LIMITS, level=level)
-    traffic.store.wanted = replace(SMALL_LIMITS, history_max=history_max)
-    for number, (data, outcome) in enumerate(traffic.entries(80)):
+@given(st.integers(0, 2**32), st.sampled_from([*LEVELS]))
+def test_bulk_operations_and_packing_of_jobs_do_not_change_the_stores_state(seed: int, level: int) -> None:
+    store, other = JobStore(level=level), JobStore(level=level)
+    for item in drawn_log(seed, store, 150):
         with pytest.MonkeyPatch.context() as patched:
             patched.setattr(enqueue, "placement_of", id)
             patched.setattr(dispatch, "_take_followers", lambda *_: [])
             patched.setattr(new_job, "all_from_wire", lambda *_: None)
             patched.setattr(job_map, "OPTION_SETS_MAX", 3)
             other.jobs.pack()
-            assert other.apply(number + 1, data) == outcome
-        assert other.digest() == traffic.store.digest()
-        assert [*other.jobs.items()] == [*traffic.store.jobs.items()]
+            assert apply_item(other, item) == store.outcome
+        assert other.digest() == store.digest()
+        assert [*other.jobs.items()] == [*store.jobs.items()]
     check_store(other)
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from hashlib import sha256
+from itertools import islice
 
 import pytest
 from hypothesis import given, settings
@@ -31,32 +32,9 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules import table as recurring
 from quorker_core.jobs.storage_api import table as collections
 from quorker_core.jobs.store import JobStore
+from quorker_sim.store.traffic import apply_item
+from tests.support.drawn_logs import busy_store, drawn_log, drawn_store
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import StoreTraffic
-
-
-def busy_store(entries: int = 150) -> JobStore:
-    """A store with a row in every table, after at least `entries` entries."""
-    traffic = StoreTraffic(7)
-    for _ in traffic.entries(entries):
-        pass
-    while entries > 100 and not is_busy(traffic.store):
-        next(traffic.entries(1))
-    return traffic.store
-
-
-def is_busy(store: JobStore) -> bool:
-    kept = (
-        store.jobs,
-        store.queues,
-        store.queues.tracked,
-        store.sessions,
-        store.leases,
-        store.locks,
-        store.unique_keys,
-        store.recurring,
-    )
-    return all(kept)
 
 
 def cut(data: bytes, size: int) -> Iterator[bytes]:
@@ -112,17 +90,16 @@ def test_snapshot_can_be_read_in_chunks_of_any_size(sizes: list[int]) -> None:
 
 
 def test_snapshot_does_not_change_with_the_store() -> None:
-    traffic = StoreTraffic(7)
-    for _ in traffic.entries(100):
-        pass
-    before = whole(traffic.store)
-    view = traffic.store.snapshot()
+    store = JobStore(level=NEWEST)
+    log = drawn_log(7, store)
+    assert len([*islice(log, 40)]) == 40
+    before = whole(store)
+    view = store.snapshot()
     chunks = view.chunks(100)
     begun = [next(chunks)]
-    for _ in traffic.entries(100):
-        pass
+    assert [*log]
     assert b"".join([*begun, *chunks]) == before
-    assert view.digest() != traffic.store.digest()
+    assert view.digest() != store.digest()
 
 
 def test_store_digest_equals_the_digest_in_the_snapshot_footer() -> None:
@@ -132,11 +109,10 @@ def test_store_digest_equals_the_digest_in_the_snapshot_footer() -> None:
 
 @pytest.mark.slow
 def test_caching_encoded_jobs_does_not_change_the_digest() -> None:
-    traffic = StoreTraffic(11)
-    uncached = JobStore(level=traffic.store.level)
-    for data, _ in traffic.entries(300):
-        uncached.apply(traffic.store.applied_index, data)
-        assert traffic.store.digest() == whole(uncached)[-32:]
+    store, uncached = JobStore(level=NEWEST), JobStore(level=NEWEST)
+    for item in drawn_log(11, store):
+        apply_item(uncached, item)
+        assert store.digest() == whole(uncached)[-32:]
 
 
 def test_snapshot_bytes_do_not_depend_on_the_order_of_changes() -> None:
@@ -164,7 +140,7 @@ def refused(chunks: Iterable[bytes]) -> str:
 
 
 def test_every_truncation_is_refused() -> None:
-    data = whole(busy_store(entries=12))
+    data = whole(drawn_store(7, 25))
     for length in [
         *range(0, len(data), 37),
         len(data) - 1,
@@ -178,7 +154,7 @@ def test_every_truncation_is_refused() -> None:
 @settings(deadline=None, max_examples=150)
 @given(st.data())
 def test_every_flipped_byte_is_refused(data: st.DataObject) -> None:
-    bytes_of = bytearray(whole(busy_store(entries=12)))
+    bytes_of = bytearray(whole(drawn_store(7, 25)))
     at = data.draw(st.integers(0, len(bytes_of) - 1))
     bytes_of[at] ^= data.draw(st.integers(1, 255))
     refused(cut(bytes(bytes_of), 700))
@@ -191,7 +167,7 @@ def test_arbitrary_bytes_are_refused(data: bytes) -> None:
 
 
 def test_trailing_bytes_and_doubled_snapshots_are_refused() -> None:
-    data = whole(busy_store(entries=12))
+    data = whole(drawn_store(7, 25))
     refused([data + b"\x00"])
     refused([data + data])
     refused([])

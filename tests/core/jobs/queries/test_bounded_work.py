@@ -8,8 +8,8 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries import activity, search
 from quorker_core.jobs.records.ordered import merged_page
 from quorker_core.jobs.store import JobStore
+from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import StoreTraffic
 
 
 @pytest.fixture
@@ -47,10 +47,11 @@ def test_sorted_queue_and_task_names_and_job_totals_stay_correct_after_every_cha
         assert counts["queued"] == sum(queue.length for queue in queues)
         assert counts["limited"] == sum(queue.limited for queue in queues)
 
-    traffic = StoreTraffic(1, NEWEST)
-    for _ in traffic.entries(400):
-        check(traffic.store)
-    check(JobStore.restore(traffic.store.snapshot().chunks(1000), traffic.store.wanted))
+    for seed in range(3):
+        store = JobStore(level=NEWEST)
+        for _ in drawn_log(seed, store):
+            check(store)
+        check(JobStore.restore(store.snapshot().chunks(1000)))
 
 
 def test_first_jobs_of_a_queue_are_listed_without_visiting_all_limit_keys(monkeypatch):

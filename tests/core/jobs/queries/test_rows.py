@@ -12,8 +12,8 @@ from quorker_core.jobs.queries import rows
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_core.jobs.queries.form import REQUIRED
 from quorker_core.jobs.queries.rows import JobPage, JobSummaryRow, LeaseRow, ReplyRow
+from tests.support.drawn_logs import busy_store, drawn_store
 from tests.support.lone_store import LoneStore
-from tests.support.store_traffic import StoreTraffic
 
 
 def questions(store):
@@ -22,7 +22,7 @@ def questions(store):
         rules = job.spec.start or c.StartOptions()
         known = {
             **dict.fromkeys(("job_id", "awaited_id"), job.id),
-            **dict.fromkeys(("key", "resource", "id"), rules.key or "k1"),
+            **dict.fromkeys(("key", "resource", "id"), rules.key or "busy"),
             **dict.fromkeys(("token", "ticket", "session"), job.token or 1),
             "job_ids": [job.id],
             "state": job.state or "Failed",
@@ -39,10 +39,8 @@ def questions(store):
 
 
 def stores():
-    traffic = StoreTraffic(3)
-    for number, _ in enumerate(traffic.entries(360)):
-        if number % 60 == 0:
-            yield traffic.store
+    yield from (drawn_store(seed, 100) for seed in range(6))
+    yield busy_store()
     lone = LoneStore(careful=False)
     lone.do(c.SetRule("tenant", "acme", weight=2))
     lone.worker()

@@ -1,0 +1,146 @@
+"""The job store alone: what its runs send, and what becomes of their failures."""
+
+from dataclasses import replace
+from typing import Annotated, Literal, NamedTuple
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import decode_entry, decode_group
+from quorker_core.jobs.commands.outcome import rejected
+from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_core.jobs.store import JobStore
+from quorker_sim.campaign.shrink import shrink
+from quorker_sim.cases.case import Case, Move, StoreKnobs
+from quorker_sim.cases.expansion import STORE, expand
+from quorker_sim.cases.replay import case_of, token_of
+from quorker_sim.cases.scenario import Scenario, dump, parse
+from quorker_sim.clients.declarations import job_options, options_in
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.store.caps import OF_QUERIES, OF_RULES, modules_with
+from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.stories.diagram import page_of
+from quorker_sim.stories.explain import explain
+from quorker_sim.stories.story import Story
+from tests.support.drawn_logs import drawn_log
+
+
+def case_with(*names, model=False):
+    moves = tuple(Move(name, draw) for draw, name in enumerate(names))
+    return Case(seed=2, voters=1, store=StoreKnobs(model=model), moves=moves)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(24))
+def test_random_traffic_breaks_no_guarantee(seed):
+    assert run_case(expand(seed, STORE)).violation is None
+
+
+@pytest.mark.slow
+def test_store_accepts_every_declared_command_and_job_option_in_some_run():
+    missing = {*c.COMMANDS.values(), *job_options(NEWEST)}
+    for seed in range(200):
+        store = JobStore(level=NEWEST)
+        for entry in (each for each in drawn_log(seed, store) if isinstance(each, bytes)):
+            groups = map(decode_group, decode_entry(entry).groups)
+            sent = {(group.session, seq): wire for group in groups for seq, wire in group.commands}
+            accepted = [
+                sent.get((to, seq)) for to, seq, reply in store.outcome.replies if seq and not reply[0]
+            ]
+            for command in map(c.decode, filter(None, accepted)):
+                missing -= {
+                    type(command),
+                    *(name for job in getattr(command, "jobs", ()) for name in options_in(job)),
+                }
+        if not missing:
+            break
+    assert not missing
+
+
+class Later(NamedTuple):
+    job_id: bounds.JobId
+    patience_ms: bounds.Duration = 0
+    mood: Annotated[Literal["calm", "angry"], None] = "calm"
+    labels: bounds.Headers = ()
+
+
+def test_record_that_the_fuzzer_has_never_seen_is_drawn_with_all_its_fields():
+    drawn = DrawnCommands(JobStore(level=NEWEST), 1, has_model=False)
+    records = [drawn.record(Later) for _ in range(100)]
+    assert {name for each in records for name in options_in(each)} == {"patience_ms", "mood", "labels"}
+
+
+def test_every_cap_that_runs_lower_exists():
+    assert [name for name in (*OF_RULES, *OF_QUERIES) if not modules_with(name)] == []
+
+
+def test_run_is_the_same_with_and_without_a_story():
+    case = case_with(*["EnqueueJobs", "CompleteJob", "deadline"] * 5, "read")
+    assert run_case(case).digest == run_case(case, story=Story()).digest
+    assert run_case(case).digest != run_case(replace(case, moves=case.moves[1:])).digest
+
+
+def plant(monkeypatch, kind, handler):
+    monkeypatch.setitem(LEVELS[NEWEST].handlers, kind.OP, handler)
+
+
+@pytest.mark.slow
+def test_failure_shrinks_to_a_few_moves_that_replay_and_are_explained(monkeypatch):
+    plant(
+        monkeypatch,
+        c.DeleteJob,
+        lambda store, command: (0, True) if command.job_id in store.jobs else rejected("not_found"),
+    )
+    case = case_with(*["EnqueueJobs", "wait", "SetRule", "FailJob", "DeleteJob"] * 8, model=True)
+    found = shrink(case)
+    assert [move.name for move in found.case.moves] == ["EnqueueJobs", "DeleteJob"]
+    saved = parse(dump(Scenario("saved", found.case))).case
+    assert saved == case_of(token_of(found.case))[0] == found.case
+
+    story = Story()
+    assert run_case(saved, story=story).digest == found.report.digest
+    told = "\n".join(explain(story))
+    assert told.index("EnqueueJobs(jobs=[NewJob(") < told.index("DeleteJob(job_id=")
+    assert "DeleteJob" in page_of(story, "title")
+
+
+def test_refusal_that_changes_the_store_is_noticed(monkeypatch):
+    def refuse_late(store, _):
+        store.next_order()
+        return rejected("not_found")
+
+    plant(monkeypatch, c.RestoreJob, refuse_late)
+    assert run_case(case_with(*["RestoreJob"] * 12)).violation.oracle == "honest refusal [C3]"
+
+
+def test_change_of_an_outdated_copy_of_a_job_is_noticed(monkeypatch):
+    def edit(store, command):
+        for job in [*store.jobs.values()]:
+            store.jobs.change(replace(job, lost=9), job)
+        return 0, None
+
+    plant(monkeypatch, c.EditJob, edit)
+    assert "outdated copy" in run_case(case_with(*["EnqueueJobs", "EditJob"] * 3)).violation.detail
+
+
+def test_maintenance_that_never_comes_is_noticed_at_once(monkeypatch):
+    monkeypatch.setattr(JobStore, "due", lambda *_, **__: [])
+    case = case_with(*["OpenSession", "wait", "wait", "wait", "deadline"] * 10, model=True)
+    assert "no maintenance is due for session" in run_case(case).violation.detail
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ('[[moves]]\nname = "wait"', r"add \[store\]"),
+        ('[store]\n[[moves]]\nname = "Enqueue"', "'Enqueue' must be a command"),
+        ("[store]\n[jobs]", "has no cluster"),
+        ("[store]\nlevel = 2", "store.level: 2 must be from 3"),
+        ("[store]\nmodel = true\nsmall_caps = true", "does not know the caps"),
+    ],
+)
+def test_scenario_that_makes_no_sense_is_refused(text, message):
+    with pytest.raises(InvalidInput, match=message):
+        parse(text)

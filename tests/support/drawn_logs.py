@@ -1,0 +1,40 @@
+"""Logs and stores from the store's fuzzer, for tests that need any state at all."""
+
+from dataclasses import replace
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.expansion import STORE
+from quorker_sim.cases.store_moves import store_case
+from quorker_sim.store.traffic import applied_log
+from tests.support.lone_store import LoneStore
+
+
+def drawn_log(seed, store, moves=STORE.ops_max):
+    """Apply the log of a seed to the store, and yield each item afterwards."""
+    case = store_case(seed, moves)
+    return applied_log(replace(case, store=replace(case.store, model=False)), store)
+
+
+def drawn_store(seed, moves=STORE.ops_max):
+    store = JobStore(level=NEWEST)
+    for _ in drawn_log(seed, store, moves):
+        pass
+    return store
+
+
+def busy_store():
+    """Return a store with drawn jobs, and with a row in each of the usual tables."""
+    lone = LoneStore(careful=False)
+    store = lone.store = drawn_store(7, 150)
+    lone.lt, lone.wt = store.lt, store.wt
+    lone.do(c.SetLimits(DEFAULT_LIMITS.values()))
+    ((_, worker),) = lone.group(0, 0, [(10**6, c.OpenSession("busy", 60_000))])
+    lone.entry((worker, c.Subscribe(("busy",), 1)), (worker, c.AcquireLock("busy")))
+    lone.enqueue(*(c.NewJob("task", bytes(200), "busy", unique_key=f"busy {n}") for n in range(40)))
+    lone.do(c.AddToQueue("busy", "unknown"))
+    lone.do(c.SetRecurring("busy", c.NewJob("task"), every_ms=500))
+    lone.do(c.AddToSet("busy", "a"))
+    return store

@@ -162,7 +162,7 @@ def _part_for(value: object, parts: tuple[Annotation, ...]) -> Annotation:
 
 
 def type_name(wanted: Annotation) -> str:
-    origin: object = get_origin(wanted)
+    origin: Any = get_origin(wanted)
     return str(wanted if origin in UNIONS else getattr(wanted, "__name__", wanted))
 
 

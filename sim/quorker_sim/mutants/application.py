@@ -23,10 +23,11 @@ from quorker_core.jobs.steps.commands import StepRecord
 from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.cases.expansion import FEATURES, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
 from quorker_sim.mutants.mutant import Original, always, around, before, bug, instead
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
+from quorker_sim.world.kernel import MS
 
 # pyright: reportPrivateUsage=false
 
@@ -52,6 +53,16 @@ def of_workflows(seed: int) -> Case:
 
 def of_product(seed: int) -> Case:
     return expand(seed, PRODUCT)
+
+
+def of_enqueues(seed: int) -> Case:
+    """Return a case without faults in which an App only enqueues. Some of its jobs wait for a
+    child, which is rare in the profiles."""
+    ops = tuple(Op((1_100 + 60 * at) * MS, OpKind.USE, 1, action="enqueue", draw=at) for at in range(12))
+    jobs = JobsKnobs(clients=1, colocated=0, slots=4)
+    return Case(
+        seed, 1, chaos_ns=2_000 * MS, calm_ns=30_000 * MS, ops=ops, jobs=jobs, real=True, application=True
+    )
 
 
 def _cover_before_writing(
@@ -128,10 +139,10 @@ OF_THE_APP: Final = (
         instead("quorker.worker.attempts", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
     bug("busy-parent-lends-its-place", "A job lends its place under a limit while one of its subtasks works.",
         instead("quorker.client.lending._Wait", "_why_busy", always("")), oracles=("within its limit [J21]",),
-        budget=60, case=of_product),
+        budget=40, case=of_enqueues),
     bug("parent-leaves-its-place-lent", "A job continues after a timeout while its borrower still works.",
         instead("quorker.client.lending._Wait", "_take_back", _do_nothing), oracles=("within its limit [J21]",),
-        budget=60, case=of_product),
+        budget=40, case=of_enqueues),
     bug("prefetched-jobs-return-reversed", "A worker returns the oldest of its held jobs first.",
         before("quorker.worker.worker.Worker", "_release_held", _reverse_held), oracles=("workers keep their bounds",),
         budget=80, case=of_history),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -19,7 +20,7 @@ from quorker_sim.mutants import (
 )
 from quorker_sim.mutants.mutant import Mutant
 
-AREAS: Final = {
+AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "elections": raft.ELECTIONS,
     "replication": raft.REPLICATION,
     "membership": raft.MEMBERSHIP,

@@ -120,3 +120,21 @@ def test_cron_step_beyond_its_range_is_stored_with_a_warning(app, quorker, repor
 def test_sensible_cron_steps_cause_no_warning(app, report, caplog, cron):
     app.recurring(cron)(report)
     assert caplog.messages == []
+
+
+@pytest.mark.parametrize(
+    ("options", "timing", "days"),
+    [
+        ({"timeout": 900}, {}, 7),
+        ({"queue": "slow"}, {}, 7),
+        ({}, {"misfire": "all"}, 7),
+        ({}, {"end_date": datetime(2030, 1, 1, tzinfo=UTC)}, 7),
+        ({}, {"every": "8d"}, 6 + 8),
+    ],
+)
+def test_only_a_new_interval_restarts_the_interval(app, quorker, options, timing, days):
+    backup, began = app.task(name="backup")(lambda: None), quorker.now
+    app.schedules.set("backup", backup.call(), every="7d")
+    quorker.advance("6d")
+    assert app.schedules.set("backup", backup.using(**options).call(), **{"every": "7d", **timing})
+    assert app.schedules.next("backup", 1) == [began + timedelta(days=days)]

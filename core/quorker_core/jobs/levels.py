@@ -120,6 +120,7 @@ LEVEL_6: Final = replace(
 LEVEL_7: Final = replace(
     next_level(LEVEL_6, since="0.5.0"),
     has_identity=True,
+    keeps_schedule_timing=True,
 )
 
 LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7)}

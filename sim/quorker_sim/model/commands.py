@@ -544,7 +544,7 @@ class ModelCommands:
             return (1, "bad_schedule", "")
         if not self.recurring.is_declared(command) and self._is_full(0, ()):
             return (*FULL, "")
-        return (0, self.recurring.declare(command, self.state.index, self.state.wt))
+        return (0, self.recurring.declare(command, self.state.index, self.state.wt, self.state.level))
 
     def _trigger_recurring(self, command: c.TriggerRecurring) -> Reply:
         if command.recurring_id not in self.recurring.entries:

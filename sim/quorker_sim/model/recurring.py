@@ -60,11 +60,16 @@ class ModelRecurring:
         entry = self.entries.get(command.recurring_id)
         return entry is not None and c.encode(entry.declared)[1:] == c.encode(command)[1:] and not entry.error
 
-    def declare(self, command: c.SetRecurring, index: int, wt: int) -> bool:
+    def declare(self, command: c.SetRecurring, index: int, wt: int, level: int) -> bool:
         name = command.recurring_id
         entry = self.entries.get(name, ModelEntry(command, wt))
         if self.is_declared(command):
             return False
+        with_new_job = replace(entry.declared, job=command.job)
+        has_same_timing = c.encode(with_new_job)[1:] == c.encode(command)[1:]
+        if level >= 7 and name in self.entries and has_same_timing and not entry.error:
+            self.entries[name] = replace(entry, declared=command, revision=index)
+            return True
         slots = entry.slots if command.cron else {}
         self.entries[name] = replace(
             entry, declared=command, since=wt, revision=index, next_wt=None, error="", slots=slots

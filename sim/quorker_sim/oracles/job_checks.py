@@ -257,6 +257,7 @@ class JobOracles:
         checked entry and `index`."""
         for entry in self._raft.committed[max(0, self._last[0] - FIRST) : index - FIRST - 1]:
             if level := level_in(entry):
+                self.schedules.level = level
                 if level >= WALL_FOLLOWS and not self._wall_follows:
                     self._wall_follows = True
                     self.schedules.follow_wall(() if self.model is None else self.model.state.jobs)

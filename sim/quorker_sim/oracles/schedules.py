@@ -55,6 +55,7 @@ NOT_EARLY: Final = "no slot before it is due [J13]"
 AS_DECLARED: Final = "missed slots as declared [J13]"
 PERIODS_MS: Final = {"* * * * * *": 1_000, "*/2 * * * * *": 2_000}
 PATIENCE_MS: Final = 500
+KEEPS_TIMING: Final = 7  # the first format level at which a changed schedule keeps its interval
 
 
 @dataclass(slots=True)
@@ -77,6 +78,7 @@ class Schedule:
     fired: set[int] = field(default_factory=set[int])
     start_wt: int = 0
     end_wt: int = 0
+    timing: tuple[object, ...] = ()  # all that was declared, except the job
 
     def is_slot(self, instant: int) -> bool:
         is_between_dates = self.start_wt <= instant <= (self.end_wt or instant)
@@ -97,6 +99,7 @@ class ScheduleChecks:
     def __init__(self, note: Callable[[str], None]) -> None:
         self._note = note
         self.wall_follows = False  # true if wall time may go back with the leader's clock
+        self.level = 0  # the format level of the store
         self._entries: dict[str, Schedule] = {}
         self._last: dict[str, int] = {}
         self._terms: dict[str, int] = {}
@@ -149,7 +152,11 @@ class ScheduleChecks:
         known = self._entries.get(command.recurring_id)
         period_ms = command.every_ms or PERIODS_MS.get(command.cron, 0)
         start_wt, end_wt = dates_of(command)
-        self._entries[command.recurring_id] = Schedule(
+        timing = command.cron, command.zone, period_ms, command.misfire, command.grace_ms, start_wt, end_wt
+        kept = known if self.level >= KEEPS_TIMING else None
+        if kept and kept.timing == timing:
+            return
+        self._entries[command.recurring_id] = new = Schedule(
             period_ms,
             (start_wt or wt) if command.every_ms else 0,
             command.misfire,
@@ -160,7 +167,10 @@ class ScheduleChecks:
             fired=known.fired if known is not None and command.cron else set(),
             start_wt=start_wt,
             end_wt=end_wt,
+            timing=timing,
         )
+        if kept and kept.anchor_wt and (kept.period_ms, kept.start_wt) == (command.every_ms, start_wt):
+            new.anchor_wt, new.anew = kept.anchor_wt, kept.anew
 
     def _on_advanced(self, fired: Decoded, wt: int, term: int) -> None:
         for name, slot, job_id in fired:

@@ -86,6 +86,7 @@ class StoreRun:
         store, model = self.store, self._model
         self._tell(LOG, EventKind.PHASE, f"the store has format level {store.level}")
         self._raised_order = store.order  # A new level may count the sizes of new jobs differently.
+        self._schedules.level = store.level
         if store.level >= WALL_FOLLOWS and not self._schedules.wall_follows:
             self._schedules.follow_wall(store.jobs)
         if model is not None and store.level > FIRST_LEVEL:

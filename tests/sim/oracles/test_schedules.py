@@ -268,3 +268,13 @@ def test_clock_spread_is_the_sum_of_offsets_and_all_jumps() -> None:
     case = Case(1, clocks=(ClockKnobs(0, -5), ClockKnobs(0, 3)), plan=jumps + other)
     assert spread_ms(case) == 50
     assert spread_ms(Case(1)) == 0
+
+
+@pytest.mark.parametrize("misfire", ["once", "all"])
+def test_changed_schedule_must_keep_its_interval_from_level_7_on(log, misfire):
+    log.schedules.level = 7
+    log.declare()
+    log.declare(120, misfire=misfire)
+    log.fire(150, at=150)
+    with pytest.raises(Violation, match="only slots of its schedule"):
+        log.fire(220, at=220)

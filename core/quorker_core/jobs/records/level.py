@@ -53,6 +53,8 @@ class Level:
     # A full store evicts jobs before it adds a batch, whose size could make the eviction fail.
     evicts_before_batches: bool = False
     has_identity: bool = False  # the entry that raises the level gives the cluster an identity
+    # A changed recurring job keeps its interval, and its next slot if only its job has changed.
+    keeps_schedule_timing: bool = False
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

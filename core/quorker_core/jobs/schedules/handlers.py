@@ -72,13 +72,19 @@ def _check_recurring_capacity(tables: Tables, old: Recurring | None) -> Reply | 
 
 
 def _changed(tables: Tables, old: Recurring | None, command: SetRecurring) -> Recurring:
-    """Return a new revision of a recurring job, which keeps the record of its past runs but has no
-    next slot planned yet."""
+    """Return a new revision of a recurring job, which keeps the record of its past runs. Its next
+    slot is planned anew, unless only its job has changed."""
     entry = old or Recurring(command.recurring_id, command.job, created_wt=tables.wt)
+    before, declared = _declared(entry), _declared(command)
+    changed = {name for name in declared if declared[name] != before[name]}
+    may_keep = old is not None and tables.at_level.keeps_schedule_timing
+    if may_keep and changed == {"job"} and not entry.error:
+        return entry._replace(job=command.job, revision=tables.applied_index)
+    keeps_interval = may_keep and changed.isdisjoint(("every_ms", "start_wt"))
     return entry._replace(
-        **_declared(command),
+        **declared,
         revision=tables.applied_index,
-        anchor_wt=dates_of(command)[0] or tables.wt,
+        anchor_wt=entry.anchor_wt if keeps_interval else declared["start_wt"] or tables.wt,
         plan_wt=_plan_from(tables, entry),
         next_wt=NOT_PLANNED,
         error="",

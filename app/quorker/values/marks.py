@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import groupby
 from types import MappingProxyType
 from typing import Final, NamedTuple
@@ -220,8 +220,9 @@ def decoded_list(items: Sequence[Decoded]) -> list[Decoded]:
     return decoded
 
 
-def decoded_map(pairs: Sequence[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
+def decoded_map(given: Iterable[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
     """Return the dict for the entries of a msgpack map: a `Marked` if it has a mark."""
+    pairs = [*given]  # Older versions of msgpack pass a generator if they lack their C extension.
     entries = {key: decoded_item(each) for key, each in pairs}
     first: Decoded = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
     if first.__class__ is not list or [*map(type, first[:3])] != [str, list, dict] or first[0] != _LABEL:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
@@ -128,3 +129,83 @@ async def test_job_of_an_unknown_task_is_postponed_and_then_fails_if_workers_ann
             memory.advance(seconds * 1000)
         with pytest.raises(JobFailed, match="no task 'added' is registered"):
             await release.old.job(job_id).aresult()
+
+
+@dataclass
+class Address:
+    street: str
+
+
+@dataclass
+class FullAddress:
+    street: str
+    country: str
+
+
+async def plain(to):
+    return "sent"
+
+
+async def with_language(to, language="en"):
+    return "sent"
+
+
+async def to_address(to: Address):
+    return "sent"
+
+
+async def to_full_address(to: FullAddress):
+    return "sent"
+
+
+def version_of_mail(function, **options):
+    app = App("shop")
+    return app, app.task(name="mail", retry=NO_RETRY, **options)(function)
+
+
+@pytest.mark.parametrize("durable", [False, True])
+@pytest.mark.parametrize(
+    ("unfit", "fit", "args", "why"),
+    [
+        (plain, with_language, (1, "de"), "too many positional arguments"),
+        (to_full_address, to_address, (Address("Main St"),), "country"),
+    ],
+)
+async def test_job_waits_for_a_worker_that_takes_its_arguments(serve, memory, durable, unfit, fit, args, why):
+    (other, _), (own, mail) = (
+        version_of_mail(each, durable=durable, runs_in="trio") for each in (unfit, fit)
+    )
+    async with serve(other) as attached:
+        (job_id,) = await attached.connection.submit(EnqueueJobs((mail.new_job(*args),)))
+        job = other.job(job_id)
+        await wait_all_tasks_blocked()
+        assert [each.code for each in await job.ablockers()] == ["postponed"]
+        (line,) = (await job.alog()).lines
+        assert "waits for a worker whose version of mail takes its arguments" in line.text
+        assert why in line.text
+    async with serve(own):
+        memory.advance(1_000)
+        assert await own.job(job_id).aresult() == "sent"
+
+
+async def test_job_fails_if_no_worker_comes_that_takes_its_arguments(serve, memory, monkeypatch):
+    monkeypatch.setattr("quorker.worker.attempts.IMPORT_TRIES_MAX", 3)
+    (old, _), (_, mail) = version_of_mail(plain), version_of_mail(with_language)
+    async with serve(old) as attached:
+        (job_id,) = await attached.connection.submit(EnqueueJobs((mail.new_job(1, language="de"),)))
+        for _ in range(3):
+            await wait_all_tasks_blocked()
+            assert memory.store.jobs[job_id].state == "Scheduled"
+            memory.advance(30_000)
+        with pytest.raises(JobFailed, match=r"no worker's version of mail has taken .*'language'"):
+            await old.job(job_id).aresult()
+
+
+async def test_type_error_of_the_task_itself_fails_the_job_at_once(serve):
+    async def broken(to):
+        return await plain(to, "de")
+
+    app, mail = version_of_mail(broken)
+    async with serve(app):
+        with pytest.raises(JobFailed, match="TypeError"):
+            await (await mail.aenqueue(1)).aresult()

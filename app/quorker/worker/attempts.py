@@ -17,7 +17,7 @@ import trio
 
 from quorker.context import JobContext, enter_job, timeout_seconds
 from quorker.durable.runner import RunEnded
-from quorker.errors import ResultNotStored
+from quorker.errors import BadPayload, ResultNotStored
 from quorker.filters import (
     HOOK_ERRORS,
     CallHooks,
@@ -35,11 +35,20 @@ from quorker.filters import (
     call_hooks,
     log_error,
 )
-from quorker.runtime.importing import Postponed
+from quorker.runtime.importing import IMPORT_TRIES_MAX, Postponed
 from quorker.tasks import AppHost, RegisteredTask, result_limit
-from quorker.values.failure import RECORDED, Failure, qualified_name, raised_failure, timed_out
-from quorker.values.printable import printable
+from quorker.values.failure import (
+    MESSAGE_CHARS_MAX,
+    RECORDED,
+    Failure,
+    qualified_name,
+    raised_failure,
+    timed_out,
+)
+from quorker.values.payload import decode_call
+from quorker.values.printable import printable, without_surrogates
 from quorker.values.references import MARK
+from quorker.values.typed_values import typed_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import RunsAttempts, load_arguments
@@ -48,7 +57,7 @@ from quorker.worker.loops import ReusedScope
 from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.reports import POSTPONE_MS, is_closing
 from quorker.worker.watchdog import LeaseOver
-from quorker_core.errors import abridged
+from quorker_core.errors import QuorkerError, abridged
 from quorker_core.jobs.commands.catalogue import JobGrant
 
 logger = logging.getLogger("quorker.worker")
@@ -60,9 +69,10 @@ POSTPONEMENTS_MAX: Final = 24 * 3600 * 1000 // POSTPONE_MS_MAX
 then fails. If all workers announce their tasks, the store handles such jobs instead."""
 _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
 """Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
+_WRONG_CALL: Final = ("TypeError", qualified_name(BadPayload))
 Ended: TypeAlias = Done | Failure | Delete | GiveBack
 """How the call of a task has ended. `Delete` means that a filter deleted the job before the call,
-and `GiveBack` that this worker does not have the task."""
+and `GiveBack` that this worker has no version of the task that fits the job."""
 
 
 class Attempts:
@@ -119,7 +129,24 @@ class Attempts:
             ended = _timed_out(task, timeout)
         if filtered is not None:
             await filtered.follow(ended, job.stop_reason)
+        if type(ended) is not Done and isinstance(ended, Failure) and not job.stop_reason:
+            return await self._unless_unfit(job, task, ended)
         return ended
+
+    async def _unless_unfit(self, job: GrantedJob, task: RegisteredTask, failure: Failure) -> Ended:
+        """Return the failure, unless this version of the task cannot take the job's arguments. The
+        job then waits for a worker with another version, as a deploy may be in progress. Checking
+        this only after a failure keeps it off the path of successful jobs."""
+        grant = job.grant
+        if self._is_alone or failure.kind not in _WRONG_CALL or not (why := await _why_unfit(task, grant)):
+            return failure
+        if grant.deliveries - grant.attempt >= IMPORT_TRIES_MAX:
+            message = f"no worker's version of {task.name} has taken these arguments: {why}"
+            return Failure(failure.error_types, message[:MESSAGE_CHARS_MAX], failure.trace)
+        waiting = f"waits for a worker whose version of {task.name} takes its arguments: {why}"
+        logger.warning("job %s %s", grant.job_id, printable(waiting))
+        job.context().journal.log(f"The job {waiting}")
+        return GiveBack(_postpone_ms(grant))
 
     def _failure(self, job: GrantedJob, error: BaseException) -> Failure | None:
         """Return the failure of the job, or None if it must return to its queue. Raises the part of
@@ -184,6 +211,22 @@ def _unknown_task(name: str, tasks: Mapping[str, RegisteredTask]) -> Failure:
     )
     message = f"no task {name!r} is registered on this worker ({known}): check that its module is imported and up to date"
     return Failure(("TaskNotRegistered",), message, "")
+
+
+async def _why_unfit(task: RegisteredTask, grant: JobGrant) -> str:
+    """Return why the task cannot be called with the job's arguments, or "" if it can."""
+    try:
+        args, kwargs = decode_call(await load_arguments(grant) if grant.args[:1] == MARK else grant.args)
+    except (QuorkerError, Postponed):  # Other code could not read them either.
+        return ""
+    try:
+        task.signature.bind(*args, **kwargs)
+        typed_arguments(task.function, args, kwargs)
+    except (TypeError, BadPayload) as error:
+        return without_surrogates(str(error))[:MESSAGE_CHARS_MAX]
+    except Exception:  # noqa: BLE001  # a validator may raise anything, and the failure has that error
+        return ""
+    return ""
 
 
 def _postpone_ms(grant: JobGrant) -> int:

@@ -26,7 +26,16 @@ from quorker.client.operations import (
     run_sync,
 )
 from quorker.errors import BatchNotFound, BatchPending, JobNotFound, JobPending
-from quorker.jobs import WAIT_SECONDS, AnyHandle, Callback, JobHandle, call_of, jobs_of, wait_finished
+from quorker.jobs import (
+    WAIT_SECONDS,
+    AnyHandle,
+    Callback,
+    JobHandle,
+    call_of,
+    give_id,
+    jobs_of,
+    wait_finished,
+)
 from quorker.options import After
 from quorker.records import instant
 from quorker.results import likely_last, read_results, seconds_until
@@ -301,10 +310,7 @@ class Batch(BatchHandle):
     def _set_ids(self, ids: EnqueuedIds) -> None:
         self._id = ids[0]
         for handle, job_id in zip(self.jobs, ids[1], strict=True):
-            # Handles are immutable, but changing this one is safe: it could not be used without its
-            # real id.
-            object.__setattr__(handle, "id", job_id)
-            object.__setattr__(handle, "host", self._host)
+            give_id(handle, job_id, self._host)
         self.callbacks = self._handles(ids[2])
         if self.callbacks and not self.jobs:
             logger.warning(

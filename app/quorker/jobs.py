@@ -21,6 +21,7 @@ from typing import (
     TypeVar,
     overload,
 )
+from weakref import WeakValueDictionary
 
 from quorker.body_scope import DefaultTimeout, current_body
 from quorker.client.audit import audited_by_app
@@ -63,7 +64,6 @@ from quorker.values.checks import (
 )
 from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
-from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
     CancelJob,
@@ -101,7 +101,16 @@ _INSTEAD: Final = {
 """What to write instead of methods that jobs have in Celery, Dramatiq and RQ."""
 
 
-@record
+class _EarlyHash:
+    """Supplies the hash of a handle that was put into a dict or set before its job had an id."""
+
+
+_early_hashes: Final[WeakValueDictionary[str, _EarlyHash]] = WeakValueDictionary()
+"""Equal handles need equal hashes, so later handles of such a job look the hash up by the job's id.
+An entry lasts as long as a handle uses it."""
+
+
+@dataclass(slots=True)
 class JobHandle(Generic[R_co]):
     """Reads and changes a job by its id. Two handles of one job are equal. Methods that begin with
     `a` are for async code.
@@ -117,6 +126,13 @@ class JobHandle(Generic[R_co]):
     id: str
     host: OperationHost = field(repr=False, compare=False)
     existed: bool | None = field(default=None, repr=False, compare=False)
+    _hashed: str | _EarlyHash | None = field(default=None, init=False, repr=False, compare=False)
+
+    def __hash__(self) -> int:
+        if self._hashed is None:
+            is_early = self.id.startswith("#")
+            self._hashed = _EarlyHash() if is_early else _early_hashes.get(self.id, self.id)
+        return hash(self._hashed)
 
     # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
     if not TYPE_CHECKING:
@@ -328,6 +344,13 @@ class JobHandle(Generic[R_co]):
 
     def _following(self, call: Callback[object], on: After) -> Operation[list[str]]:
         return make_jobs((call_of(call, self.host).following(self.id, on),), self.host.filters_for)
+
+
+def give_id(handle: JobHandle[object], job_id: str, host: OperationHost) -> None:
+    """Replace the temporary id in the handle of a job that its batch has just enqueued."""
+    handle.id, handle.host = job_id, host
+    if isinstance(early := handle._hashed, _EarlyHash):  # pyright: ignore[reportPrivateUsage]  # This module owns the field.
+        _early_hashes.setdefault(job_id, early)
 
 
 AnyHandle: TypeAlias = JobHandle[Any]

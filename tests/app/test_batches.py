@@ -500,3 +500,13 @@ def test_filter_can_add_a_job_to_a_batch(tmp_path: Path) -> None:
         gathering.batch = batch
         once.enqueue(3)
         assert batch.counts().total == 2
+
+
+def test_handle_keeps_its_hash_when_its_batch_gives_it_an_id(app, quorker):
+    fetch = app.task(name="fetch")(lambda number: number)
+    with app.batch("crawl") as batch:
+        number_of = {fetch.using(batch=batch).enqueue(number): number for number in range(50)}
+        unhashed = fetch.using(batch=batch).enqueue(50)
+    assert [number_of[job] for job in batch.jobs[:50]] == [*range(50)]
+    assert [number_of[app.job(job.id)] for job in batch.jobs[:50]] == [*range(50)]
+    assert {unhashed, app.job(unhashed.id)} == {unhashed}

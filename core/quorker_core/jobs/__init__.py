@@ -6,8 +6,9 @@ Nothing in this package reads a clock, draws a random number or does I/O. Each e
 times from the leader. Log time (`lt`) never goes back, and measures leases and retention. Wall time
 (`wt`) is what schedules and people use.
 
-Read `kernel/` first. It is a complete queue of leased jobs, and knows none of the features. It
-builds on `commands/`, the format of the log, and on `records/`, the format of the state.
+Read `kernel/` first. It enqueues, leases and completes jobs, and knows none of the features. It
+builds on `commands/`, the format of the log, and on `records/`, the format of the state. Delays,
+timeouts and the removal of old jobs are driven by `maintenance.py`.
 
 Each feature has one folder with its commands, tables, handlers and queries: `tenants`, `debounce`,
 `steps`, `history`, `batches`, `schedules`, `storage_api`, `locks`, `options`, `workers` and

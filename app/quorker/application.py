@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from functools import partial
 from types import MappingProxyType
@@ -39,6 +39,7 @@ from quorker.options import (
     read_worker_settings,
     take_durable,
     taken_options,
+    warn_about_nones,
 )
 from quorker.queues import Queues, Workers
 from quorker.recurring import Declaration, TimingOptions, declaration, read_timing
@@ -171,6 +172,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self.imports: Sequence[str] = items_of("App(imports)", imports)
         self._tasks: dict[str, RegisteredTask] = {}
         self._declared: dict[str, Declaration] = {}
+        self.stored_schedules: Container[str] | None = None
+        self.on_declared: Callable[[], None] | None = None
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 
@@ -512,6 +515,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                     f"task {known.name}: give name=, runs_in= and hide= to @app.task, which made it"
                 )
             task: RegisteredTask = register(target) if known is None else known
+            warn_about_nones(task.name, options, task.options, can_remove=False)
             call = task.using(**given).new_job(*items_of("args", args), **mapping_of("kwargs", kwargs or {}))
             self._declare(declaration(id or task.name, call, timing, self.name, task.function))
             return task if known is None else target
@@ -531,6 +535,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                     f"{whereabouts(given.function)}; give one of them @app.recurring(..., id=...)"
                 )
         self._declared[recurring_id] = given
+        if self.on_declared is not None:
+            self.on_declared()
 
     # ---------------------------------------- connecting
 
@@ -751,9 +757,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         """Return the filters of the app and of the task, in order."""
         chain = self._chains.get(task)
         if chain is None:
-            own = self._tasks[task].filters if task in self._tasks else ()
-            chain = FilterChain((*BUILT_IN, *self._filters, *own))
-            if task in self._tasks:
+            known = self._tasks.get(task)
+            chain = FilterChain((*BUILT_IN, *self._filters, *(known.filters if known else ())), known)
+            if known:
                 self._chains[task] = chain
         return chain
 

@@ -10,25 +10,28 @@ import inspect
 import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, Protocol, TypeAlias
 
 from quorker.context import JobContext
-from quorker.limits import with_tenant
-from quorker.options import joined_headers, read_options
+from quorker.limits import ArgumentKey, KeyMaker, template_of, with_tenant
+from quorker.options import OPTIONS, joined_headers, options_at, read_options, warn_about_nones
 from quorker.retry import (
     RETRIES_ASKED_FOR,
     DelayFunction,
     Retry,
     chosen_delay_ms,
     is_own_header,
-    may_retry,
+    may_retry_after,
     own_headers,
     require_own,
 )
-from quorker.values.checks import Duration, milliseconds
+from quorker.values.aliases import UserFunction
+from quorker.values.checks import Duration, mapping_of, milliseconds
+from quorker.values.differences import warn_once
 from quorker.values.failure import MESSAGE_CHARS_MAX, Failure
 from quorker.values.payload import decode_call, decode_result, encode_result
-from quorker_core.errors import ConfigurationError, InvalidInput
+from quorker.values.typed_values import typed_arguments
+from quorker_core.errors import ConfigurationError, InvalidInput, QuorkerError
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
 from quorker_core.jobs.commands.catalogue import JobGrant, NewJob
@@ -69,7 +72,16 @@ class Filter:
         """This hook runs when the store has replied to the worker's report of the outcome."""
 
 
-_FIXED: Final = ("concurrency", "mutex", "rate", "ordered", "debounce", "expires", "enqueue_timeout", "hide")
+class FilteredTask(Protocol):
+    """Describes the parts of a task from which a filter's key gets the arguments."""
+
+    @property
+    def function(self) -> UserFunction: ...
+    @property
+    def signature(self) -> inspect.Signature: ...
+
+
+_CHANGEABLE: Final = frozenset(options_at("filter"))
 
 
 class Enqueuing:
@@ -78,8 +90,9 @@ class Enqueuing:
     Raise an error to refuse it, together with all other jobs of the same call.
     """
 
-    def __init__(self, job: NewJob) -> None:
+    def __init__(self, job: NewJob, task: FilteredTask | None = None) -> None:
         self.job = job
+        self._task = task
 
     @property
     def task(self) -> str:
@@ -106,10 +119,19 @@ class Enqueuing:
         `InvalidInput`."""
         added = options.pop("headers", None)
         if added is not None:
-            options["headers"] = {**self.headers, **added}
-        fixed = [name for name in options if name in _FIXED]
-        if fixed:
-            raise InvalidInput(f"a filter cannot change {', '.join(fixed)}: set it where the job is enqueued")
+            options["headers"] = {**self.headers, **mapping_of("headers", added)}
+        if refused := [name for name in options if name in OPTIONS and name not in _CHANGEABLE]:
+            raise InvalidInput(
+                f"a filter cannot change {', '.join(refused)}: set it where the job is enqueued"
+            )
+        for name, value in [*options.items()]:
+            if name not in OPTIONS:
+                if options.pop(name) is not None:
+                    raise TypeError(f"Enqueuing.change() got an unexpected keyword argument {name!r}")
+            elif value is None:
+                warn_about_nones(self.task, options, self.job, can_remove=True)
+            elif OPTIONS[name].is_key:
+                options[name] = self._key(name, value)
         if "tenant" in options:
             self.job = with_tenant(self.job, options.pop("tenant"))
         found = read_options(options)
@@ -125,6 +147,21 @@ class Enqueuing:
             kept = found.pop("retry_headers") + tuple([pair for pair in kept if pair[0] == HIDDEN_HEADER])
         own = found.pop("headers", tuple(self.headers.items()))
         self.job = self.job._replace(**found, headers=joined_headers(kept, own))
+
+    def _key(self, option: str, given: ArgumentKey) -> ArgumentKey:
+        """Return a key with the job's arguments filled in. A text that cannot be filled in stays as
+        it is, because it may be data."""
+        task = self._task
+        if task is None or (key := given if callable(given) else template_of(given, task.signature)) is None:
+            return given
+        try:
+            maker = KeyMaker(f"option {option}", self.task, key, task.signature)
+            return maker.key_of(*typed_arguments(task.function, *self.arguments()))
+        except QuorkerError as error:
+            if callable(given):
+                raise
+            warn_once(f"a filter's key is used as plain text, because {error}")
+            return given
 
 
 @record
@@ -294,7 +331,7 @@ class RetryOnErrors(Filter):
 
     def electing(self, election: Election) -> None:
         outcome = election.outcome
-        if isinstance(outcome, Fail) and not may_retry(election.all_headers, outcome.failure.error_types):
+        if isinstance(outcome, Fail) and not may_retry_after(election.all_headers, outcome.failure):
             election.fail(retry=False)
 
 
@@ -339,9 +376,10 @@ def require_filter(given: object, where: str) -> None:
 
 class FilterChain:
     """Holds the filter hooks that apply to the jobs of one task, in calling order. Hooks that a
-    filter does not override are left out."""
+    filter does not override are left out. `task` is None if the app does not have the task."""
 
-    def __init__(self, filters: Iterable[Filter]) -> None:
+    def __init__(self, filters: Iterable[Filter], task: FilteredTask | None = None) -> None:
+        self.task = task
         self.filters = tuple(sorted(filters, key=lambda each: each.order))
         self.enqueuing = self._hooks("enqueuing")
         self.enqueued = self._hooks("enqueued")[::-1]

@@ -32,6 +32,7 @@ from quorker.values.checks import (
     mapping_of,
     milliseconds,
 )
+from quorker.values.differences import warn_once
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -78,8 +79,8 @@ class JobSettings(NamedTuple):
     """Holds the validated options of a task. Fields that also exist in `NewJob` are copied to each
     job.
 
-    To add an option, declare it in `task_options.py`, and add its field here and its reader to
-    `_READERS`.
+    To add an option, add its field here and its row to `OPTIONS`. tests/app/test_entrances.py then
+    says which entrances still lack its type annotation or help text.
     """
 
     queue: str = "default"
@@ -134,17 +135,6 @@ def joined_headers(ours: Headers, users: Headers) -> Headers:
 _DURABLE: Final = ("version", "children", "deadline")
 _SHARED: Final = tuple(name for name in JobSettings._fields if name in NewJob._fields)
 _shared_values: Final = attrgetter(*_SHARED)
-_WITHOUT: Final[Mapping[str, Kwargs]] = {
-    "timeout": {"timeout_ms": 0},
-    "unique": {"unique_key": "", "unique_of": None, "is_key_removed": True},
-    "concurrency": {"concurrency": None},
-    "rate": {"rate": None},
-    "ordered": {"ordered": None},
-    "debounce": {"debouncing": None},
-    "tenant": {"tenant_of": ""},
-    "expires": {"expires_ms": 0, "expires_wt": 0},
-}
-"""Passing None for one of these options sets these fields, which removes the task's own value."""
 
 
 def known_options(function: str, given: Kwargs, known: Annotation) -> Options:
@@ -200,20 +190,52 @@ def read_options(
         raise InvalidInput(
             "debounce= holds the key until the job starts: leave out unique_for and unique_while"
         )
+    if given.get("debounce") is not None and given.get("unique_for") == 0:
+        warn_once("unique_for=0 has no effect beside debounce=, which holds the key until the job starts")
+        given = {**given, "unique_for": None}
     found: Options = {}
     # Read `mutex` first, so that `mutex=False` does not undo a `concurrency` that is also given.
     for name, value in {"mutex": None, **given}.items():
         if value is None:
-            found = {**_WITHOUT.get(name, {}), **found}
+            found = {**(OPTIONS[name].removed or {}), **found}
         elif name == "unique" and signature is not None:
             found |= _read_unique(value, signature)
         elif name in ("tenant", "ordered") and signature is not None and isinstance(value, str):
-            found |= _READERS[name](template_of(value, signature) or literal_key(value))
+            found |= OPTIONS[name].read(template_of(value, signature) or literal_key(value))
         else:
-            found |= _READERS[name](value)
+            found |= OPTIONS[name].read(value)
     if order and found.get("ordered") and not isinstance(given["ordered"], Ordered):
         found["ordered"] = replace(order, key=found["ordered"].key)
     return found
+
+
+def ignored_nones(task: str, given: Kwargs, own: JobSettings | NewJob, *, can_remove: bool) -> list[str]:
+    """Return a warning for each option that is given as None, although the job keeps the value that
+    it has in `own`. `can_remove` says whether the entrance follows `Option.removed`."""
+    nones = [name for name, value in given.items() if value is None and name in OPTIONS]
+    replaced = {
+        field for name in (given.keys() & OPTIONS.keys()) - {*nones} for field in OPTIONS[name].fields
+    }
+    warnings: list[str] = []
+    for name in nones:
+        option = OPTIONS[name]
+        kept = {
+            field
+            for field in option.fields
+            if getattr(own, field, None) not in (None, getattr(_UNSET, field))
+        }
+        if kept - replaced and not (can_remove and option.removed):
+            remedy = f"using({name}=None) in Python" if option.removed else option.instead_of_none
+            warnings.append(
+                f"the option {name} of {task} stays as it is, although it was given without a value: "
+                f"leave the option out, or remove it with {remedy}"
+            )
+    return warnings
+
+
+def warn_about_nones(task: str, given: Kwargs, own: JobSettings | NewJob, *, can_remove: bool) -> None:
+    for warning in ignored_nones(task, given, own, can_remove=can_remove):
+        warn_once(warning)
 
 
 def take_durable(given: Options) -> Options:
@@ -238,7 +260,7 @@ def take_durable(given: Options) -> Options:
 
 def _read_unique(key: ArgumentKey, signature: inspect.Signature) -> Options:
     made = key if callable(key) else template_of(key, signature)
-    return _READERS["unique"](key) if made is None else {"unique_key": "", "unique_of": made}
+    return OPTIONS["unique"].read(key) if made is None else {"unique_key": "", "unique_of": made}
 
 
 def _read_key(option: str, value: UserValue) -> ArgumentKey:
@@ -368,32 +390,131 @@ _OWN_HEADERS: Final = bounds.many(
 )
 _HIDDEN: Final = bounds.many("hide", bounds.text("name", 1, 100), 0, 32)
 _ENDS: Final = ("Succeeded", "Deleted", "Failed")
-_READERS: Final[dict[str, Callable[[UserValue], Options]]] = {
-    "queue": lambda value: {"queue": checked_option("queue", value, bounds.SIMPLE_QUEUE)},
-    "priority": lambda value: {"priority": checked_option("priority", value, _PRIORITY)},
-    "timeout": _read_timeout,
-    "retry": _read_retry,
-    "delay": lambda value: {"delay_ms": milliseconds(value, "delay"), "at_wt": None},
-    "at": lambda value: {"at_wt": instant_ms(value, "at"), "delay_ms": 0},
-    "unique": lambda value: {"unique_key": checked_option("unique", value, bounds.KEY)},
-    "unique_for": lambda value: {"unique_ms": milliseconds(value, "unique_for")},
-    "unique_while": _read_unique_while,
-    "after": _read_after,
-    "batch": _read_batch,
-    "on": lambda value: {"on": checked_option("on", value, bounds.condition)},
-    "tags": lambda value: {"tags": checked_option("tags", items_of("tags", value), bounds.TAGS)},
-    "headers": _read_headers,
-    "hide": lambda value: {"hide": checked_option("hide", items_of("hide", value), _HIDDEN)},
-    "retention": _read_retention,
-    "mutex": _read_mutex,
-    "concurrency": lambda value: {"concurrency": read_limit(value)},
-    "rate": lambda value: {"rate": read_rate(value)},
-    "ordered": _read_ordered,
-    "debounce": _read_debounce,
-    "tenant": lambda value: {"tenant_of": _read_key("tenant", value)},
-    "expires": _read_expires,
-    "enqueue_timeout": lambda value: {"enqueue_seconds": read_waiting_time(value, "enqueue_timeout")},
+_UNSET: Final = JobSettings()
+
+
+@record
+class Option:
+    """Declares one option of jobs for all entrances. An entrance is a place where users give
+    options: `@app.task`, `using`, a filter, `@app.recurring`, the command line or the HTTP API."""
+
+    entrances: str
+    """Those that take the option, out of "task using filter schedule cli http"."""
+    read: Callable[[UserValue], Options]
+    """Checks a value other than None, and converts it to fields of `JobSettings`. The store takes
+    most zeros for "not set", so a zero must be translated or refused here."""
+    fields: tuple[str, ...]
+    """The fields of `JobSettings` that have the option's value."""
+    removed: Kwargs | None = None
+    """The values that None gives to fields, which removes the task's own option."""
+    instead_of_none: str = ""
+    """How to remove the option if None does not. Released programs pass None to keep it."""
+    is_key: bool = False
+    """Whether a text may name arguments of the task, as in "{user}"."""
+
+
+_ANEW: Final = "a new `using` of the task itself"
+_EVERYWHERE: Final = "task using filter schedule cli http"
+OPTIONS: Final[Mapping[str, Option]] = {
+    "queue": Option(
+        _EVERYWHERE,
+        lambda value: {"queue": checked_option("queue", value, bounds.SIMPLE_QUEUE)},
+        ("queue",),
+        instead_of_none='queue="default"',
+    ),
+    "priority": Option(
+        _EVERYWHERE,
+        lambda value: {"priority": checked_option("priority", value, _PRIORITY)},
+        ("priority",),
+        instead_of_none="priority=0",
+    ),
+    "timeout": Option(_EVERYWHERE, _read_timeout, ("timeout_ms",), {"timeout_ms": 0}),
+    "retry": Option(_EVERYWHERE, _read_retry, ("retry",), instead_of_none="retry=Retry() or NO_RETRY"),
+    "retention": Option(
+        "task using filter schedule", _read_retention, ("retention_ms",), instead_of_none="retention={}"
+    ),
+    "unique": Option(
+        _EVERYWHERE,
+        lambda value: {"unique_key": checked_option("unique", value, bounds.KEY)},
+        ("unique_key", "unique_of"),
+        {"unique_key": "", "unique_of": None, "is_key_removed": True},
+        is_key=True,
+    ),
+    "unique_for": Option(
+        "task using filter",
+        lambda value: {"unique_ms": milliseconds(value, "unique_for") or 1},
+        ("unique_ms",),
+        instead_of_none='unique_while="incomplete"',
+    ),
+    "unique_while": Option(
+        "task using filter", _read_unique_while, ("unique_ms",), instead_of_none='unique_while="incomplete"'
+    ),
+    "tenant": Option(
+        _EVERYWHERE,
+        lambda value: {"tenant_of": _read_key("tenant", value)},
+        ("tenant_of",),
+        {"tenant_of": ""},
+        is_key=True,
+    ),
+    "concurrency": Option(
+        "task using",
+        lambda value: {"concurrency": read_limit(value)},
+        ("concurrency",),
+        {"concurrency": None},
+    ),
+    "mutex": Option("task using", _read_mutex, ("concurrency",), instead_of_none="mutex=False"),
+    "rate": Option("task using", lambda value: {"rate": read_rate(value)}, ("rate",), {"rate": None}),
+    "ordered": Option("task using cli http", _read_ordered, ("ordered",), {"ordered": None}, is_key=True),
+    "debounce": Option("task using cli http", _read_debounce, ("debouncing",), {"debouncing": None}),
+    "expires": Option(
+        "task using", _read_expires, ("expires_ms", "expires_wt"), {"expires_ms": 0, "expires_wt": 0}
+    ),
+    "delay": Option(
+        "using filter cli http",
+        lambda value: {"delay_ms": milliseconds(value, "delay"), "at_wt": None},
+        ("delay_ms", "at_wt"),
+        instead_of_none="delay=0",
+    ),
+    "at": Option(
+        "using filter cli http",
+        lambda value: {"at_wt": instant_ms(value, "at"), "delay_ms": 0},
+        ("at_wt",),
+        instead_of_none="delay=0",
+    ),
+    "after": Option("using filter cli http", _read_after, ("parent_id",), instead_of_none=_ANEW),
+    "on": Option(
+        "using filter",
+        lambda value: {"on": checked_option("on", value, bounds.condition)},
+        ("on",),
+        instead_of_none='on="success"',
+    ),
+    "batch": Option("using filter", _read_batch, ("batch", "batch_id"), instead_of_none=_ANEW),
+    "tags": Option(
+        "using filter schedule cli http",
+        lambda value: {"tags": checked_option("tags", items_of("tags", value), bounds.TAGS)},
+        ("tags",),
+        instead_of_none="tags=[]",
+    ),
+    "headers": Option(
+        "using filter schedule http", _read_headers, ("headers",), instead_of_none="headers={}"
+    ),
+    "hide": Option(
+        "task schedule cli http",
+        lambda value: {"hide": checked_option("hide", items_of("hide", value), _HIDDEN)},
+        (),  # A job can only hide more than its task does.
+    ),
+    "enqueue_timeout": Option(
+        "using",
+        lambda value: {"enqueue_seconds": read_waiting_time(value, "enqueue_timeout")},
+        ("enqueue_seconds",),
+        instead_of_none=_ANEW,
+    ),
 }
+
+
+def options_at(entrance: str) -> list[str]:
+    """Return the names of the options that an entrance takes."""
+    return [name for name, option in OPTIONS.items() if entrance in option.entrances.split()]
 
 
 T = TypeVar("T")

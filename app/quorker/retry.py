@@ -11,7 +11,7 @@ from typing import Final, Literal, TypeAlias
 
 from quorker.values.aliases import UserFunction
 from quorker.values.checks import Duration, checked_option, items_of, milliseconds
-from quorker.values.failure import Failure, qualified_name
+from quorker.values.failure import Failure, qualified_name, types_of_each_error
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import RetryPolicy
@@ -83,7 +83,8 @@ class Retry:
             or returns None, `base` or the default curve gives the delay.
         on: Retry only these exception types and their subclasses. Names work as well:
             `"requests.exceptions.Timeout"`.
-        not_on: Retry all exception types except these.
+        not_on: Retry all exception types except these. With `on` or `not_on`, an exception group
+            is retried only if each of its errors would be retried alone.
         on_exceed: After the last retry, "fail" keeps the job as Failed, and "delete" deletes it.
         jitter: Make each delay a random value between 50% and 100% of the computed one. By default,
             jitter is on for `base` and off for a list.
@@ -120,11 +121,15 @@ class Retry:
                 f"say how long each is"
             )
         jitter = self.base is not None if self.jitter is None else self.jitter
+        base_ms = 0 if self.base is None else milliseconds(self.base, "Retry(base)")
+        cap_ms = 0 if self.cap is None else milliseconds(self.cap, "Retry(cap)")
+        if (self.base is not None and not base_ms) or (self.cap is not None and not cap_ms):
+            listed, base_ms, cap_ms = (0,), 0, 0  # The store takes a base or cap of 0 for "not set".
         return RetryPolicy(
             attempts=checked_option("Retry(max)", self.max, bounds.whole("attempts", 0, bounds.RETRIES_MAX)),
             delays_ms=tuple(milliseconds(delay, "Retry(delays)") for delay in listed),
-            base_ms=0 if self.base is None else milliseconds(self.base, "Retry(base)"),
-            cap_ms=0 if self.cap is None else milliseconds(self.cap, "Retry(cap)"),
+            base_ms=base_ms,
+            cap_ms=cap_ms,
             on_exceed=checked_option("Retry(on_exceed)", self.on_exceed, bounds.on_exceed),
             jitter=checked_option("Retry(jitter)", jitter, bounds.flag("jitter")),
         )
@@ -155,6 +160,12 @@ class Retry:
 
 NO_RETRY: Final = Retry(max=0)
 """Pass this as `retry` to let a job fail at its first failed attempt."""
+
+
+def may_retry_after(headers: Sequence[tuple[str, str]], failure: Failure) -> bool:
+    """Return whether the job's `Retry` allows a retry after a failure. An exception group is
+    retried only if each of its errors would be retried alone."""
+    return all(may_retry(headers, error_types) for error_types in types_of_each_error(failure))
 
 
 def may_retry(headers: Sequence[tuple[str, str]], error_types: Sequence[str]) -> bool:

@@ -6,7 +6,6 @@
 from __future__ import annotations
 
 import builtins
-from collections.abc import Mapping
 from datetime import datetime
 from typing import Final, TypeAlias, Unpack
 
@@ -17,7 +16,6 @@ from quorker.errors import RecurringNotFound
 from quorker.jobs import AnyHandle, Callback, JobHandle, call_of
 from quorker.options import known_options
 from quorker.recurring import (
-    Declaration,
     RecurringJob,
     TimingOptions,
     checked_id,
@@ -30,13 +28,16 @@ from quorker.tasks import AppHost
 from quorker.values.checks import checked_option, reason_and_author
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands.catalogue import EnqueueJobs
 from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_core.jobs.schedules.commands import (
+    RECURRING_HEADER,
     PauseRecurring,
     RemoveRecurring,
     SetDatedRecurring,
     SetRecurring,
     TriggerRecurring,
+    dates_of,
 )
 from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
@@ -70,8 +71,8 @@ class Schedules:
         """Create a recurring job, or change its definition:
         `set("nightly", report.call(7), cron="0 3 * * *", tz="Europe/Berlin")`.
 
-        Give either `cron` or `every`. Returns whether the definition changed; only then is the next
-        due time planned again. A paused job stays paused. Raises `InvalidInput`.
+        Give either `cron` or `every`. Returns whether the definition changed. The next due time
+        stays if only the call changes. A paused job stays paused. Raises `InvalidInput`.
 
         Args:
             recurring_id: The id of the recurring job.
@@ -192,10 +193,10 @@ class Schedules:
         return self._change("Resume", PauseRecurring(checked_id(recurring_id), False))
 
     def _change(self, verb: str, command: Change) -> Operation[Decoded]:
-        return _audited(verb, command.recurring_id, change_recurring(command, self._host.declared))
+        return _audited(verb, command.recurring_id, change_recurring(command, self._host))
 
     def _read(self, recurring_id: str) -> Operation[RecurringRow]:
-        return read_recurring(checked_id(recurring_id), self._host.declared)
+        return read_recurring(checked_id(recurring_id), self._host)
 
 
 # ---------------------------------------- requests to the store
@@ -223,33 +224,52 @@ def store_recurring(command: SetRecurring) -> Operation[bool]:
     )
 
 
-def change_recurring(command: Change, declared: Mapping[str, Declaration]) -> Operation[Decoded]:
+def change_recurring(command: Change, app: AppHost) -> Operation[Decoded]:
     """Apply a command to a recurring job, and return the store's reply. Raises `RecurringNotFound`.
 
-    A recurring job that code declares may not be stored yet, because storing it needs a leader. In
-    that case, it is stored first.
+    If the app declares a recurring job that the cluster lacks, it is stored first. A trigger asks
+    for only one job, so it does not start a schedule that this process would not store anyway.
     """
+    is_pending = _is_about_to_store(app, command.recurring_id)
     try:
         return (yield SubmitOne(command))
     except Rejected as refused:
         if refused.reason != "not_found":
             raise
-    if command.recurring_id not in declared:
+    if command.recurring_id not in app.declared:
         raise not_found(command.recurring_id)
-    yield from store_recurring(declared[command.recurring_id].command)
+    declared = app.declared[command.recurring_id].command
+    if isinstance(command, TriggerRecurring) and not is_pending:
+        headers = (*declared.job.headers, (RECURRING_HEADER, command.recurring_id))
+        return (yield SubmitOne(EnqueueJobs((declared.job._replace(headers=headers),))))[0]
+    yield from store_recurring(declared)
     return (yield SubmitOne(command))
 
 
-def read_recurring(recurring_id: str, declared: Mapping[str, Declaration]) -> Operation[RecurringRow]:
-    """Return the row of a recurring job. Like `change_recurring`, it first stores a declared one if
-    needed."""
+def read_recurring(recurring_id: str, app: AppHost) -> Operation[RecurringRow]:
+    """Return the row of a recurring job. A member or worker that has just started may not have
+    stored it yet, because that needs a leader. The row then describes the declaration."""
+    is_pending = _is_about_to_store(app, recurring_id)  # This may change during the query.
     row = yield from find_recurring(recurring_id)
-    if row is None and recurring_id in declared:
-        yield from store_recurring(declared[recurring_id].command)
-        row = yield from find_recurring(recurring_id)
-    if row is None:
+    if row is None and not is_pending:
         raise not_found(recurring_id)
-    return row
+    return row or _declared_row(app.declared[recurring_id].command)
+
+
+def _is_about_to_store(app: AppHost, recurring_id: str) -> bool:
+    stored = app.stored_schedules
+    return stored is not None and recurring_id in app.declared and recurring_id not in stored
+
+
+def _declared_row(command: SetRecurring) -> RecurringRow:
+    # A client has no other use for the modules of the store.
+    from quorker_core.jobs.schedules.queries import recurring_row
+    from quorker_core.jobs.schedules.table import Recurring
+
+    now_wt, (start_wt, end_wt) = wall_ms(), dates_of(command)
+    timing = command.cron, command.zone, command.every_ms, command.misfire, command.grace_ms
+    entry = Recurring(command.recurring_id, command.job, *timing, start_wt=start_wt, end_wt=end_wt)
+    return recurring_row(entry._replace(created_wt=now_wt, anchor_wt=start_wt or now_wt))
 
 
 def find_recurring(recurring_id: str) -> Operation[RecurringRow | None]:

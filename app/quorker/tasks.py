@@ -4,8 +4,9 @@ job for a worker."""
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
+from types import NoneType
 from typing import (
     TYPE_CHECKING,
     Any,
@@ -29,7 +30,7 @@ from quorker.filters import Filter, RetryDelays
 from quorker.hooks import RunOnAsyncio, with_job_hooks
 from quorker.job_maker import JobMaker
 from quorker.jobs import Call, JobHandle
-from quorker.options import JobSettings, RunsIn, known_options, read_options
+from quorker.options import JobSettings, RunsIn, known_options, read_options, warn_about_nones
 from quorker.recurring import Declaration
 from quorker.retry import Retry, require_own
 from quorker.runtime.app_origin import AppIdentity, require_same_cluster
@@ -45,7 +46,7 @@ from quorker_core.signatures import signature_of
 P = ParamSpec("P")
 R = TypeVar("R")
 COPIES_MAX: Final = 64  # how many task copies `using` keeps for reuse
-_SIMPLE: Final = frozenset({str, int, float, bool, type(None)})
+_SIMPLE: Final = frozenset({str, int, float, bool, NoneType})
 
 
 class AppHost(OperationHost, Protocol):
@@ -64,6 +65,10 @@ class AppHost(OperationHost, Protocol):
     is_made_after_django: bool
     process_hooks: list[UserFunction]
     job_hooks: list[UserFunction]
+    # These are the ids of the declared recurring jobs that this process has stored, or None if it
+    # stores none, like a client.
+    stored_schedules: Container[str] | None
+    on_declared: Callable[[], None] | None  # is called after each declaration of a recurring job
 
     @property
     def tasks(self) -> Mapping[str, RegisteredTask]: ...
@@ -198,7 +203,8 @@ class Task(Generic[P, R]):
         `send.using(delay=60).enqueue(42)`.
 
         None for `timeout`, `unique`, `concurrency`, `rate`, `ordered`, `debounce`, `tenant` or
-        `expires` drops that option of the task. Raises `InvalidInput`.
+        `expires` drops that option of the task. Other options stay if they are None, and a warning
+        says so. Raises `InvalidInput`.
         """
         kinds = (*map(type, options.values()),)
         key = (kinds, *options.items()) if _SIMPLE.issuperset(kinds) else None
@@ -208,6 +214,8 @@ class Task(Generic[P, R]):
         changes = read_options(
             known_options("Task.using", options, UsingOptions), self.signature, self.options.ordered
         )
+        if NoneType in kinds:
+            warn_about_nones(self.name, options, self.options, can_remove=True)
         for name in ("after", "batch"):  # an id of one cluster may mean another job in another cluster
             if name in options:
                 require_same_cluster(

@@ -580,3 +580,30 @@ def test_app_without_filters_has_no_hooks_around_enqueues_and_attempts(
     chain = app.filters_for("noop")
     assert (chain.is_for_clients, chain.around_attempts, chain.applied) == (False, [], ())
     assert len(chain.electing) == 1
+
+
+@pytest.mark.parametrize(
+    ("key", "made"),
+    [
+        ("mail:{user}", ["mail:1", "mail:2"]),
+        (lambda user: f"to {user}", ["to 1", "to 2"]),
+        ("{other}", ["{other}"]),
+        ('{"a": 1}', ['{"a": 1}']),
+    ],
+)
+def test_key_of_a_filter_can_name_arguments(app, quorker, key, made):
+    keys = set()
+
+    class Keys(Filter):
+        def enqueuing(self, call):
+            call.change(unique=key)
+            keys.add(call.job.unique_key)
+
+    mail = app.task(name="mail", filters=[Keys()])(lambda user: None)
+    assert len({mail.enqueue(1), mail.enqueue(2), mail.enqueue(user=2)}) == len(made)
+    assert sorted(keys) == made
+
+
+def test_filter_names_an_unknown_option():
+    with pytest.raises(TypeError, match="unexpected keyword argument 'countdown'"):
+        Enqueuing(NewJob("noop")).change(countdown=5)

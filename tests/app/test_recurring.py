@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from datetime import UTC, datetime, timedelta
 from typing import Any
 from zoneinfo import ZoneInfo
 
 import pytest
 import trio
-from trio.testing import wait_all_tasks_blocked
+from trio.testing import MockClock, wait_all_tasks_blocked
 
 from quorker import App, BlockingCall, OpenConnection, RecurringNotFound, current_job
-from quorker.admin.declared_schedules import declaring
+from quorker.admin.declared_schedules import CHECK_SECONDS, Declarer, declaring
 from quorker.client.operations import PAGE_ROWS
 from quorker_core.errors import ConfigurationError, InvalidInput, NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import Command, NewJob
@@ -434,14 +434,53 @@ async def test_unknown_recurring_id_raises_recurring_not_found(app: App, serve: 
 
 
 @pytest.mark.trio
-async def test_declared_recurring_job_can_be_used_before_it_is_stored(app: App, serve: Serve) -> None:
+async def test_declared_recurring_job_can_be_used_before_it_is_stored(
+    app: App, serve: Serve, memory: MemoryStore, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def wait_for_a_leader(_: Declarer) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(Declarer, "start", wait_for_a_leader)
     note, seen = note_in(app)
     app.recurring("@daily", id="one")(note)
     app.recurring("@daily", id="two")(note)
-    async with serve(app):
+    async with serve(app) as opened, declaring(app, opened.connection):
         assert (await app.schedules.aget("one")).cron == "@daily"
+        assert [slot.hour for slot in await app.schedules.anext("one", 2)] == [0, 0]
         await (await app.schedules.atrigger("two")).aresult()
     assert seen == [("two", None)]
+    assert [*memory.store.recurring] == ["two"]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("is_worker", [False, True])
+async def test_reading_or_triggering_does_not_bring_a_removed_schedule_back(
+    app: App, serve: Serve, memory: MemoryStore, is_worker: bool
+) -> None:
+    note, seen = note_in(app)
+    app.recurring("@daily")(note)
+    async with serve(app) as opened, declaring(app, opened.connection) if is_worker else nullcontext():
+        await wait_all_tasks_blocked()
+        assert await app.schedules.aremove("note") == is_worker
+        for read in (app.schedules.aget, app.schedules.anext):
+            with pytest.raises(RecurringNotFound):
+                await read("note")
+        await (await app.schedules.atrigger("note")).aresult()
+    assert (seen, [*memory.store.recurring]) == ([("note", None)], [])
+
+
+@pytest.mark.trio
+async def test_worker_stores_a_schedule_that_is_declared_after_its_start(
+    app: App, serve: Serve, memory: MemoryStore, mock_clock: MockClock
+) -> None:
+    note, _ = note_in(app)
+    async with serve(app) as opened, declaring(app, opened.connection):
+        await wait_all_tasks_blocked()
+        app.recurring("@daily")(note)
+        assert (await app.schedules.aget("note")).cron == "@daily"
+        mock_clock.jump(CHECK_SECONDS)
+        await wait_all_tasks_blocked()
+        assert [*memory.store.recurring] == ["note"]
 
 
 @pytest.mark.trio

@@ -10,9 +10,11 @@ from typing import Any
 import pytest
 
 from quorker import NO_RETRY, App, Election, Enqueuing, Filter, Retry
+from quorker.retry import may_retry_after
 from quorker.testing import AppUnderTest
-from quorker.values.failure import Failure
+from quorker.values.failure import Failure, failure_from_wire, failure_to_wire, raised_failure
 from quorker_core.errors import InvalidInput
+from quorker_core.packing import packb, unpackb
 
 
 def waits(quorker: AppUnderTest, app: App, retry: Retry, filters: list[Filter] | None = None) -> list[float]:
@@ -215,3 +217,50 @@ def test_retention_can_differ_by_final_state(app: App, quorker: AppUnderTest) ->
     assert quorker.jobs()
     quorker.advance(days=1)
     assert not quorker.jobs()
+
+
+def group_of(*members):
+    return ExceptionGroup("several", [group_of(*each) if type(each) is list else each() for each in members])
+
+
+@pytest.mark.parametrize("where", ["task", "step"])
+@pytest.mark.parametrize(
+    ("rule", "members", "tries"),
+    [
+        ({"on": [ConnectionError]}, [ConnectionResetError, ConnectionRefusedError], 3),
+        ({"on": [ConnectionError]}, [ConnectionError, [ConnectionError, [ConnectionResetError]]], 3),
+        ({"on": [ConnectionError]}, [ConnectionError, [ConnectionError, ValueError]], 1),
+        ({"on": [ConnectionError, "ValueError"]}, [ConnectionError, ValueError], 3),
+        ({"on": [ExceptionGroup]}, [KeyError, ValueError], 3),
+        ({"not_on": [ValueError]}, [KeyError, [KeyError, ValueError]], 1),
+        ({"not_on": [ValueError]}, [KeyError, OSError], 3),
+        ({"not_on": [ExceptionGroup]}, [KeyError, OSError], 1),
+        ({"on": [OSError], "not_on": [PermissionError]}, [ConnectionError, PermissionError], 1),
+    ],
+)
+def test_group_is_retried_only_if_each_of_its_errors_would_be(app, quorker, where, rule, members, tries):
+    retry, calls = Retry(max=2, delays=[1], **rule), []
+
+    def fails():
+        calls.append(1)
+        raise group_of(*members)
+
+    if where == "task":
+        app.task(retry=retry)(fails).enqueue()
+    else:
+        step = app.step(retry=retry)(fails)
+        app.task(name="flow", durable=True, retry=NO_RETRY)(lambda: step()).enqueue()
+    quorker.run(seconds=10)
+    assert len(calls) == tries
+
+
+def test_worker_process_sends_the_types_of_a_group_to_its_worker():
+    sent = failure_to_wire(raised_failure(group_of(ConnectionResetError, [TimeoutError])), is_reported=False)
+    failure = failure_from_wire(*unpackb(packb(sent)))
+    assert may_retry_after(Retry(on=[OSError]).headers(), failure)
+    assert not may_retry_after(Retry(on=[ConnectionError]).headers(), failure)
+
+
+@pytest.mark.parametrize("retry", [Retry(max=2, base=0), Retry(max=2, base=600, cap=0)])
+def test_base_or_cap_of_zero_retries_at_once(app, quorker, retry):
+    assert waits(quorker, app, retry) in ([], [0, 0])

@@ -60,10 +60,15 @@ async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None
     """Keep the app's recurring jobs stored in the cluster while the block runs, and publish the
     descriptions of the app's tasks. The block starts without waiting for either, because the
     cluster may not have a leader yet."""
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(_declare_in_each_cluster, app, connection)
-        yield
-        nursery.cancel_scope.cancel()
+    outer, stored = app.stored_schedules, set[str]()
+    app.stored_schedules = stored
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(_declare_in_each_cluster, app, connection, stored)
+            yield
+            nursery.cancel_scope.cancel()
+    finally:
+        app.stored_schedules = outer
 
 
 def vanished(rows: Iterable[RecurringRow], app: AppHost) -> list[str]:
@@ -71,13 +76,13 @@ def vanished(rows: Iterable[RecurringRow], app: AppHost) -> list[str]:
     return [row.id for row in rows if managing_app(row) == app.name and row.id not in app.declared]
 
 
-async def _declare_in_each_cluster(app: AppHost, connection: Connection) -> None:
+async def _declare_in_each_cluster(app: AppHost, connection: Connection, stored: set[str]) -> None:
     while True:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(
                 _until_answered, lambda: run_operation(publish({**app.tasks}), ConnectionHost(connection))
             )
-            await _declare(app, connection)
+            await _declare(app, connection, stored)
             nursery.cancel_scope.cancel()
         logger.warning(
             "the cluster was replaced or restored, so app %s stores its recurring jobs and the "
@@ -86,13 +91,14 @@ async def _declare_in_each_cluster(app: AppHost, connection: Connection) -> None
         )
 
 
-async def _declare(app: AppHost, connection: Connection) -> None:
-    """Keep the app's recurring jobs stored. Return when another cluster has taken this one's
-    place."""
-    declarer = Declarer(app, connection)
+async def _declare(app: AppHost, connection: Connection, stored: set[str]) -> None:
+    """Keep the app's recurring jobs stored, and add their ids to `stored`. Return when another
+    cluster has taken this one's place."""
+    declarer, at_start = Declarer(app, connection), [*app.declared]
     try:
         if app.declared:
             await _until_answered(declarer.start)
+        stored.update(at_start)
         logger.debug("app %s has declared %s recurring jobs", app.name, len(app.declared))
         # A process without tasks lacks the app's code, so it would report every recurring job as
         # removed.
@@ -100,6 +106,9 @@ async def _declare(app: AppHost, connection: Connection) -> None:
             await _until_answered(declarer.warn_about_vanished)
         while not declarer.is_in_another_cluster():
             await trio.sleep(CHECK_SECONDS)
+            if late := app.declared.keys() - stored:  # Their modules were imported after the start.
+                await declarer.store_all(late, {})
+                stored |= late
             if app.declared:
                 await _until_answered(declarer.check)
     finally:
@@ -236,7 +245,7 @@ class Declarer:
                 recurring_id,
                 self._app.name,
             )
-        await self._store_all(self._unstored - superseded, {})
+        await self.store_all(self._unstored - superseded, {})
 
     async def check(self) -> None:
         """Store the recurring jobs that could not be stored before, or that other code has
@@ -245,7 +254,7 @@ class Declarer:
             return
         unknown = await self._unknown_revisions()
         if doubtful := self._unstored | unknown.keys():
-            await self._store_all(doubtful - await self.version.superseded_ids(), unknown)
+            await self.store_all(doubtful - await self.version.superseded_ids(), unknown)
 
     async def warn_about_vanished(self) -> None:
         rows = await run_operation(list_recurring(), ConnectionHost(self._connection))
@@ -275,7 +284,7 @@ class Declarer:
                 found[recurring_id] = row.revision
         return found
 
-    async def _store_all(self, ids: set[str], revisions: dict[str, int]) -> None:
+    async def store_all(self, ids: set[str], revisions: dict[str, int]) -> None:
         async with trio.open_nursery() as nursery:  # Commands that are sent together share a log entry.
             for recurring_id in sorted(ids):
                 store = partial(self._store, recurring_id, revisions.get(recurring_id, 0))

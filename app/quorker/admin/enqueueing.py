@@ -18,8 +18,8 @@ from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker.client.operations import Operation
 from quorker.errors import Busy, NotApplied, Unknown
 from quorker.job_maker import JobMaker
-from quorker.limits import TENANT_NAME, Debounce, Ordered, literal_key
-from quorker.options import JobSettings, read_options
+from quorker.limits import TENANT_NAME, Debounce, Ordered, literal_key, template_of
+from quorker.options import OPTIONS, JobSettings, ignored_nones, read_options
 from quorker.retry import Retry
 from quorker.tasks import RegisteredTask
 from quorker.values.checks import checked_option
@@ -39,7 +39,7 @@ class JobRequest:
     """Describes a job to enqueue by the name of its task. `options` has the options of
     `Task.using`, except that the number `retries` replaces `retry`, and `debounce_at_most` is
     added. Keys such as `unique` are plain text, not format strings. An option whose value is None
-    is ignored."""
+    is left as the task has it. `surprises` has the warnings for both."""
 
     task: str
     args: Sequence[object]
@@ -87,6 +87,19 @@ def missing_options(request: JobRequest, task: DeclaredTask) -> dict[str, str]:
     if why := task.mismatch(request.args, request.kwargs):
         reasons = dict.fromkeys(task.accepting_anything().unknown, why) | reasons
     return {option: why for option, why in reasons.items() if request.options.get(option) is None}
+
+
+def surprises(request: JobRequest, task: RegisteredTask | DeclaredTask | None) -> list[str]:
+    """Return a warning for each value of a request that means something else in `Task.using`."""
+    if task is None:
+        return []
+    given = {"retry" if name == "retries" else name: value for name, value in request.options.items()}
+    templates = [
+        f"{name} is the plain text {value!r}, whose braces are not replaced by arguments: give the finished key"
+        for name, value in given.items()
+        if name in OPTIONS and OPTIONS[name].is_key and template_of(value, task.signature)
+    ]
+    return [*ignored_nones(task.name, given, task.options, can_remove=False), *templates]
 
 
 def _untyped() -> None:

@@ -11,7 +11,7 @@ from cyclopts import Parameter
 
 from quorker.admin import reads
 from quorker.admin.declared_tasks import DeclaredTask, find_task
-from quorker.admin.enqueueing import JobRequest, is_known, missing_options, new_job
+from quorker.admin.enqueueing import JobRequest, is_known, missing_options, new_job, surprises
 from quorker.admin.parsing import suggestion
 from quorker.admin.reads import run
 from quorker.admin.text import instant_text
@@ -26,6 +26,7 @@ from quorker.client.blockers import is_served
 from quorker.client.enqueueing import submit_jobs
 from quorker.client.operations import ConnectionHost
 from quorker.jobs import JobHandle
+from quorker.options import options_at
 from quorker.tasks import RegisteredTask
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import NewJob
@@ -92,7 +93,9 @@ async def enqueue(
         if declared:
             new = new_job(request, declared)
             if why := declared.mismatch(request.args, request.kwargs):
-                print_note(f"the job will fail unless the code changes, because {why}")
+                print_note(f"the job will wait for a worker with other code, because {why}")
+        for warning in surprises(request, local or declared):
+            print_note(warning)
         existed: list[bool | None] = []
         (job_id,) = await run(connection, submit_jobs((new,), existed=existed))
         is_debounced = existed[0] and new.start and new.start.debounce
@@ -116,22 +119,9 @@ async def enqueue(
 
 
 def job_request(task: str, args: list[object], kwargs: dict[str, object], job: EnqueueOptions) -> JobRequest:
-    options = {
-        "queue": job.queue,
-        "priority": job.priority,
-        "delay": job.delay,
-        "at": job.at,
-        "timeout": job.job_timeout,
-        "retries": job.retries,
-        "unique": job.unique,
-        "debounce": job.debounce,
-        "debounce_at_most": job.debounce_at_most,
-        "tenant": job.tenant,
-        "ordered": job.ordered,
-        "after": job.after,
-        "tags": job.tags or None,
-        "hide": job.hide or None,
-    }
+    names = [*({*options_at("cli")} - {"retry", "timeout"}), "retries", "debounce_at_most"]
+    given = {name: getattr(job, name) for name in sorted(names)} | {"timeout": job.job_timeout}
+    options = {name: value for name, value in given.items() if value not in (None, ())}
     return JobRequest(task=task, args=args, kwargs=kwargs, options=options)
 
 

@@ -103,7 +103,7 @@ def _with_hooks(
     if (body := current_body.get()) is not None and not body.is_live:
         # This is a replay. The filters already ran when the jobs were first enqueued.
         return (yield from submit(jobs))
-    calls = [Enqueuing(job) for job in jobs]
+    calls = [Enqueuing(job, chain.task) for job, chain in zip(jobs, chains, strict=True)]
     try:
         for call, chain in zip(calls, chains, strict=True):
             yield CallHooks(chain.enqueuing, call)

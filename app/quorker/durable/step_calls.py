@@ -31,7 +31,7 @@ from quorker.durable.loops import running_asyncio_task
 from quorker.durable.matching import Compared
 from quorker.durable.run import CROWDED_VALUE_BYTES, BodyRun, StepCall, recorded
 from quorker.errors import BadPayload, ResultNotStored, StepFailed
-from quorker.retry import chosen_delay_ms, may_retry
+from quorker.retry import chosen_delay_ms, may_retry_after
 from quorker.runtime.late_imports import asyncio, trio
 from quorker.steps import RESULT, AnyStep
 from quorker.telemetry import sentry
@@ -237,7 +237,7 @@ def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
     from quorker_core.jobs.records.retries import retry_delay_ms
 
     retry = call.step.retry
-    if failure.kind == qualified_name(ResultNotStored) or not may_retry(retry.headers(), failure.error_types):
+    if failure.kind == qualified_name(ResultNotStored) or not may_retry_after(retry.headers(), failure):
         return None
     default_ms = retry_delay_ms(retry.policy(), call.id, tries)
     if default_ms is None or retry.function is None:

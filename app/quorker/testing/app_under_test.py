@@ -70,13 +70,19 @@ class AppUnderTest:
         connection = self._memory.connect("testing")
         self._gateway = MemoryGateway(self._memory, connection, self)
         self._app.add_gateway(self._gateway)
+        self._app.on_declared = self._declare_at_once
         declare(self._app, connection, self._declared)
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
         assert self._gateway is not None
         self._app.remove_gateway(self._gateway)
+        self._app.on_declared = None
         self._gateway = None
+
+    def _declare_at_once(self) -> None:
+        if not self._is_draining:  # A job's thread must not change the store.
+            declare(self._app, self._open_gateway().connection, self._declared)
 
     @property
     def now(self) -> datetime:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import traceback
 from collections.abc import Sequence
 from types import FrameType, TracebackType
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, cast
 
 from quorker.values.printable import printable, without_surrogates
 from quorker.values.remote_errors import named_class, outline, stand_in
@@ -68,9 +68,11 @@ class Failure(NamedTuple):
 
 class RaisedFailure(Failure):
     """A failure that keeps its exception, for the log and for error trackers. `is_reported` is true
-    if a worker process has sent it to Sentry."""
+    if a worker process has sent it to Sentry. `members` is what `member_types` returns for an
+    exception group."""
 
     error: BaseException | None = None
+    members: Sequence[Sequence[str]] = ()
     is_reported = False
 
     def __reduce__(self) -> tuple[type[Failure], tuple[object, ...]]:
@@ -88,7 +90,7 @@ def exception_of(failure: Failure) -> BaseException:
 
 def failure_to_wire(failure: Failure, *, is_reported: bool) -> tuple[object, ...]:
     """Return the fields with which a worker process sends a failure to its worker."""
-    return *failure, outline(exception_of(failure)), is_reported
+    return *failure, outline(exception_of(failure)), is_reported, types_of_each_error(failure)
 
 
 def failure_from_wire(
@@ -97,8 +99,10 @@ def failure_from_wire(
     trace: str,
     outlined: Sequence[Decoded] = (),
     is_reported: bool = False,
+    members: Sequence[Sequence[str]] = (),
 ) -> Failure:
     failure = RaisedFailure(tuple(error_types), message, trace)
+    failure.members = members
     failure.error, failure.is_reported = stand_in(outlined) if outlined else None, is_reported
     return failure
 
@@ -123,7 +127,33 @@ def raised_failure(error: BaseException) -> Failure:
     error = sole_member(error)
     failure = RaisedFailure(*describe(error))
     failure.error = error.with_traceback(_user_traceback(error))
+    failure.members = member_types(error)
     return failure
+
+
+def types_of_each_error(failure: Failure) -> Sequence[Sequence[str]]:
+    """Return the type names of each error of a failure. Only an exception group has several."""
+    return (isinstance(failure, RaisedFailure) and failure.members) or (failure.error_types,)
+
+
+def member_types(error: BaseException) -> list[tuple[str, ...]]:
+    """Return the type names of each kind of error in an exception group, at any depth, or [] for
+    another exception. An error also has the names of the outermost group, because a rule may name
+    those."""
+    kinds: dict[type[BaseException], None] = {}
+    pending = [*_members_of(error)]
+    while pending:
+        if members := _members_of(each := pending.pop()):
+            pending += members
+        else:
+            kinds[type(each)] = None
+    return [(*type_names(kind), *type_names(type(error))) for kind in kinds]
+
+
+def _members_of(error: BaseException) -> Sequence[BaseException]:
+    if not isinstance(error, BaseExceptionGroup):
+        return ()
+    return cast("BaseExceptionGroup[BaseException]", error).exceptions
 
 
 def error_line(kind: str, message: str) -> str:
@@ -151,10 +181,8 @@ def qualified_name(kind: type) -> str:
 
 def sole_member(error: BaseException) -> BaseException:
     """Return the only exception in a group of one, at any depth; other exceptions as they are."""
-    if not isinstance(error, BaseExceptionGroup):
-        return error
-    group: BaseExceptionGroup[BaseException] = error  # pyright: ignore[reportUnknownVariableType]  # pyright lacks the type of the members.
-    return sole_member(group.exceptions[0]) if len(group.exceptions) == 1 else group
+    members = _members_of(error)
+    return sole_member(members[0]) if len(members) == 1 else error
 
 
 def _message_of(error: BaseException) -> str:

@@ -101,7 +101,7 @@ def declare_anew(app: App, address: str) -> None:
         for each in app.schedules.list():
             app.schedules.remove(each.id)
         for each_id in app.declared:
-            app.schedules.get(each_id)
+            app.schedules.resume(each_id)  # A change stores a declared recurring job.
 
 
 def ok(ran: Ran) -> str:

@@ -22,6 +22,7 @@ from quorker.admin.enqueueing import (
     naming_job,
     prepare_jobs,
     submit_prepared,
+    surprises,
 )
 from quorker.admin.parsing import Json
 from quorker.admin.search import JobSearch, count_jobs, search_page, time_limit
@@ -102,6 +103,7 @@ async def _submit(
         for option, why in missing_options(each, task).items()
         if not (option == "debounce" and is_idempotent)  # An idempotent request is never debounced.
     }
+    warnings.update(*(surprises(each, tasks[each.task]) for each in asked))
     ids = await request.run(submit_prepared(request.actor, jobs, is_idempotent))
     return ids, {"warnings": sorted(warnings)} if warnings else {}
 

@@ -23,7 +23,9 @@ def recurring_list(
     rows = islice(tables.recurring.ids.since((after,)), limit + 1)
     ids = [recurring_id for (recurring_id,) in rows if recurring_id != after]
     entries = [tables.recurring[recurring_id] for recurring_id in ids[:limit]]
-    return [RecurringRow.of(_fields(entry), args=entry.job.args[:ARGS_SHOWN_BYTES]) for entry in entries]
+    return [
+        RecurringRow.of(recurring_row(entry), args=entry.job.args[:ARGS_SHOWN_BYTES]) for entry in entries
+    ]
 
 
 def recurring_get(
@@ -31,10 +33,10 @@ def recurring_get(
     id: Annotated[str, bounds.text("recurring id", 1, 200)],  # noqa: A002  the argument's name
 ) -> RecurringRow | None:
     found = tables.recurring.get(id)
-    return _fields(found) if found else None
+    return recurring_row(found) if found else None
 
 
-def _fields(entry: Recurring) -> RecurringRow:
+def recurring_row(entry: Recurring) -> RecurringRow:
     return RecurringRow(
         id=entry.id,
         cron=entry.cron,

@@ -25,11 +25,17 @@ def recurring_shop(shop):
     return shop
 
 
+async def until_stored(app):
+    async def are_stored():
+        return len(await app.schedules.alist()) == len(app.declared) or None
+
+    await poll(are_stored, "the member has stored its recurring jobs")
+
+
 @pytest.mark.trio
 async def test_recurring_job_is_shown_in_words(recurring_shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
-        await recurring_shop.schedules.alist()
-        await recurring_shop.schedules.anext("nightly", 1)
+        await until_stored(recurring_shop)
         listed = see((await browser.get("/recurring")).text)
         assert "Recurring 2" in listed.text
         assert "At 02:30 every day" in listed.text
@@ -71,7 +77,7 @@ def test_timeline_marks_only_runs_between_the_start_and_end_dates():
 @pytest.mark.trio
 async def test_recurring_job_is_run_paused_and_removed(recurring_shop, open_dashboard, see, press):
     async with open_dashboard() as browser:
-        await recurring_shop.schedules.anext("nightly", 1)
+        await until_stored(recurring_shop)
         assert "nightly has enqueued a job." in await press(browser, "/recurring/trigger", name="nightly")
         (last,) = [job.last_job for job in await recurring_shop.schedules.alist() if job.id == "nightly"]
         assert f"/jobs/{last}" in see((await browser.get("/recurring")).text).links()

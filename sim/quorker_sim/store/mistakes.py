@@ -14,7 +14,7 @@ from quorker_sim.world.randomness import Stream
 
 STRANGE: Final[tuple[object, ...]] = (
     None, True, -1, 0, 2**40, 2**63 - 1, 2**64 - 1, 0.5, float("nan"), "", "*", "ä b", "x" * 3_000, b"",
-    bytes(40_000), [], [[]],
+    bytes(40_000), list[object](), [list[object]()],
 )  # fmt: skip
 
 

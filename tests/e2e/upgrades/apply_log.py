@@ -12,6 +12,7 @@ import msgpack
 from quorker.core.jobs.commands.new_job import grant_to_wire
 from quorker.core.jobs.store import JobStore
 
+ADVANCE_RECURRING = 88
 LATER_MS = (0, 10_000)
 DIGEST_EVERY = 3  # A snapshot costs as much as several entries, and a wrong record stays for a while.
 
@@ -19,6 +20,14 @@ DIGEST_EVERY = 3  # A snapshot costs as much as several entries, and a wrong rec
 def as_sent(notice):
     """Return a notice as clients receive it. In memory, a grant has the fields of all levels."""
     return notice._replace(payload=grant_to_wire(notice.payload)) if notice.kind == "job" else notice
+
+
+def proposed(store, later_ms):
+    """Return the maintenance that a leader would propose. Versions may read a cron expression
+    differently: only the leader does, and its command carries the result to all members."""
+    commands = store.due(store.lt + later_ms, store.wt + later_ms)
+    has_cron = any(schedule.cron for schedule in store.recurring.values())
+    return [wire for wire in commands if not (has_cron and wire[0] == ADVANCE_RECURRING)]
 
 
 def outcomes(level, has_history, entries):
@@ -34,7 +43,7 @@ def outcomes(level, has_history, entries):
         found = store.apply(index, entry)
         told = found.replies, [*map(as_sent, found.notices)], found.finished, found.claims, found.faults
         moved = (found.records, found.deferred) if level >= 5 else ()
-        due = [store.due(store.lt + later, store.wt + later) for later in LATER_MS], store.next_due()
+        due = [proposed(store, later) for later in LATER_MS], store.next_due()
         is_compared = not index % DIGEST_EVERY or index == len(entries)
         yield told, moved, due, store.chain, store.digest() if is_compared else None
 

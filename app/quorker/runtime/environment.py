@@ -12,12 +12,14 @@ from quorker_transport.network.tls import TlsPaths
 
 
 class ClientSettings(NamedTuple):
-    """Where a client finds its cluster, and the credentials that it uses there."""
+    """Where a client finds its cluster, and the credentials that it uses there. `lease` is in
+    seconds, and applies to the workers of a broker."""
 
     addresses: tuple[str, ...]
     cluster: str | None
     secret: bytes | str | Path | None
     tls: TlsPaths | None
+    lease: float | None = None
 
 
 def require_addresses(addresses: tuple[object, ...]) -> None:

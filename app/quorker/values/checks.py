@@ -75,6 +75,19 @@ def in_seconds(value: Duration, what: str) -> float:
     return float(seconds)
 
 
+LEASE_SECONDS: Final = (5, 24 * 3600)  # A shorter lease would not outlast the election of a leader.
+
+
+def read_lease(lease: Duration | None) -> float | None:
+    """Return the length of a lease in seconds, or None for the default. Raises `InvalidInput`."""
+    if lease is None:
+        return None
+    seconds, (low, high) = in_seconds(lease, "lease"), LEASE_SECONDS
+    if not low <= seconds <= high:
+        raise InvalidInput(f"lease is {seconds:g} s: give {low} s to {high // 3600} hours")
+    return seconds
+
+
 _SECONDS_MAX: Final = bounds.DURATION_MAX / 1000
 
 

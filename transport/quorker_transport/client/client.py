@@ -83,6 +83,7 @@ from quorker_transport.network.tls import Tls, TlsPaths
 log = logging.getLogger("quorker.transport.client")
 
 CLOSE_SECONDS: Final = 1.0
+TTL_SECONDS: Final = 10.0
 # Of each second of a request's timeout, the member gets this many ms. The member therefore times
 # out before the client does, and can say why.
 MEMBER_SHARE_MS: Final = 900
@@ -519,14 +520,19 @@ class Client:
         session.now_ms = self._received_ms
         self._forget_former_cluster()
         session.on_route_changed()
-        if session.state is SessionState.OPEN:
-            self.route.send(Attach(session.session_id))
+        self.attach()
         if self._listening:
             self._send_listen()
         for pending in self._requests.values():
             self._send(pending)
         self.locks.wake_all()
         self._flush()
+
+    def attach(self) -> None:
+        """Ask the member to send the session's replies and notices to this connection, and to
+        repeat those that it may have missed."""
+        if self.driver.session.state is SessionState.OPEN:
+            self.route.send(Attach(self.session_id))
 
     def _forget_former_cluster(self) -> None:
         """Reset `seen_index` if the cluster was replaced or restored from a backup, because its log
@@ -688,7 +694,7 @@ async def open_client(
     cluster: str | None = None,
     name: str = "client",
     default_timeout: float = 30.0,
-    session_ttl: float = 10.0,
+    session_ttl: float | None = None,
     observer: bool = False,
     no_listener_seconds: float = math.inf,
     wait: bool = True,
@@ -698,9 +704,9 @@ async def open_client(
     """Connect to a member at one of these addresses: "host:port", or "unix:PATH" on this machine.
 
     With `cluster`, members of any other cluster are refused. `session_ttl` is the number of seconds
-    after which the cluster releases what a silent client holds. The first command opens the
-    session, and reopens it after an idle time. An `observer` only reads, so it opens no session and
-    needs no leader. For `follows_leader`, see `Client`.
+    after which the cluster releases what a silent client holds, by default 10. The first command
+    opens the session, and reopens it after an idle time. An `observer` only reads, so it opens no
+    session and needs no leader. For `follows_leader`, see `Client`.
 
     With `wait`, the block is entered once the client is connected. Otherwise each call waits for
     the connection within its own timeout, and `warns` logs the reason if there is still no
@@ -715,7 +721,7 @@ async def open_client(
     parsed = parse_addresses(addresses)
     credentials = Credentials(open_secrets(secret), None if tls is None else Tls(tls))
     party = PeerIdentity(cluster_id=b"" if cluster is None else cluster_id_of(cluster))
-    session = SessionConfig(name, int(session_ttl * 1000), idle_ms=int(IDLE_SECONDS * 1000))
+    session = SessionConfig(name, int((session_ttl or TTL_SECONDS) * 1000), idle_ms=int(IDLE_SECONDS * 1000))
     client = Client(session, default_timeout, observer=observer)
     client.follows_leader = follows_leader
     role = DiallerRole.OBSERVER if observer else DiallerRole.CLIENT

@@ -53,6 +53,7 @@ REDECLARE_MS: Final = 5000
 WORKING_MS: Final = 250
 NONCE_BITS: Final = 62
 LEVEL_HINT: Final = "the cluster is at a level without this: `quorker upgrade status` says what it waits for"
+NOT_RENEWED: Final = "the lease could not be renewed in time"
 _CLOSED: Final = SessionState.CLOSED  # cached, because enum members are slow to look up
 _OPEN: Final = SessionState.OPEN
 
@@ -113,6 +114,8 @@ class SessionDriver:
         # If this callback is set, it is called instead of `wake` when only one command is waiting.
         self.on_alone: Callable[[], None] | None = None
         self.wake = wake
+        # Returns the deadline of the lease if another process renews the session too.
+        self.extended_deadline_ms: Callable[[], int] = lambda: 0
         self.coalescing: list[Callable[[], None]] = []  # the callbacks of `before_next`
         self._out_of_reach = out_of_reach
         self._level = level
@@ -280,7 +283,9 @@ class SessionDriver:
         instead, because another worker may run them already (guarantee T3)."""
         if self.worker is None:
             return
-        if self.session.state is _OPEN and monotonic_ms() < self.session.lease_deadline_ms:
+        session, now_ms = self.session, monotonic_ms()
+        is_held = now_ms < session.lease_deadline_ms or now_ms < self.extended_deadline_ms()
+        if session.state is _OPEN and is_held:
             self.worker.on_grants(grants)
         else:
             self.worker.on_late_grants(grants)
@@ -304,8 +309,9 @@ class SessionDriver:
     def tick(self, now_ms: int) -> None:
         self.flush_coalesced()
         self.session.tick(now_ms)
-        if self.worker is not None and now_ms >= self.session.lease_deadline_ms:
-            self.worker.on_lost("the lease could not be renewed in time")
+        is_late = now_ms >= self.session.lease_deadline_ms and now_ms >= self.extended_deadline_ms()
+        if self.worker is not None and is_late:
+            self.worker.on_lost(NOT_RENEWED)
         elif self.worker is not None and 0 < self.worker.redeclare_at_ms <= now_ms:
             self.worker.redeclare()
 

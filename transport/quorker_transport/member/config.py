@@ -67,6 +67,7 @@ class NodeConfig:
     `join`: "host:port" of any members. The node starts empty and waits until an operator adds it.
     `secret`: the shared secret, or the path of a file that is read again when it changes.
     `election_timeout`: in seconds; overrides the timing profile.
+    `lease`: the time to live of this process's session, in seconds; overrides the timing profile.
     `snapshot_mib`: the MiB of log between two snapshots; overrides `snapshot_after_bytes` and
     `snapshot_after_entries`.
     `record`: write the core's inputs to this file, up to `record_bytes_max`, for a replay.
@@ -95,6 +96,7 @@ class NodeConfig:
     insecure_no_auth: bool = False
     profile: Profile = "default"
     election_timeout: float | None = None
+    lease: float | None = None
     snapshot_mib: int | None = None
     join: Sequence[str] = ()
     rejoin: bool = False
@@ -125,6 +127,8 @@ class NodeConfig:
     @property
     def timing(self) -> Timing:
         timing = TIMINGS[self.profile]
+        if self.lease is not None:
+            timing = replace(timing, session_ttl_ms=round(1000 * self.lease))
         if self.election_timeout is None:
             return timing
         election_ms = round(1000 * self.election_timeout)

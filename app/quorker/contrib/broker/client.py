@@ -8,8 +8,9 @@ import logging
 import re
 import threading
 import time
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
@@ -23,11 +24,12 @@ from quorker.client.operations import Operation, run_operation_sync
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, client_name
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
-from quorker.values.checks import author_or_default
-from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, NewJob
+from quorker.values.checks import author_or_default, read_lease
+from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, KeepAlive, NewJob
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
 from quorker_core.packing import Decoded
+from quorker_core.session import SessionState
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
 from quorker_transport.connection import Consistency
@@ -39,12 +41,39 @@ T = TypeVar("T")
 
 CALL_SECONDS: Final = 10.0  # This is longer than the election of a new leader.
 PATIENT_SECONDS: Final = 60.0
-FULL_RETRY_SECONDS: Final = 0.5
+RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
 
 SCHEME: Final = "quorker://"
-_KEYS: Final = ("cluster", "secret_file", "tls_authority", "tls_certificate", "tls_key")
+_KEYS: Final = ("cluster", "lease", "secret_file", "tls_authority", "tls_certificate", "tls_key")
 _SECRET: Final = re.compile(r"(?<=//)[^/?]*@")
+
+patience: Final[ContextVar[bool]] = ContextVar("patience", default=False)
+"""This is true while the caller runs a task or stores its output. An error would then waste the
+task's work, so every request waits up to `PATIENT_SECONDS` for the cluster."""
+
+
+@contextmanager
+def patiently() -> Generator[None]:
+    before = patience.set(True)
+    try:
+        yield
+    finally:
+        patience.reset(before)
+
+
+def repeat_in_outage(request: Callable[[], T]) -> T:
+    """Make a request that is safe to repeat. A patient caller repeats it while the cluster does not
+    answer. The wait counts from the first error, as a task may have kept the GIL until then."""
+    deadline = None
+    while True:
+        try:
+            return request()
+        except (NotApplied, Unknown):
+            deadline = deadline or time.monotonic() + PATIENT_SECONDS - CALL_SECONDS
+            if not patience.get() or time.monotonic() >= deadline:
+                raise
+        time.sleep(RETRY_SECONDS)
 
 
 @asynccontextmanager
@@ -58,6 +87,7 @@ async def open_session(settings: ClientSettings, *, wait: bool = True) -> AsyncG
         cluster=settings.cluster,
         name=client_name(),
         default_timeout=CALL_SECONDS,
+        session_ttl=settings.lease,
         no_listener_seconds=NO_LISTENER_SECONDS,
         wait=wait,
         warns=False,
@@ -97,12 +127,24 @@ class ClusterClient:
         self.call(partial(self.connection.wait_connected, "this process", NO_LISTENER_SECONDS))
 
     def call(self, function: Callable[[], Awaitable[T]]) -> T:
-        """Run an async function in the thread of the connection, and return its result."""
-        result: T = self.gateway.request_blocking(RunThere(function))
+        """Run an async function in the thread of the connection, and return its result. The
+        function must be safe to repeat."""
+        result: T = repeat_in_outage(partial(self.gateway.request_blocking, RunThere(function)))
         return result
 
     def submit(self, command: Command, timeout: float | None = None) -> Decoded:
+        if patience.get():
+            timeout = PATIENT_SECONDS
+            self._replace_expired_session()
         return self.gateway.request_blocking(SubmitOne(command, timeout))
+
+    def _replace_expired_session(self) -> None:
+        """Find out whether the session has outlasted an outage, or a task that kept the GIL. A
+        command that is sent in an expired session would fail with `Unknown`."""
+        driver = self.connection.driver
+        if driver.lease_seconds <= 0 and driver.session.state is SessionState.OPEN:
+            with suppress(Unknown):
+                self.gateway.request_blocking(SubmitOne(KeepAlive(), PATIENT_SECONDS))
 
     def submit_patiently(self, command: Command) -> Decoded:
         """Submit a command that stores the output of a running task. Failing would waste the task's
@@ -116,8 +158,19 @@ class ClusterClient:
                 if error.reason != "store_full" or time.monotonic() >= deadline:
                     raise
                 log.log(level, "a task waits for capacity: %s", error)
-            time.sleep(FULL_RETRY_SECONDS)
+            time.sleep(RETRY_SECONDS)
             level = logging.DEBUG
+
+    def submit_repeatable(self, command: Command) -> Decoded:
+        """Submit patiently a command that does no harm if it applies twice. It is sent once more if
+        the session has ended before the reply."""
+        deadline = time.monotonic() + PATIENT_SECONDS
+        try:
+            return self.submit_patiently(command)
+        except Unknown:
+            if time.monotonic() >= deadline and not self.connection.route.is_up:
+                raise
+            return self.submit_patiently(command)
 
     def enqueue(
         self, jobs: tuple[NewJob, ...], *, is_follow_up: bool, make_space: Callable[[], bool] = lambda: False
@@ -163,7 +216,7 @@ class ClusterClient:
         return [] if job is None else JobDetailRow.of(job).history
 
     def query(self, name: str, consistency: Consistency = "local", **args: object) -> Decoded:
-        return self.gateway.request_blocking(QueryRequest(name, args, consistency))
+        return repeat_in_outage(partial(self.gateway.request_blocking, QueryRequest(name, args, consistency)))
 
     def broadcast(self, topic: str, data: bytes) -> None:
         """Send data to the clients that listen to a topic now. The data is not stored."""
@@ -231,8 +284,9 @@ def read_urls(urls: Iterable[str]) -> ClientSettings:
         options |= parse_qsl(query, keep_blank_values=True)
     if unknown := sorted(options.keys() - set(_KEYS)):
         raise InvalidInput(f"a quorker:// URL has no option {unknown[0]!r}: it takes {', '.join(_KEYS)}")
+    lease = read_lease(options.pop("lease", None))
     if not addresses and not options:
-        return client_settings()
+        return client_settings()._replace(lease=lease)
     parse_addresses(addresses)  # Report a wrong address now, not at the first message.
 
     def path(name: str) -> Path | None:
@@ -243,6 +297,7 @@ def read_urls(urls: Iterable[str]) -> ClientSettings:
         options.get("cluster") or None,
         path("secret_file"),
         tls_paths(path("tls_certificate"), path("tls_key"), path("tls_authority")),
+        lease,
     )
 
 

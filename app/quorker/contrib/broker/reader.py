@@ -1,6 +1,8 @@
 """Receives messages for a worker, and holds them until the worker reports their outcome.
 
 A session runs in its own thread, so its lease is renewed even while a task blocks the worker.
+If a task keeps the GIL, the lease keeper renews it (`keeper.py`).
+
 Reports of completed jobs are delayed briefly and sent together, so that they share one log entry.
 Waking the session's thread costs more than a short task, so the worker's threads record outcomes
 under a lock, and wake it only when it has to send something or to start its timer.
@@ -13,7 +15,7 @@ import os
 import threading
 import time
 from collections.abc import AsyncGenerator, Callable, Mapping
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, NamedTuple
@@ -23,6 +25,7 @@ import trio
 from quorker.client.gateway import LoopGateway
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection
 from quorker.contrib.broker.client import open_session
+from quorker.contrib.broker.keeper import open_keeper
 from quorker.contrib.broker.messages import failed
 from quorker.runtime.environment import ClientSettings
 from quorker.values.failure import describe
@@ -107,10 +110,14 @@ class _Report(NamedTuple):
 class QueueReader:
     """Receives jobs from any number of queues. It opens one cluster session for every 64 queues.
 
-    `on_arrival` is called in the threads of the sessions.
+    `on_arrival` is called in the threads of the sessions. If this process `runs_tasks`, each
+    session gets a lease keeper.
     """
 
-    def __init__(self, settings: ClientSettings, on_arrival: Callable[[list[JobLease]], None]) -> None:
+    def __init__(
+        self, settings: ClientSettings, on_arrival: Callable[[list[JobLease]], None], *, runs_tasks: bool
+    ) -> None:
+        self._runs_tasks = runs_tasks
         self._settings = settings
         self._on_arrival = on_arrival
         self._sessions: list[_Session] = []
@@ -123,8 +130,9 @@ class QueueReader:
             session.change(queues[:size], prefetch, at_once=at_once)
             queues = queues[size:]
         for start in range(0, len(queues), size):
+            own = queues[start : start + size]
             self._sessions.append(
-                _Session(self._settings, queues[start : start + size], prefetch, self._on_arrival)
+                _Session(self._settings, own, prefetch, self._on_arrival, runs_tasks=self._runs_tasks)
             )
 
     def close(self) -> None:
@@ -143,7 +151,10 @@ class _Session:
         queues: tuple[str, ...],
         prefetch: Prefetch,
         on_arrival: Callable[[list[JobLease]], None],
+        *,
+        runs_tasks: bool,
     ) -> None:
+        self._runs_tasks = runs_tasks
         self._leases: dict[int, JobLease] = {}  # The key is the token of the lease.
         self._settings = settings
         self._wanted = queues, prefetch
@@ -238,6 +249,7 @@ class _Session:
         queues, slots, allocation = self._subscribed = self._subscription()
         async with (
             open_session(self._settings) as self._client,
+            open_keeper(self._client, self._settings) if self._runs_tasks else nullcontext() as self._keeper,
             self._client.worker(queues, slots, self._on_lost, allocation) as self._receiver,
             trio.open_nursery() as nursery,
         ):
@@ -280,6 +292,8 @@ class _Session:
             self._subscribe()
 
     def _on_grants(self, grants: list[JobGrant]) -> None:
+        if self._keeper is not None:
+            self._keeper.before_tasks()
         arrived = {grant.token: JobLease(grant, self) for grant in grants}
         self._leases |= arrived
         self._on_arrival([*arrived.values()])

@@ -60,7 +60,7 @@ def store_value(
         SetJobState(job_id, SUCCEEDED, "", ()),
         ExpireJob(job_id, 0),
     )
-    client.submit_patiently(Transaction((), calls))
+    client.submit_repeatable(Transaction((), calls))
 
 
 async def read_value(client: ClusterClient, key: str) -> Stored | None:

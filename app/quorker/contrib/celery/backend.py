@@ -5,29 +5,39 @@
 
 from __future__ import annotations
 
+import json
+import logging
 from collections.abc import Sequence
 from functools import partial
 from secrets import token_hex
+from typing import Final
 
 import celery.backends.asynchronous  # type: ignore[import-untyped]
 import celery.backends.base  # type: ignore[import-untyped]
 import kombu.exceptions
 from celery.states import READY_STATES  # type: ignore[import-untyped]
 
-from quorker.contrib.broker.client import ClusterClient, client_of, read_urls, without_secret
+from quorker.contrib.broker.client import ClusterClient, client_of, patiently, read_urls, without_secret
 from quorker.contrib.broker.messages import shortened, whole_ms
+from quorker.contrib.broker.parts import TEXT_CHARS_MAX, Parts, read_parts, store_parts
 from quorker.contrib.broker.results import BYTES_AS_TEXT, VALUE, Stored, read_values, store_value
-from quorker.contrib.celery import Untyped
+from quorker.contrib.celery import Untyped, running_tasks
 from quorker.contrib.celery.chords import Chord
 from quorker.contrib.celery.options import check_backend_settings, refuse_pools
 from quorker.contrib.celery.results import ResultConsumer
 from quorker_core.errors import NotApplied, Unknown
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.commands.catalogue import ExpireHash, PersistHash, RemoveHash
+from quorker_core.jobs.commands.catalogue import ExpireHash, PersistHash, RemoveHash, Transaction
 
+log = logging.getLogger("quorker.broker")
 _base: Untyped = celery.backends.base
 _asynchronous: Untyped = celery.backends.asynchronous
 _errors: Untyped = kombu.exceptions
+
+WHOLE: Final = "whole"
+"""This field of a stored result refers to the parts that have the whole result. The field `value`
+then lacks what Celery has added."""
+ADDED_BY_CELERY: Final[dict[str, object]] = {"children": [], "args": None, "kwargs": None}
 
 
 class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMixin):  # type: ignore[misc]
@@ -38,6 +48,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def __init__(self, *args: Untyped, url: str = "", **kwargs: object) -> None:
         super().__init__(*args, url=url, **kwargs)
         self._settings = read_urls(url.split(";"))
+        running_tasks.make_patient()
         check_backend_settings(self.app.conf, self._settings)
         self.result_consumer = ResultConsumer(
             self, self.app, self.accept, self._pending_results, self._pending_messages
@@ -58,12 +69,26 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def exception_safe_to_retry(self, exc: BaseException) -> bool:
         return isinstance(exc, NotApplied | Unknown)
 
+    def store_result(self, *args: Untyped, **kwargs: Untyped) -> Untyped:
+        """Store a state, which Celery does by reading and then writing. The worker's main process
+        calls this too, outside of any task."""
+        with patiently():
+            return super().store_result(*args, **kwargs)
+
     # ------------------------------------------------------------------ keys and values
 
     def payload_of(self, stored: Stored | None) -> str | bytes | None:
         """Return a stored result as its serializer wrote it: bytes for pickle, text for JSON."""
-        text = None if stored is None else stored.get(VALUE)
+        text = None if stored is None else self._whole_text(stored) or stored.get(VALUE)
         return text.encode(BYTES_AS_TEXT) if text is not None and self.content_encoding == "binary" else text
+
+    def _whole_text(self, stored: Stored) -> str | None:
+        if (whole := stored.get(WHOLE)) is None:
+            return None
+        parts = Parts(*json.loads(whole))
+        if (text := read_parts(self.client, parts)) is None:
+            log.warning("the list of tasks in %s has expired or was evicted", parts.key)
+        return text
 
     def get(self, key: str) -> str | bytes | None:
         return self.payload_of(self.client.query("hash_entries", key=shortened(key)))
@@ -78,7 +103,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
     def text_of(self, value: str | bytes) -> str:
         """Return a serialized result as text for the store. Raises `EncodeError` if it is too
         long."""
-        text = value if isinstance(value, str) else value.decode(BYTES_AS_TEXT)
+        text = _as_text(value)
         if len(text) > bounds.WIDE_VALUE_MAX:
             raise _errors.EncodeError(
                 f"the result has {len(text)} characters, at most {bounds.WIDE_VALUE_MAX}: store it elsewhere and "
@@ -87,21 +112,42 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         return text
 
     def _set_with_state(self, key: str, value: str | bytes, state: str) -> None:
-        """Store a task's result with its state. An empty `state` marks the saved result of a Celery
-        group, which a full store never evicts."""
-        fields = {VALUE: self.text_of(value), "state": str(state)}
+        """Store a task's result with its state, or a saved group, which a full store never
+        evicts."""
+        is_group, ttl_ms = key.startswith(self.group_keyprefix), _ttl_ms(self.expires)
+        evictable, text = bool(state) and not is_group, _as_text(value)
+        fields = {VALUE: text, "state": str(state)}
+        if len(text) > bounds.WIDE_VALUE_MAX:
+            fields[VALUE] = "" if is_group else self._own_result(value) if state else self.text_of(value)
+            if len(text) <= TEXT_CHARS_MAX:
+                fields[WHOLE] = json.dumps(store_parts(self.client, key, text, ttl_ms, evictable=evictable))
+            elif is_group:
+                raise _errors.EncodeError(
+                    f"the group has {len(text)} characters, at most {TEXT_CHARS_MAX}: split it"
+                )
+            else:
+                log.warning("%s is stored without its subtasks, which take %d characters", key, len(text))
         if state not in READY_STATES:
             # Change this field with each progress update, so that a waiting caller notices the
             # update.
             fields["version"] = token_hex(4)
-        store_value(self.client, key, fields, _ttl_ms(self.expires), evictable=bool(state))
+        store_value(self.client, key, fields, ttl_ms, evictable=evictable)
+
+    def _own_result(self, value: str | bytes) -> str:
+        """Return a serialized result without the subtasks and arguments that Celery has added."""
+        return self.text_of(self.encode(self.decode(value) | ADDED_BY_CELERY))
+
+    def _keys_with_parts(self, key: str) -> list[str]:
+        whole = self.client.query("hash_value", key=shortened(key), field=WHOLE)
+        return [shortened(key), *(Parts(*json.loads(whole)).keys if whole else ())]
 
     def delete(self, key: str) -> None:
-        self.client.submit(RemoveHash(shortened(key)))
+        self.client.submit(Transaction((), tuple(map(RemoveHash, self._keys_with_parts(key)))))
 
     def expire(self, key: str, value: float | None) -> None:
-        key, ttl_ms = shortened(key), _ttl_ms(value)
-        self.client.submit(PersistHash(key) if ttl_ms is None else ExpireHash(key, ttl_ms))
+        keys, ttl_ms = self._keys_with_parts(key), _ttl_ms(value)
+        calls = [PersistHash(each) if ttl_ms is None else ExpireHash(each, ttl_ms) for each in keys]
+        self.client.submit(Transaction((), tuple(calls)))
 
     # ------------------------------------------------------------------ chords
 
@@ -117,7 +163,12 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
 
     def on_chord_part_return(self, request: Untyped, state: str, result: Untyped, **kwargs: object) -> None:
         if request.group and request.id:
-            Chord(self, request.group).finish_part(request, state, result)
+            with patiently():
+                Chord(self, request.group).finish_part(request, state, result)
+
+
+def _as_text(value: str | bytes) -> str:
+    return value if isinstance(value, str) else value.decode(BYTES_AS_TEXT)
 
 
 def _ttl_ms(seconds: float | None) -> int | None:

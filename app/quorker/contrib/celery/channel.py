@@ -6,12 +6,12 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from typing import Final, NamedTuple, NoReturn
+from typing import Final, NamedTuple
 
-import celery  # type: ignore[import-untyped]
 import kombu.exceptions
 import kombu.transport.base
 import kombu.transport.virtual
@@ -19,9 +19,10 @@ import kombu.transport.virtual
 from quorker.contrib.broker.client import ClusterClient
 from quorker.contrib.broker.messages import failed, stored_queue
 from quorker.contrib.broker.reader import JobLease, Prefetch, QueueReader
-from quorker.contrib.celery import Envelope, Untyped, deliveries, messages
+from quorker.contrib.celery import Envelope, Untyped, deliveries, messages, running_tasks
 from quorker.contrib.celery.deliveries import Delivery
 from quorker.contrib.celery.options import warn_about_expiration, warn_about_queue_arguments
+from quorker.contrib.celery.redis_commands import RedisCommands
 from quorker.contrib.celery.routing import (
     REMOTE_CONTROL_SUFFIX,
     Mailboxes,
@@ -30,8 +31,8 @@ from quorker.contrib.celery.routing import (
     broadcast,
     topic_of,
 )
-from quorker.values.failure import Failure
-from quorker_core.errors import OperationError
+from quorker.values.failure import Failure, describe
+from quorker_core.errors import InvalidInput, OperationError
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, SESSION_SLOTS_MAX
 from quorker_core.jobs.commands.catalogue import Command, FetchJobs, NewJob, ReleaseJob
 from quorker_core.jobs.commands.new_job import grant_from_wire
@@ -41,33 +42,16 @@ from quorker_core.packing import Decoded
 _virtual: Untyped = kombu.transport.virtual
 OperationalError: Final[Untyped] = kombu.exceptions.OperationalError
 _base: Untyped = kombu.transport.base
-_celery: Untyped = celery
 
 TRANSIENT: Final = 1  # Celery sends its events with this delivery mode.
+
+running_tasks.make_patient()
 
 
 class Consumer(NamedTuple):
     queue: str  # This is kombu's name of the queue, not the name in the store.
     no_ack: bool
     callback: Callable[[Untyped], object]
-
-
-class QueueLengths:
-    """Stands in for the Redis client of a channel. Applications such as pretalx read the length of
-    a queue with `channel.client.llen(queue)`, and do not start without it."""
-
-    def __init__(self, length_of: Callable[[str], int]) -> None:
-        self._length_of = length_of
-
-    def llen(self, name: str) -> int:
-        """Return the number of messages that are ready in a queue."""
-        return self._length_of(name)
-
-    def __getattr__(self, name: str) -> NoReturn:
-        raise AttributeError(
-            f"the broker is quorker, whose channel.client has llen() but not the Redis command {name!r}: "
-            "open a connection to a Redis server for it"
-        )
 
 
 def _as_kombu(request: Callable[..., Decoded], *args: object) -> Decoded:
@@ -106,8 +90,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         return client
 
     @property
-    def client(self) -> QueueLengths:
-        return QueueLengths(self._size)
+    def client(self) -> RedisCommands:
+        return RedisCommands(self.cluster, self._prefix)
 
     def _stored(self, queue: str) -> str:
         """Return the name that a queue of kombu has in the store."""
@@ -136,7 +120,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
             )
         if queues and not is_task and message["properties"].get("expiration"):
             warn_about_expiration()
-        jobs = tuple([messages.job_of(message, self._stored(queue)) for queue in queues])
+        jobs = tuple([self._job_of(message, self._stored(queue)) for queue in queues])
         for start in range(0, len(jobs), JOBS_PER_COMMAND_MAX):
             self._enqueue(jobs[start : start + JOBS_PER_COMMAND_MAX])
         if kind == "fanout" or (kind == "topic" and not is_task) or is_control:
@@ -149,13 +133,22 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
             for task_id in filter(None, messages.revoked_ids(message)):
                 messages.revoke_waiting(self.cluster, self._prefix, task_id)
 
+    def _job_of(self, message: Envelope, queue: str) -> NewJob:
+        """Return the job of a message. A running task may send more than fits into a job, because
+        Celery puts all results of a chord into the message of its callback."""
+        try:
+            return messages.job_of(message, queue)
+        except InvalidInput:
+            if not running_tasks.is_in_task() or not messages.needs_parts(message):
+                raise
+        return messages.job_of(messages.with_body_in_parts(self.cluster, message), queue)
+
     def _enqueue(self, jobs: tuple[NewJob, ...]) -> None:
         """Enqueue jobs. If the store is full, delete unread replies first. If it is still full,
         messages from a running task, such as a retry or the next step of a chain, may use capacity
         that the store reserves for them."""
-        is_follow_up = bool(_celery.current_task) and _celery.current_app.current_worker_task is not None
         make_space = partial(messages.evict_replies, self.cluster)
-        self.cluster.enqueue(jobs, is_follow_up=is_follow_up, make_space=make_space)
+        self.cluster.enqueue(jobs, is_follow_up=running_tasks.is_in_task(), make_space=make_space)
 
     def _submit(self, command: Command) -> Decoded:
         return _as_kombu(self.cluster.submit, command)
@@ -228,8 +221,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
             self._purge(queue)
 
     def _size(self, queue: str) -> int:
-        waiting, _ = self.cluster.query("queue_counts", queue=self._stored(queue))
-        return int(waiting)
+        return self.client.llen(queue)
 
     def _purge(self, queue: str) -> int:
         """Delete the messages that are due, and return their number. Messages with a later ETA
@@ -270,6 +262,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         return QueueReader(
             self.connection.settings,
             lambda leases: inbox.put([partial(self._deliver, each) for each in leases]),
+            runs_tasks="celery.worker.consumer" in sys.modules,
         )
 
     def _open_mailboxes(self) -> Mailboxes:
@@ -305,13 +298,15 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         """Return the message of a job. If it must not be delivered, report why and return None."""
         grant = delivery.grant
         try:
-            stored = messages.message_of(grant)
+            stored = messages.message_of(self.cluster, grant)
             message = self.Message(stored, channel=self)
             has_started = grant.deliveries > 1 and deliveries.has_started(
                 self.cluster.states_of(grant.job_id)
             )
         except OperationError:
             return delivery.report(ReleaseJob(grant.job_id, grant.token))
+        except messages.BodyExpired as error:
+            return delivery.report(failed(grant, describe(error)))
         except ValueError as error:
             why = f"queue {grant.queue} belongs to Celery, and this job does not: {error}"
             return delivery.report(failed(grant, Failure(("NotForCelery",), why, "")))
@@ -319,6 +314,7 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
             return delivery.report(failed(grant, deliveries.INTERRUPTED))
         if stored.get(messages.REVOKED):
             deliveries.worker_state().revoked.add(stored["headers"]["id"])
+        delivery.parts = stored.get(messages.PARTS)
         message.delivery = self._held[grant.token] = delivery
         if no_ack:
             delivery.acknowledge()
@@ -328,7 +324,9 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
         """Send the outcome of a message."""
         self._held.pop(delivery.grant.token, None)
         if delivery.lease is not None:
-            delivery.lease.report(outcome)
+            delivery.lease.report(
+                outcome, delivery.parts and messages.expiry_of_parts(delivery.parts, outcome)
+            )
             return
         try:
             self._submit(outcome)

@@ -110,7 +110,7 @@ class Chord:
 
     def _set_field(self, name: str, value: str) -> None:
         calls = SetRangeInHash(self._key, ((name, value),)), ExpireHash(self._key, self._expires_ms)
-        self._client.submit_patiently(Transaction((), calls))
+        self._client.submit_repeatable(Transaction((), calls))
 
     def _key_of(self, part: str) -> str:
         """Return the key of a part's outcome. The part's own result may be ignored or expire
@@ -131,7 +131,7 @@ class Chord:
             IncrementCounter(key, 1, expires_ms),
         )
         try:
-            values = self._client.submit_patiently(Transaction((SetHolds(key, request.id, False),), calls))
+            values = self._client.submit_repeatable(Transaction((SetHolds(key, request.id, False),), calls))
         except Rejected as refused:
             if refused.reason != "precondition_failed":
                 raise

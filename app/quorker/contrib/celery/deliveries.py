@@ -62,8 +62,10 @@ class Delivery:
     threads and the consumer's thread both call its methods.
 
     A message from `basic_get` has no `lease`, and reporting its outcome blocks until the cluster
-    replies.
+    replies. `parts` refers to the body of a large message.
     """
+
+    parts: Untyped = None
 
     def __init__(self, grant: JobGrant, lease: JobLease | None, channel: Untyped) -> None:
         self.grant, self.lease, self.channel = grant, lease, channel

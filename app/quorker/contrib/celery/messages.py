@@ -6,9 +6,11 @@
 from __future__ import annotations
 
 import re
+from base64 import b64encode
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
+from secrets import token_hex
 from typing import Final
 
 import celery  # type: ignore[import-untyped]
@@ -17,16 +19,37 @@ import kombu.utils.json
 
 from quorker.client.gateway import SubmitEach
 from quorker.contrib.broker.client import ClusterClient
-from quorker.contrib.broker.messages import TAG_CHARS_MAX, message_args, message_job, shortened, whole_ms
+from quorker.contrib.broker.messages import (
+    RETENTION_MS,
+    TAG_CHARS_MAX,
+    message_args,
+    message_job,
+    shortened,
+    whole_ms,
+)
+from quorker.contrib.broker.parts import PART_CHARS, TEXT_CHARS_MAX, Parts, read_parts, store_parts
+from quorker.contrib.broker.results import BYTES_AS_TEXT
 from quorker.contrib.celery import Envelope, Untyped
 from quorker.errors import BadPayload
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.jobs.commands.catalogue import DeleteJob, EditJob, JobGrant, NewJob, RequeueJob
+from quorker_core.jobs.commands.catalogue import (
+    Command,
+    CompleteJob,
+    DeleteJob,
+    EditJob,
+    ExpireHash,
+    ExpireJob,
+    JobGrant,
+    NewJob,
+    RequeueJob,
+    Transaction,
+)
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.queries.rows import JobDetailRow, JobPage
 from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_core.wire.records import pack
+from quorker_transport.clock import wall_ms
 
 _json: Untyped = kombu.utils.json  # Unlike `json`, it also writes dates, decimals and UUIDs.
 _celery: Untyped = celery
@@ -39,10 +62,16 @@ PREFIX: Final = "quorker-prefix"
 REVOKED: Final = "quorker-revoked"
 """`PREFIX` and `REVOKED` are keys of a stored message. The first holds the sender's queue prefix,
 and the second marks the task as revoked."""
+PARTS: Final = "quorker-parts"  # This key of a stored message refers to a body that is stored in parts.
+PARTS_KEPT_DAYS: Final = 14  # A message may wait for a week, and then be kept as failed for another.
 REPLIES_PER_EVICTION: Final = 100
 _REPLY_QUEUE: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LABELS: Final = {"args": "argsrepr", "kwargs": "kwargsrepr"}
 """The dashboard shows these headers as the arguments of the job."""
+
+
+class BodyExpired(Exception):
+    """The parts of a large message are no longer in the store."""
 
 
 def job_of(message: Envelope, queue: str) -> NewJob:
@@ -99,10 +128,12 @@ def _due_wt(eta: object) -> int | None:
     return max(0, int(due.replace(tzinfo=due.tzinfo or UTC).timestamp() * 1000))
 
 
-def message_of(grant: JobGrant) -> Envelope:
-    """Return the message in a job that this worker was given. Raises `ValueError` if the job is not
-    a message."""
+def message_of(cluster: ClusterClient, grant: JobGrant) -> Envelope:
+    """Return the message in a job that this worker was given. Raises `BodyExpired`, or `ValueError`
+    if the job is not a message."""
     message = _stored_message(grant.args)
+    if PARTS in message:
+        message["body"] = _body_in_parts(cluster, message)
     message["properties"]["delivery_tag"] = grant.token
     if grant.deliveries > 1:
         message["properties"]["delivery_info"]["redelivered"] = True
@@ -121,6 +152,19 @@ def _stored_message(args: bytes) -> Envelope:
     return message | {"body": body}
 
 
+def as_on_redis(cluster: ClusterClient, args: bytes) -> bytes:
+    """Return the message of a job as kombu stores it in Redis: JSON with a body in base64. Raises
+    `ValueError` if the job is not a message."""
+    message = _stored_message(args)
+    with suppress(BodyExpired):
+        if PARTS in message:
+            message["body"] = _body_in_parts(cluster, message)
+    body = message["body"]
+    message["body"] = b64encode(body.encode() if isinstance(body, str) else body).decode()
+    message["properties"]["body_encoding"] = "base64"
+    return str(_json.dumps(message)).encode()
+
+
 def encode_broadcast(message: Envelope) -> bytes:
     return str(_json.dumps(message)).encode()
 
@@ -129,6 +173,43 @@ def decode_broadcast(data: bytes) -> Envelope:
     message: Envelope = _json.loads(data)
     message["properties"]["delivery_tag"] = NOT_HELD
     return message
+
+
+# --- messages that are too large for a job ---
+
+
+def needs_parts(message: Envelope) -> bool:
+    return PART_CHARS < len(message["body"]) <= TEXT_CHARS_MAX
+
+
+def with_body_in_parts(cluster: ClusterClient, message: Envelope) -> Envelope:
+    """Store the body of a message in parts, and return the message that refers to them. Its own
+    body is empty, and keeps the type."""
+    body = message["body"]
+    text = body if isinstance(body, str) else body.decode(BYTES_AS_TEXT)
+    delay_ms = max(0, (_due_wt(message["headers"].get("eta")) or 0) - wall_ms())
+    ttl_ms = whole_ms("the ETA", delay_ms + PARTS_KEPT_DAYS * 24 * 3600 * 1000)
+    parts = store_parts(cluster, f"celery-message-{token_hex(16)}", text, ttl_ms, evictable=False)
+    return message | {"body": body[:0], PARTS: [*parts]}
+
+
+def _body_in_parts(cluster: ClusterClient, message: Envelope) -> str | bytes:
+    text = read_parts(cluster, Parts(*message[PARTS]))
+    if text is None:
+        raise BodyExpired(
+            f"the body of a large message is kept for {PARTS_KEPT_DAYS} days, or until its task has "
+            "ended, and this one is gone: send the task again"
+        )
+    return text if isinstance(message["body"], str) else text.encode(BYTES_AS_TEXT)
+
+
+def expiry_of_parts(parts: Untyped, outcome: Command) -> Command | None:
+    """Return the command that lets the parts expire with their job, if `outcome` completes or
+    discards the job."""
+    calls = outcome.ops if isinstance(outcome, Transaction) else (outcome,)
+    if not any(isinstance(each, CompleteJob | ExpireJob) for each in calls):
+        return None
+    return Transaction((), tuple([ExpireHash(key, RETENTION_MS) for key in Parts(*parts).keys]))
 
 
 # --- messages that wait in the store ---

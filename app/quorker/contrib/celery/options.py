@@ -36,7 +36,7 @@ QUEUE_ORDERS: Final = ("round_robin", "priority", "sorted")
 NOT_NEEDED: Final = frozenset(
     {
         # Leases make these options unnecessary.
-        "visibility_timeout", "ack_emulation", "unacked_key", "unacked_index_key", "unacked_mutex_key",
+        "ack_emulation", "unacked_key", "unacked_index_key", "unacked_mutex_key",
         "unacked_mutex_expire", "unacked_restore_limit", "unacked_restore_interval", "unacked_restore_throttle",
         # The client finds the leader, checks its connection and repeats commands by itself.
         "socket_timeout", "socket_connect_timeout", "socket_keepalive", "socket_keepalive_options",
@@ -102,6 +102,8 @@ def _check_options(
         written = f"{setting}[{name!r}]"
         if options[name] and ENCRYPTION_OPTION.fullmatch(str(name)):
             _check_encryption(written, settings)
+        elif name == "visibility_timeout":
+            _warn_once(written, "a worker keeps its tasks for as long as it renews its lease, so remove it")
         elif name in NOT_NEEDED | APPLIED_BY_KOMBU:
             _warn_once(written, "it is not needed, so remove it")
         else:

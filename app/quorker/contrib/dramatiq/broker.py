@@ -14,7 +14,7 @@ from dramatiq.errors import BrokerError, ConnectionClosed, QueueJoinTimeout
 from dramatiq.middleware import SkipMessage
 
 from quorker.admin.search import JobSearch, search_page
-from quorker.contrib.broker.client import ClusterClient, client_of, read_urls
+from quorker.contrib.broker.client import ClusterClient, client_of, patiently, read_urls
 from quorker.contrib.broker.messages import stored_queue, whole_ms
 from quorker.contrib.dramatiq.consumers import Inbox, QueueConsumer
 from quorker.contrib.dramatiq.messages import AnyMessage, HeldMessage, finishing, job_of, noting_failure
@@ -134,7 +134,8 @@ class QuorkerBroker(Broker):
             message.fail()  # The middleware then stores the error as the result.
         before = finishing.set(message)
         try:
-            return super().emit_after(signal, *args, **kwargs)
+            with patiently():
+                return super().emit_after(signal, *args, **kwargs)
         finally:
             finishing.reset(before)
 

@@ -88,7 +88,7 @@ class Inbox:
         self.settings: Final = settings
         self.held: Final[set[JobLease]] = set()
         self._consumers: dict[str, QueueConsumer] = {}  # The key is the name of the queue in the store.
-        self._reader = QueueReader(settings, self._deliver)
+        self._reader = QueueReader(settings, self._deliver, runs_tasks=True)
         self._changing = threading.Lock()
         self._delivering = threading.Lock()  # Never wait for the reader's thread while holding this.
 

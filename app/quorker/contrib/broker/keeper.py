@@ -1,0 +1,139 @@
+"""Implements the worker's side of the lease keeper.
+
+Celery and Dramatiq can run tasks in the process that holds their messages. A task that keeps the
+GIL stops every thread of that process, including the one that renews the session. So the worker
+tells a separate process (`keeper_process.py`) when it last renewed the session. That process renews
+the session only when the worker is late, so it costs no log entries otherwise.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import os
+import subprocess
+import sys
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
+from pathlib import Path
+from typing import Final
+
+import trio
+
+from quorker.contrib.broker.keeper_process import CHECK_SHARE, Pipes
+from quorker.runtime.environment import ClientSettings
+from quorker.worker.watchdog import python_executable
+from quorker_core.session_terms import LEASE_SHARE
+from quorker_transport.client.client import Client
+
+log = logging.getLogger("quorker.broker")
+
+_STARTER: Final = (
+    # Only the worker acts on stop signals. The app's folders come last, so they hide no module.
+    "import json, signal, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); "
+    "sys.path += json.loads(sys.argv[1]); "
+    "from quorker.contrib.broker.keeper_process import main; main(*json.loads(sys.argv[2]))"
+)
+
+
+class LeaseKeeper:
+    """Controls the keeper process of one session. Use it only in the session's thread."""
+
+    def __init__(self, client: Client, settings: ClientSettings) -> None:
+        self._client = client
+        self._settings = settings
+        self._ttl_ms = client.driver.session.config.ttl_ms
+        self._process: subprocess.Popen[bytes] | None = None
+        self._pipes: Pipes | None = None
+        self._told_session = 0
+        self._renewed = 0, 0  # The session that the keeper has last renewed, and when.
+
+    def start(self) -> None:
+        """Start the keeper process. If that fails, the worker continues without one."""
+        addresses, cluster, secret, tls = self._settings[:4]
+        assert secret is None or isinstance(secret, Path)  # Other users can read a command line.
+        files = tls and (tls.certificate, tls.key, tls.authority)
+        arguments = os.getpid(), self._ttl_ms, addresses, cluster, secret, files
+        words = [json.dumps(each, default=str) for each in (sys.path, arguments)]
+        try:
+            self._process = process = subprocess.Popen(
+                [python_executable(), "-P", "-c", _STARTER, *words],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                start_new_session=True,
+            )
+        except OSError as error:
+            _warn(f"cannot be started ({error})")
+            return
+        assert process.stdin is not None
+        assert process.stdout is not None
+        self._pipes = Pipes(process.stdout.fileno(), process.stdin.fileno())
+
+    def close(self) -> None:
+        process, self._process, self._pipes = self._process, None, None
+        if process is not None:
+            with process:  # closes its pipes and waits for it
+                process.kill()
+
+    def before_tasks(self) -> None:
+        """Make sure that the keeper knows the session, before a task can take the GIL."""
+        if self._client.session_id != self._told_session:
+            self._tell()
+
+    def deadline_ms(self) -> int:
+        """Return until when the keeper's renewals hold the session's jobs, or 0."""
+        self._take_reports()
+        session_id, sent_ms = self._renewed
+        is_current = session_id and session_id == self._client.session_id
+        return sent_ms + int(self._ttl_ms * LEASE_SHARE) if is_current else 0
+
+    async def run(self) -> None:
+        """Keep the keeper informed, and replace it if somebody kills it."""
+        while self._process is not None and self._pipes is not None:
+            self._tell()
+            await self._pipes.wait(self._ttl_ms * CHECK_SHARE / 1000)
+            self._take_reports()
+            if (code := self._process.poll()) is not None:
+                self.close()
+                self.start() if code < 0 else _warn(f"has ended with exit code {code}")
+
+    def _tell(self) -> None:
+        session = self._client.driver.session
+        self._told_session = session.session_id
+        if self._pipes is not None:
+            self._pipes.send(session.session_id, session.lease_deadline_ms - int(self._ttl_ms * LEASE_SHARE))
+
+    def _take_reports(self) -> None:
+        """A member sends the notices of a session to the connection that has last used it. So after
+        each report, the worker asks for them again."""
+        reports = [] if self._pipes is None else self._pipes.receive()
+        for report in reports:
+            match report:
+                case ["renewed", int(session_id), int(sent_ms)]:
+                    self._renewed = session_id, sent_ms
+                case ["cancel", int(token), str(reason)]:
+                    self._client.driver.on_cancel(token, reason)
+                case _:
+                    pass
+        if reports:
+            self._client.attach()
+
+
+def _warn(what: str) -> None:
+    log.warning("the lease keeper %s: a task that keeps the GIL for a whole lease may run again", what)
+
+
+@asynccontextmanager
+async def open_keeper(client: Client, settings: ClientSettings) -> AsyncGenerator[LeaseKeeper]:
+    """Have the client's session renewed during the block, even while this process runs no Python
+    code."""
+    keeper = LeaseKeeper(client, settings)
+    client.driver.extended_deadline_ms = keeper.deadline_ms
+    keeper.start()
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(keeper.run)
+            yield keeper
+            nursery.cancel_scope.cancel()
+    finally:
+        keeper.close()

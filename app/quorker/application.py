@@ -84,6 +84,7 @@ from quorker.values.checks import (
     items_of,
     mapping_of,
     milliseconds,
+    read_lease,
     timeout_in_seconds,
 )
 from quorker.values.folders import register_folder
@@ -560,6 +561,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         workers: WorkerSlots | None = None,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
+        lease: Duration | None = None,
         preload: bool = False,
         record: str | Path | None = None,
         shared: bool = True,
@@ -600,6 +602,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             queues: The queues to take jobs from, with the most urgent first, or with weights as in
                 `{"mail": 3, "default": 1}`. The default is all queues that the code names.
             shutdown_timeout: How long running jobs may take to finish when the block ends.
+            lease: How long the cluster keeps this process's jobs and locks for it while it is
+                silent. The default is 10 seconds.
             preload: Fork worker processes from a process that has imported the app, so that they
                 start faster and share memory.
             record: A file in which to record the member's inputs, for
@@ -632,6 +636,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 if isinstance(election_timeout, str | timedelta)
                 else election_timeout
             ),
+            lease=read_lease(lease),
             snapshot_mib=snapshot_mib,
             record=expand_home(record) if record is not None else None,
             rejoin=rejoin,
@@ -650,6 +655,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         workers: WorkerSlots = 0,
         queues: QueueChoice | None = None,
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
+        lease: Duration | None = None,
         preload: bool = False,
         timeout: Duration = CONNECT_SECONDS,
         wait: bool = True,
@@ -670,6 +676,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             workers: How many jobs run at a time, as for `node`. A client runs no jobs by default.
             queues: The queues to take jobs from, as for `node`.
             shutdown_timeout: How long running jobs may take to finish when the block ends.
+            lease: How long the cluster keeps this process's jobs and locks for it while it is
+                silent. The default is 10 seconds.
             preload: Fork worker processes from a process that has imported the app.
             timeout: How long to wait for the first connection, and for each call without its own
                 timeout, before `NotApplied` or `Unknown` is raised.
@@ -689,6 +697,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         name = self.name if cluster is None else cluster
         seconds = read_waiting_time(timeout, "timeout")
         opening = partial(open_client_connection, self, addresses, name, secret, tls, settings, seconds, http)
+        opening = partial(opening, lease=read_lease(lease))
         at_once = partial(opening, wait=False, enqueue_seconds=min(seconds, ENQUEUE_SECONDS))
         return ConnectionContext(
             opening if wait else at_once,

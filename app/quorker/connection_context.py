@@ -194,6 +194,7 @@ async def open_client_connection(
     warns: bool = True,
     shares_http: bool = False,
     enqueue_seconds: float | None = None,
+    lease: float | None = None,
 ) -> AsyncGenerator[OpenConnection]:
     """Open a client in this event loop. `open_client` explains `wait` and `warns`, and
     `LoopGateway` explains `enqueue_seconds`. With `shares_http`, other processes may use the same
@@ -216,6 +217,7 @@ async def open_client_connection(
         cluster=cluster,
         name=client_name(),
         default_timeout=timeout,
+        session_ttl=lease,
         wait=wait,
         warns=warns,
         follows_leader=True,

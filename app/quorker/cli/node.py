@@ -23,6 +23,7 @@ from quorker.cli.options import (
     ClusterNameOption,
     ConfigFile,
     HttpOption,
+    LeaseOption,
     PreloadOption,
     QueuesOption,
     SecretFile,
@@ -103,6 +104,7 @@ class NodeOptions:
     ] = None
     queues: QueuesOption = ()
     shutdown_timeout: ShutdownOption = 15.0
+    lease: LeaseOption = None
     preload: PreloadOption = False
     http: HttpOption = None
     dashboard: Annotated[
@@ -173,6 +175,7 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
         workers=read_workers(options.workers),
         queues=read_queues(options.queues),
         shutdown_timeout=options.shutdown_timeout,
+        lease=options.lease,
         preload=options.preload,
         record=options.record,
         shared=False,

@@ -74,6 +74,11 @@ PreloadOption: TypeAlias = Annotated[
 ShutdownOption: TypeAlias = Annotated[
     float, option("Time for running jobs to finish on shutdown: 15, 90s, 2m."), AS_DURATION
 ]
+LeaseOption: TypeAlias = Annotated[
+    float | None,
+    option("Time after which the jobs of a silent worker go to others: 60, 5m. Default: 10s."),
+    AS_DURATION,
+]
 HttpOption: TypeAlias = Annotated[
     str | None,
     option("host:port for /livez, /readyz and /metrics, without a secret. Needs quorker[metrics]."),

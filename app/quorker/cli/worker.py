@@ -26,6 +26,7 @@ from quorker.cli.options import (
     ClusterNameOption,
     ConfigFile,
     HttpOption,
+    LeaseOption,
     PreloadOption,
     QueuesOption,
     SecretFile,
@@ -39,6 +40,7 @@ from quorker.cli.values import LevelOption, LogFormatOption, option, read_queues
 from quorker.connection_context import OpenConnection, open_client_connection
 from quorker.options import ProcessLimits, read_worker_settings
 from quorker.runtime.environment import tls_paths
+from quorker.values.checks import read_lease
 from quorker_core.errors import InvalidInput, OperationError
 from quorker_core.jobs.queries.rows import SessionRow
 from quorker_transport.client.client import Client
@@ -73,6 +75,7 @@ class WorkerOptions:
     ] = None
     queues: QueuesOption = ()
     shutdown_timeout: ShutdownOption = 15.0
+    lease: LeaseOption = None
     preload: PreloadOption = False
     max_jobs_per_process: Annotated[
         int | None, option("Replace a worker process after about so many jobs.")
@@ -142,6 +145,7 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         plan,
         CALL_SECONDS,
         options.http,
+        lease=read_lease(options.lease),
         wait=False,
         warns=False,  # `keep_connecting` prints the warning.
     )

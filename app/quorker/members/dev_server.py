@@ -19,6 +19,7 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorker.members.debugger import debugging_environment
 from quorker.members.local_members import LocalMembers, MemberNotStarted
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.client import open_client
@@ -45,7 +46,9 @@ class DevMembers(LocalMembers):
     would use the older code after two saves within a second."""
 
     def __init__(self, directory: Path, app: str, addresses: Sequence[str], log_level: str) -> None:
-        options = ("--shutdown-timeout", str(SHUTDOWN_SECONDS))
+        options: tuple[str, ...] = ("--shutdown-timeout", str(SHUTDOWN_SECONDS))
+        if len(addresses) == 1:  # A breakpoint in a trio task stops the whole member.
+            options += ("--lease", "24h")
         super().__init__(
             directory, len(addresses), app, options=options, addresses=addresses, log_level=log_level
         )
@@ -54,7 +57,7 @@ class DevMembers(LocalMembers):
             self.log_path(node).unlink(missing_ok=True)
 
     def environment(self, node: int) -> Mapping[str, str]:
-        return {"PYTHONDONTWRITEBYTECODE": "1"}
+        return {"PYTHONDONTWRITEBYTECODE": "1", **debugging_environment()}
 
     @property
     def ended(self) -> list[int]:

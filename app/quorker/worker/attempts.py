@@ -10,6 +10,7 @@ import logging
 import math
 import re
 import signal
+from collections import Counter
 from collections.abc import Mapping
 from typing import Final, TypeAlias, cast
 
@@ -56,9 +57,10 @@ from quorker.worker.large_values import store_result
 from quorker.worker.loops import ReusedScope
 from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.reports import POSTPONE_MS, is_closing
-from quorker.worker.watchdog import LeaseOver
+from quorker.worker.watchdog import LEASE_OVER, LeaseOver
 from quorker_core.errors import QuorkerError, abridged
 from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_transport.client.session_driver import NOT_RENEWED
 
 logger = logging.getLogger("quorker.worker")
 
@@ -67,6 +69,16 @@ POSTPONE_MS_MAX: Final = 30_000
 POSTPONEMENTS_MAX: Final = 24 * 3600 * 1000 // POSTPONE_MS_MAX
 """A job whose task this worker lacks is postponed up to this many times, which takes a day, and
 then fails. If all workers announce their tasks, the store handles such jobs instead."""
+LAPSES_MAX: Final = 10
+"""An attempt fails once a worker has stopped its job this often because a lease was renewed too
+late. The store counts only the leases that have expired, so the job would repeat for ever."""
+LAPSED_JOBS_MAX: Final = 10_000
+_LAPSED: Final = Failure(
+    ("LeaseLapsed",),
+    f"the job was stopped {LAPSES_MAX} times because its lease was not renewed in time: make a task "
+    "that blocks its worker a sync task in a worker process, or give the worker a longer --lease",
+    "",
+)
 _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
 """Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
 _WRONG_CALL: Final = ("TypeError", qualified_name(BadPayload))
@@ -86,6 +98,7 @@ class Attempts:
         self._app = app
         self._executor = executor
         self._is_alone = is_alone
+        self._lapses: Counter[str] = Counter()  # by job id
 
     async def call_task(
         self,
@@ -126,7 +139,7 @@ class Attempts:
         # The task may have noticed its timeout before trio did.
         returned_early = job.knows_time_is_up and isinstance(ended, Done)
         if ended is None or returned_early:
-            ended = _timed_out(task, timeout)
+            ended = _timed_out(task, timeout)._replace(trace="" if returned_early else scope.stack)
         if filtered is not None:
             await filtered.follow(ended, job.stop_reason)
         if type(ended) is not Done and isinstance(ended, Failure) and not job.stop_reason:
@@ -180,8 +193,19 @@ class Attempts:
         ):
             stop_running(job, "the signal that stops the worker has ended one of its processes")
         if job.stop_reason and not isinstance(ended, Done):
-            return GiveBack(job.postpone_ms)  # The store refuses this outcome if another worker has the job.
+            # The store refuses either outcome if another worker has the job.
+            if not self._has_lapsed_too_often(job):
+                return GiveBack(job.postpone_ms)
+            ended = _LAPSED
         return await _elect(chain, job.grant, job.context(), ended, result_limit(self._app))
+
+    def _has_lapsed_too_often(self, job: GrantedJob) -> bool:
+        if job.stop_reason not in (NOT_RENEWED, LEASE_OVER):
+            return False
+        if len(self._lapses) >= LAPSED_JOBS_MAX:
+            self._lapses.clear()
+        self._lapses[job.grant.job_id] += 1
+        return self._lapses[job.grant.job_id] >= LAPSES_MAX
 
     async def store_large_result(self, job: GrantedJob, outcome: Outcome) -> Outcome:
         """Return the outcome to report, after moving a large result to a file."""

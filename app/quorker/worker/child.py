@@ -69,6 +69,7 @@ from quorker.worker.databases import prepare_fork, watch_transactions
 from quorker.worker.fork_server import Descriptors, serve_forks
 from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
+from quorker.worker.stacks import STACK_SIGNAL
 from quorker.worker.step_watch import noting
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.jobs.commands.catalogue import encode
@@ -102,6 +103,8 @@ class WorkerPipe:
         self.is_busy = False
 
     def start(self) -> None:
+        # The stack is not a frame, but the worker kills this process after it has asked for it.
+        faulthandler.register(STACK_SIGNAL, self._write_fd, all_threads=False)
         self.reader = threading.Thread(target=self._read_until_closed, name="quorker-pipe", daemon=True)
         self.reader.start()
         self.send("ready")

@@ -31,8 +31,9 @@ from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, Frame, PipeFrameReader, pack_frame
 from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.log_forwarding import write_forwarded
+from quorker.worker.stacks import STACK_SIGNAL, is_whole_dump, stack_of_dump
 from quorker.worker.step_watch import PROCESS_DIED, StepNote
-from quorker.worker.watchdog import KillReason, LeaseOver, python_executable
+from quorker.worker.watchdog import LEASE_OVER, KillReason, LeaseOver, python_executable
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ProtocolError
 from quorker_core.frozen import record
@@ -53,6 +54,7 @@ _STARTER: Final = (
     "sys.path[:] = path; main(int(sys.argv[2]), sys.argv[3])"
 )
 _EXIT_SECONDS: Final = 1.0
+STACK_SECONDS: Final = 0.5  # A process answers at once, unless it gets no CPU or blocks the signal.
 _READ_BYTES: Final = 64 * 1024
 _PIPE_BYTES_MAX: Final = 1024 * 1024
 _CAUSES: Final = {
@@ -278,6 +280,19 @@ class Child:
             self._is_disconnected |= not data
             self._frames += self._reader.feed(data)
 
+    async def stack(self) -> str:
+        """Return where the task is, or "" if the process does not say. Kill the process afterwards,
+        because its pipe is then unusable."""
+        output, pipe = b"", self._from_child.fileno()
+        with suppress(OSError), trio.move_on_after(STACK_SECONDS):
+            os.kill(self.group, STACK_SIGNAL)
+            while not is_whole_dump(output):
+                await trio.lowlevel.wait_readable(pipe)
+                if not (data := os.read(pipe, _READ_BYTES)):
+                    break
+                output += data
+        return stack_of_dump(output)
+
     async def _exit_code(self, seconds: float = _EXIT_SECONDS) -> int | None:
         with trio.move_on_after(seconds):
             await self._process.wait()
@@ -290,7 +305,7 @@ class Child:
         await self.kill()
         task = JobGrant(*call.grant).task
         if verdict is KillReason.LEASE:
-            raise LeaseOver("its lease was not renewed in time, and its worker process was ended")
+            raise LeaseOver(LEASE_OVER)
         if verdict is KillReason.TIMEOUT:
             return timed_out(task, call.timeout)
         message = f"the worker process of task {task} {_manner_of_death(code)} before it answered"

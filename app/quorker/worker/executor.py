@@ -33,6 +33,7 @@ from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, watch_for_blocking
 from quorker.worker.pool import ChildPool
+from quorker.worker.stacks import stack_of_thread
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
 from quorker_core.jobs.commands.catalogue import JobGrant
 
@@ -151,15 +152,21 @@ class Executor:
     async def _run_in_thread(self, call: Callable[[], object]) -> object:
         """Call a sync task in a thread. A thread cannot be killed: if the job is stopped, the
         thread can read `current_job.is_cancelled`, and its result is dropped."""
+        thread: threading.Thread | None = None
 
         def attempt() -> object:
-            own_task.set(threading.current_thread())
+            nonlocal thread
+            own_task.set(thread := threading.current_thread())
             try:
                 return call()
             finally:
                 close_django_connections()
 
-        return await trio.to_thread.run_sync(attempt, abandon_on_cancel=True, limiter=self._threads)
+        try:
+            return await trio.to_thread.run_sync(attempt, abandon_on_cancel=True, limiter=self._threads)
+        except trio.Cancelled as cancelled:
+            cancelled.add_note(stack_of_thread(thread))
+            raise
 
     def _child_call(self, task: RegisteredTask, grant: JobGrant) -> ChildCall:
         module, qualname = locate_task(task.function, task.name)

@@ -29,6 +29,7 @@ from quorker.runtime.importing import Postponed
 from quorker.runtime.late_imports import asyncio
 from quorker.runtime.loop_choice import host_loop
 from quorker.values.aliases import CoroutineOf, UserFunction
+from quorker.worker.stacks import stack_of_cancelled, stack_of_coroutine
 from quorker_core.errors import abridged
 from quorker_transport.threads import in_thread
 
@@ -72,7 +73,8 @@ class AsyncioLoop:
         crossing.start(call)
         try:
             await call.ended.wait()
-        except trio.Cancelled:
+        except trio.Cancelled as cancelled:
+            cancelled.add_note(stack_of_coroutine(call.task and call.task.get_coro(), crossing.thread))
             crossing.cancel(call)
             with trio.move_on_after(CLEAN_UP_SECONDS, shield=True):
                 await call.ended.wait()
@@ -128,6 +130,7 @@ class _Crossing:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
+        self.thread: threading.Thread | None = None  # the thread of `loop`
         self._trio = trio.lowlevel.current_trio_token()
         self._to_start: list[_AsyncioCall] = []
         self._ended: list[_AsyncioCall] = []
@@ -161,6 +164,7 @@ class _Crossing:
     # These methods run on asyncio.
 
     def _create_tasks(self, calls: list[_AsyncioCall]) -> None:
+        self.thread = self.thread or threading.current_thread()
         for each in calls:  # A task factory, such as Sentry's, must see the context of the job.
             each.task = each.context.run(self.loop.create_task, outcome_of(each.start))
             each.task.add_done_callback(partial(self._on_done, each))
@@ -278,10 +282,11 @@ class ReusedScope:
 
     Entering and leaving a `trio.CancelScope` costs as much as all else that the worker does for a
     short job. So the scope stays open after a block, unless it was cancelled or the block raised.
-    The task must call `close` before it ends.
+    The task must call `close` before it ends. `stack` says where the latest cancelled block was.
     """
 
     def __init__(self) -> None:
+        self.stack = ""
         self._scope = trio.CancelScope()
         self._is_open = False
         self._is_changed = False
@@ -306,6 +311,7 @@ class ReusedScope:
         if error is None and not self._is_changed:
             return False
         self._is_changed = False
+        self.stack = stack_of_cancelled(error) if error and self._scope.cancel_called else ""
         self._scope.deadline = math.inf
         if error is None and not self._scope.cancel_called:
             return False

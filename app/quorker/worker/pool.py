@@ -32,7 +32,7 @@ from quorker.values.failure import Failure, one_line, qualified_name, timed_out
 from quorker.worker.app_loading import AppSetup
 from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import ChildCall, pack_frame
-from quorker.worker.children import AnswerRequest, Child, ChildOrder, Done, NoOutcome, OnNotes
+from quorker.worker.children import STACK_SECONDS, AnswerRequest, Child, ChildOrder, Done, NoOutcome, OnNotes
 from quorker.worker.databases import SharedConnections
 from quorker.worker.step_watch import PROCESS_DIED
 from quorker.worker.watchdog import Watchdog
@@ -204,11 +204,14 @@ class ChildPool:
             return outcome
         if outcome is NoOutcome.SKIPPED:
             return None
-        self._watchdog.unwatch(child.group)
         if outcome is NoOutcome.DIED:
+            self._watchdog.unwatch(child.group)
             return await child.post_mortem(call, self._watchdog.kill_reason(child.group))
+        self._watchdog.watch(child.group, STACK_SECONDS)
+        stack = await child.stack()
+        self._watchdog.unwatch(child.group)
         await child.kill()
-        return timed_out(JobGrant(*call.grant).task, call.timeout)
+        return timed_out(JobGrant(*call.grant).task, call.timeout)._replace(trace=stack)
 
     def _after_job(self, child: Child, outcome: Done | Failure | None, run: PrefetchRun | None) -> None:
         """Decide what happens to a process after a job: keep it for the further jobs that it has

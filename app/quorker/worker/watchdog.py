@@ -22,6 +22,7 @@ RENEW_SECONDS: Final = 1.0
 RENEW_SECONDS_MIN: Final = 0.02
 SAME_SECONDS: Final = 0.002  # Smaller changes of a lease's end are only rounding.
 READ_BYTES: Final = 4096 * VERDICT.size
+LEASE_OVER: Final = "its lease was not renewed in time, and its worker process was ended"
 
 
 class LeaseOver(Exception):

@@ -68,11 +68,11 @@ class Dev:
 
 
 @asynccontextmanager
-async def developing(directory: Path, *options: str) -> AsyncGenerator[Dev]:
+async def developing(directory: Path, *options: str, stdin: int = subprocess.DEVNULL) -> AsyncGenerator[Dev]:
     """Runs `quorker dev` and ends it with Ctrl-C, which must leave no process."""
     command = [*COMMAND, "dev", "edited_tasks:app", "--port", "0", *options]
     process = await trio.lowlevel.open_process(
-        command, cwd=directory, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
+        command, cwd=directory, stdin=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT
     )
     dev = Dev(process)
     async with trio.open_nursery() as nursery:
@@ -216,3 +216,46 @@ def test_wrong_dev_options_are_refused(
     (tmp_path / "shop" / "tasks.py").write_text("def broken(:")
     assert main(["dev", *arguments]) == EXIT_USAGE
     assert said in capsys.readouterr().err
+
+
+DEBUGGED = """
+from quorker import NO_RETRY, App
+
+app = App("edited")
+
+
+@app.task(retry=NO_RETRY)
+def say_elsewhere():
+    word = "sync"
+    breakpoint()
+    return word
+
+
+@app.task(retry=NO_RETRY)
+async def say():
+    word = "async"
+    breakpoint()
+    return word
+"""
+
+
+@pytest.mark.trio
+@pytest.mark.slow
+async def test_breakpoint_prompts_in_the_terminal(tmp_path: Path) -> None:
+    write(tmp_path, DEBUGGED)
+    keyboard, terminal = os.openpty()
+    app = client()
+    async with (
+        trio.lowlevel.FdStream(keyboard) as screen,
+        trio.lowlevel.FdStream(terminal),
+        developing(tmp_path, "--fresh", stdin=terminal) as dev,
+    ):
+        await dev.wait_line("Ctrl-C stops$")
+        async with app.connect(*dev.addresses):
+            for name, expected in (("say", "ASYNC"), ("say_elsewhere", "SYNC")):
+                job, shown = await app.tasks[name].aenqueue(), b""
+                with trio.fail_after(PATIENCE):
+                    while b"(Pdb) " not in shown.partition(f"{name}()".encode())[2]:
+                        shown += await screen.receive_some()
+                await screen.send_all(b"!word = word.upper()\ncontinue\n")
+                assert await job.aresult(timeout=PATIENCE) == expected

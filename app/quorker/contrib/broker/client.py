@@ -45,7 +45,7 @@ RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
 
 SCHEME: Final = "quorker://"
-_KEYS: Final = ("cluster", "lease", "secret_file", "tls_authority", "tls_certificate", "tls_key")
+_KEYS: Final = ("cluster", "secret_file", "tls_authority", "tls_certificate", "tls_key", "lease")
 _SECRET: Final = re.compile(r"(?<=//)[^/?]*@")
 
 patience: Final[ContextVar[bool]] = ContextVar("patience", default=False)

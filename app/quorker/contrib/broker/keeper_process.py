@@ -77,7 +77,8 @@ class Keeper:
         self._worker = worker
         self._ttl_ms = ttl_ms
         self._pipes = pipes
-        self._session = self._renewed_ms = 0
+        self._session: int = 0
+        self._renewed_ms: int = 0
         self._sent_ms = 0  # when the oldest unanswered renewal was sent, or 0
         self._stuck_at_ms = 0
 

@@ -323,10 +323,9 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
     def end_delivery(self, delivery: Delivery, outcome: Command) -> None:
         """Send the outcome of a message."""
         self._held.pop(delivery.grant.token, None)
+        then = delivery.parts and messages.expiry_of_parts(delivery.parts, outcome)
         if delivery.lease is not None:
-            delivery.lease.report(
-                outcome, delivery.parts and messages.expiry_of_parts(delivery.parts, outcome)
-            )
+            delivery.lease.report(outcome, then)
             return
         try:
             self._submit(outcome)
@@ -334,6 +333,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
             with suppress(OperationError):
                 self.cluster.submit(ReleaseJob(delivery.grant.job_id, delivery.grant.token))
             raise
+        if then is not None:
+            self._submit(then)
 
     def basic_ack(self, delivery_tag: int, multiple: bool = False) -> None:
         if delivery := self._held.get(delivery_tag):

@@ -1,7 +1,9 @@
 """Messages of kombu are jobs of quorker."""
 
+import json
 import math
 import random
+from base64 import b64decode
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
@@ -15,10 +17,12 @@ from kombu.exceptions import OperationalError
 from quorker import App, InvalidInput, JobFailed
 from quorker.contrib.broker import reader
 from quorker.contrib.broker.client import read_urls, without_secret
-from quorker.contrib.broker.messages import stored_queue
-from quorker.contrib.celery import transport
+from quorker.contrib.broker.messages import RETENTION_MS, requeued, stored_queue
+from quorker.contrib.broker.parts import Parts
+from quorker.contrib.celery import messages, running_tasks, transport
 from quorker_core.errors import ConfigurationError
-from quorker_core.jobs.commands.catalogue import ReleaseJob
+from quorker_core.jobs.commands.catalogue import ReleaseJob, RemoveHash, RequeueJob, Transaction
+from quorker_core.jobs.queries.rows import JobPage
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 
@@ -48,8 +52,39 @@ def test_queue_length_can_be_read_with_the_redis_command_llen(channel):
         send(channel, "Counted Mail", number)
     channel.basic_get("Counted Mail")
     assert channel.client.llen("Counted Mail") == 2
-    with pytest.raises(AttributeError, match=r"has llen\(\) but not the Redis command 'lrange'"):
-        channel.client.lrange("Counted Mail", 0, -1)
+    with pytest.raises(AttributeError, match=r"and lrange\(\) but not the Redis command 'lrem'"):
+        channel.client.lrem("Counted Mail", 0, b"")
+
+
+def test_waiting_tasks_can_be_read_with_the_redis_command_lrange(app):
+    """Nautobot reads the ids in this way when a worker starts. Others decode the body too."""
+    texts = ["short", "long" * 1000, "ünï"]
+    ids = [app.send_task("shop.print", [text], queue="Listed").id for text in texts]
+    with app.connection_for_read() as connection, connection.channel() as channel:
+
+        def listed(start, end):
+            return [json.loads(raw) for raw in channel.client.lrange("Listed", start, end)]
+
+        assert [each["headers"]["id"] for each in listed(0, -1)] == ids[::-1]
+        assert [json.loads(b64decode(each["body"]))[0][0] for each in listed(0, -1)] == texts[::-1]
+        assert [len(listed(*ends)) for ends in ((0, 0), (1, 9), (-2, -2), (2, 1))] == [1, 2, 1, 0]
+        assert (channel.client.llen("Listed"), channel.client.lrange("Unknown", 0, -1)) == (3, [])
+
+
+def test_large_message_of_a_task_is_kept_in_parts_until_its_job_ends(channel, monkeypatch):
+    monkeypatch.setattr(running_tasks, "is_in_task", lambda: True)
+    send(channel, "large", "a" * 2_000_000)
+    message = channel.basic_get("large")
+    assert message.decode() == "a" * 2_000_000
+    parts = message.delivery.parts
+    assert messages.expiry_of_parts(parts, requeued(message.delivery.grant)) is None
+    message.ack()
+    assert 0 < channel.cluster.query("hash_ttl", key=Parts(*parts).keys[-1]) <= RETENTION_MS
+    channel.cluster.submit(Transaction((), tuple(map(RemoveHash, Parts(*parts).keys))))
+    channel.cluster.submit(RequeueJob(message.delivery.grant.job_id, ("Succeeded",)))
+    assert channel.basic_get("large") is None
+    rows = JobPage.of(channel.cluster.query("jobs_by_task", task=messages.NO_TASK, count=1)).rows
+    assert "send the task again" in rows[0].error[1]
 
 
 def test_requeued_message_is_marked_as_redelivered(channel):

@@ -1,12 +1,14 @@
 """What people complain about most in Celery does not happen here."""
 
+import threading
 import time
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from functools import partial
 
 import pytest
 import trio
-from celery import Celery
+from celery import Celery, group
 from celery.contrib.testing import worker as testing
 
 from quorker import App
@@ -59,7 +61,7 @@ def test_countdown_of_two_days_runs_once(tmp_path, monkeypatch):
 @pytest.mark.slow
 def test_task_that_outlasts_several_leases_runs_only_once(app, monkeypatch):
     """The task outlasts several leases, as a task of two hours would."""
-    monkeypatch.setattr(client, "open_client", partial(client.open_client, session_ttl=LEASE_SECONDS))
+    monkeypatch.setattr("quorker_transport.client.client.TTL_SECONDS", LEASE_SECONDS)
     starts = []
 
     @app.task(acks_late=True, shared=False)
@@ -92,6 +94,56 @@ async def test_killed_broker_loses_nothing_and_its_worker_continues(tmp_path):
                 await broker.start(1)
                 assert [await answer(result) for result in results] == list(range(0, 60, 2))
                 assert await answer(await send(task, 2)) == 4
+
+
+@pytest.mark.slow
+def test_tasks_that_end_in_an_outage_keep_their_results_and_send_what_follows(tmp_path, monkeypatch):
+    """The outage outlasts the timeout of an ordinary call."""
+    monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
+    (address,) = free_addresses(1)
+    running, is_down = threading.Semaphore(0), threading.Event()
+    with shop_at(address) as app, ExitStack() as worker:
+        double, total = app.task(twice, shared=False), app.task(add_up, shared=False)
+
+        @app.task(shared=False)
+        def pay(sends):
+            running.release()
+            is_down.wait()
+            return double.delay(5).id if sends else 1
+
+        with App("shop").node(tmp_path, workers=0, listen=address):
+            worker.enter_context(start_worker(app, concurrency=4))
+            chained, chord = pay.s(False) | double.s(), group([pay.s(False)], app=app) | total.s()
+            results = [each.delay() for each in (pay.s(False), chained, chord, pay.s(True))]
+            assert all(running.acquire(timeout=SECONDS) for _ in results)
+        is_down.set()
+        time.sleep(2.5 * client.CALL_SECONDS)
+        with App("shop").node(tmp_path, workers=0, listen=address), worker, client.patiently():
+            *values, sent = [each.get(SECONDS, disable_sync_subtasks=False) for each in results]
+            assert values == [1, 2, 1]
+            assert app.AsyncResult(sent).get(SECONDS, disable_sync_subtasks=False) == 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_callback_of_a_chord_gets_more_results_than_fit_into_a_message(app, serializer):
+    app.conf.update(task_serializer=serializer, accept_content=[serializer, "json"])
+
+    @app.task(shared=False)
+    def render(number):
+        return str(number) * 400_000
+
+    @app.task(shared=False)
+    def bind(pages):
+        return [(page[0], len(page)) for page in pages]
+
+    with start_worker(app):
+        result = (group([render.s(number) for number in range(9)], app=app) | bind.s()).delay()
+        assert result.get(SECONDS, disable_sync_subtasks=False) == [[str(n), 400_000] for n in range(9)]
+
+
+def add_up(numbers):
+    return sum(numbers)
 
 
 def twice(number):

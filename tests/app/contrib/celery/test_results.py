@@ -12,6 +12,7 @@ from kombu.exceptions import EncodeError
 
 from quorker.contrib.celery import chords
 from quorker.contrib.celery.results import WATCHED_MAX
+from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 from quorker_transport.client.client import Client
 
 SECONDS = 60
@@ -61,6 +62,45 @@ def test_too_large_result_is_refused(app):
         EncodeError, match=r"the result has 1200.* characters, at most 1114112: store it elsewhere"
     ):
         app.backend.store_result("large", "a" * 1_200_000, "SUCCESS")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("serializer", ["json", "pickle"])
+def test_result_keeps_the_ids_of_50_000_subtasks(app, serializer):
+    app.conf.update(result_serializer=serializer, accept_content=[serializer])
+    backend, task_id = app.backend, f"sender-{serializer}"
+    children = [Subtask(f"{number:036}") for number in range(50_000)]
+    backend.mark_as_done(task_id, 7, Context(id=task_id, _children=children))
+    meta = backend.get_task_meta(task_id, cache=False)
+    assert (meta["result"], len(meta["children"]), meta["children"][-1][0][0]) == (7, 50_000, children[-1].id)
+    key = backend.get_key_for_task(task_id)
+    stored = backend.client.query("hash_entries", key=key)
+    backend.forget(task_id)
+    assert not backend.client.query("hash_entries", key=f"{key}.part-0")
+    # An older version reads this too, as does everybody after the parts were evicted.
+    rest = backend.decode_result(backend.payload_of(stored))
+    assert (rest["result"], rest["children"]) == (7, [])
+
+
+class Subtask:
+    """Stands in for an `AsyncResult`, which takes longer to create."""
+
+    def __init__(self, task_id):
+        self.id = task_id
+
+    def as_tuple(self):
+        return (self.id, None), None
+
+
+def test_large_group_is_saved_and_is_not_evictable(app):
+    members = [app.AsyncResult(f"{number:03000}") for number in range(400)]
+    app.GroupResult("saved", members).save()
+    assert app.GroupResult.restore("saved", app=app).results == members
+    key = app.backend.get_key_for_group("saved")
+    for each in (key, f"{key}.part-0"):
+        assert EVICTABLE_FIELD not in app.backend.client.query("hash_entries", key=each)
+    app.backend.delete_group("saved")
+    assert not app.backend.client.query("hash_entries", key=f"{key}.part-0")
 
 
 def test_part_of_a_chord_that_runs_twice_counts_once(app, url):

@@ -1,0 +1,44 @@
+"""Users set the length of a lease, and a job whose lease keeps lapsing does not repeat for ever."""
+
+import pytest
+import trio
+
+from quorker import NO_RETRY, JobFailed
+from quorker.worker.attempts import LAPSES_MAX
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.catalogue import KeepAlive
+from quorker_transport.client.session_driver import NOT_RENEWED
+
+pytestmark = pytest.mark.trio
+
+
+async def test_member_and_client_open_sessions_with_their_lease(app, tmp_path):
+    async with app.node(tmp_path, workers=1, lease="3m") as member:
+        other = type(app)(app.name)
+        async with other.connect(member.address, workers=1, queues=["mail"], lease=60) as client:
+            for opened, seconds in ((member, 180), (client, 60)):
+                await opened.connection.submit(KeepAlive())
+                assert seconds / 2 < opened.connection.lease_seconds <= seconds
+
+
+@pytest.mark.parametrize("lease", [0, 4, "2d", "soon"])
+async def test_lease_that_cannot_work_is_refused(app, lease):
+    for opening in (app.node, lambda lease: app.connect("127.0.0.1:7701", lease=lease)):
+        with pytest.raises(InvalidInput, match=r"lease is .*: give"):
+            opening(lease=lease)
+
+
+async def test_job_fails_if_its_lease_lapses_in_every_run(app, tmp_path):
+    """The session outlasts each lapse, so the store counts no lost delivery."""
+    runs = []
+
+    @app.task(retry=NO_RETRY, runs_in="trio")
+    async def block():
+        runs.append(1)
+        member.connection.own.worker.on_lost(NOT_RENEWED)
+        await trio.sleep_forever()
+
+    async with app.node(tmp_path, workers=1) as member:
+        with pytest.raises(JobFailed, match=r"LeaseLapsed: .* a longer --lease"):
+            await (await block.aenqueue()).aresult(timeout=60)
+    assert len(runs) == LAPSES_MAX

@@ -324,6 +324,10 @@ RECURRING: Final = (
     bug("resumed-entries-begin-anew", "A resumed entry starts from the beginning: slots fire twice.",
         around(COMMAND_HANDLERS, c.PauseRecurring.OP, _resume_from_start),
         oracles=(ONCE, REAL), case=cases.keeping_time),
+    bug("a-change-restarts-the-interval", "A schedule counts anew when only its job or misfire rule changes.",
+        around(recurring, "_changed", lambda changed, tables, old, command: changed(tables, old, command)._replace(
+            anchor_wt=c.dates_of(command)[0] or tables.wt, plan_wt=tables.wt, next_wt=0)),
+        oracles=(REAL, AS_DECLARED, *MODEL), case=cases.keeping_time, known="quorker 0.4.0"),
     bug("end-dates-are-ignored", "A recurring job keeps firing after its end date.",
         instead(Recurring, "has_ended", always(False)),
         instead(Recurring, "is_within_dates", always(True)),

@@ -297,6 +297,7 @@ def test_prune_command_reports_waiting_jobs_of_a_task_that_was_removed_from_the_
     async def removed() -> None: ...
 
     with old.connect(node.address):
+        old.schedules.resume("removed")  # A change stores a declared recurring job.
         jobs = [old.schedules.trigger("removed") for _ in range(2)]
         note = quorker("prune", "--app", "shop:app", "--yes").out
         assert "task removed is not in the code, but has 2 waiting jobs" in note

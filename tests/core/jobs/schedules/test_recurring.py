@@ -75,17 +75,17 @@ def test_declaring_the_same_schedule_again_changes_nothing(lone: LoneStore) -> N
 
 
 @pytest.mark.parametrize(
-    "changed",
+    ("changed", "anchor_ms", "next_ms"),
     [
-        every(job=NewJob("tock")),
-        every(2000),
-        every(misfire="all"),
-        every(grace_ms=1),
-        SetRecurring("r", TICK, "* * * * *"),
+        (every(job=NewJob("tock")), 0, 2000),
+        (every(2000), 1300, 3300),
+        (every(misfire="all"), 0, 2000),
+        (every(grace_ms=1), 0, 2000),
+        (SetRecurring("r", TICK, "* * * * *"), 1300, MINUTE),
     ],
 )
-def test_changed_schedule_counts_from_the_time_of_the_change_and_keeps_its_past_runs(
-    lone: LoneStore, changed: SetRecurring
+def test_changed_schedule_keeps_its_past_runs_and_counts_anew_only_with_a_new_interval(
+    lone: LoneStore, changed: SetRecurring, anchor_ms: int, next_ms: int
 ) -> None:
     declare(lone, every())
     lone.pass_time(SECOND)
@@ -94,10 +94,17 @@ def test_changed_schedule_counts_from_the_time_of_the_change_and_keeps_its_past_
     declare(lone, changed)
     after = row(lone)
     assert after["revision"] > before["revision"]
-    expected = MINUTE if changed.cron else 1300 + changed.every_ms
-    assert (after["anchor_wt"], after["next_wt"]) == (FIRST_WT + 1300, FIRST_WT + expected)
+    assert (after["anchor_wt"], after["next_wt"]) == (FIRST_WT + anchor_ms, FIRST_WT + next_ms)
     for kept in ("created_wt", "last_slot_wt", "last_fired_wt", "last_job_id", "fired"):
         assert after[kept] == before[kept] != 0
+
+
+def test_slot_that_is_due_fires_although_its_job_has_just_changed(lone: LoneStore) -> None:
+    declare(lone, every())
+    lone.advance(1300)
+    assert lone.do(every(job=NewJob("tock"))) is True
+    lone.maintain()
+    assert row(lone)["last_slot_wt"] == FIRST_WT + SECOND
 
 
 @pytest.mark.parametrize(("cron", "every_ms"), [("", 0), ("* * * * *", 1000)])

@@ -15,7 +15,7 @@ from typing import Final
 import celery.backends.asynchronous  # type: ignore[import-untyped]
 import celery.backends.base  # type: ignore[import-untyped]
 import kombu.exceptions
-from celery.states import READY_STATES  # type: ignore[import-untyped]
+from celery.states import FAILURE, READY_STATES  # type: ignore[import-untyped]
 
 from quorker.contrib.broker.client import ClusterClient, client_of, patiently, read_urls, without_secret
 from quorker.contrib.broker.messages import shortened, whole_ms
@@ -87,7 +87,7 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
             return None
         parts = Parts(*json.loads(whole))
         if (text := read_parts(self.client, parts)) is None:
-            log.warning("the list of tasks in %s has expired or was evicted", parts.key)
+            log.warning("a part of %s has expired or was evicted", parts.key)
         return text
 
     def get(self, key: str) -> str | bytes | None:
@@ -119,12 +119,8 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         fields = {VALUE: text, "state": str(state)}
         if len(text) > bounds.WIDE_VALUE_MAX:
             fields[VALUE] = "" if is_group else self._own_result(value) if state else self.text_of(value)
-            if len(text) <= TEXT_CHARS_MAX:
-                fields[WHOLE] = json.dumps(store_parts(self.client, key, text, ttl_ms, evictable=evictable))
-            elif is_group:
-                raise _errors.EncodeError(
-                    f"the group has {len(text)} characters, at most {TEXT_CHARS_MAX}: split it"
-                )
+            if len(text) <= TEXT_CHARS_MAX or is_group or running_tasks.collects_results():
+                fields |= self._in_parts(key, text, ttl_ms, evictable=evictable)
             else:
                 log.warning("%s is stored without its subtasks, which take %d characters", key, len(text))
         if state not in READY_STATES:
@@ -134,8 +130,25 @@ class ResultBackend(_base.BaseKeyValueStoreBackend, _asynchronous.AsyncBackendMi
         store_value(self.client, key, fields, ttl_ms, evictable=evictable)
 
     def _own_result(self, value: str | bytes) -> str:
-        """Return a serialized result without the subtasks and arguments that Celery has added."""
-        return self.text_of(self.encode(self.decode(value) | ADDED_BY_CELERY))
+        """Return a serialized result without what Celery has added to it."""
+        own = self.decode(value) | ADDED_BY_CELERY
+        if running_tasks.collects_results():
+            error = _errors.DecodeError("the results of this group were evicted, or need a newer quorker")
+            own |= {"status": FAILURE, "result": self.prepare_exception(error)}
+        return self.text_of(self.encode(own))
+
+    def outcome_fields(self, key: str, value: str | bytes, ttl_ms: int) -> Stored:
+        """Return the hash for the serialized outcome of a chord's part."""
+        if len(value) > bounds.WIDE_VALUE_MAX and running_tasks.collects_results():
+            return {VALUE: "", **self._in_parts(key, _as_text(value), ttl_ms, evictable=False)}
+        return {VALUE: self.text_of(value)}
+
+    def _in_parts(self, key: str, text: str, ttl_ms: int | None, *, evictable: bool) -> dict[str, str]:
+        if len(text) > TEXT_CHARS_MAX:
+            raise _errors.EncodeError(
+                f"the group has {len(text)} characters, at most {TEXT_CHARS_MAX}: split it"
+            )
+        return {WHOLE: json.dumps(store_parts(self.client, key, text, ttl_ms, evictable=evictable))}
 
     def _keys_with_parts(self, key: str) -> list[str]:
         whole = self.client.query("hash_value", key=shortened(key), field=WHOLE)

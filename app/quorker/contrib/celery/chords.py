@@ -120,10 +120,10 @@ class Chord:
     def _count(self, request: Untyped, state: str, result: Untyped) -> int:
         backend, key, expires_ms = self._backend, self._key, self._expires_ms
         own_key = self._key_of(request.id)
-        outcome = backend.text_of(backend.encode([state, backend.encode_result(result, state)]))
+        outcome = backend.encode([state, backend.encode_result(result, state)])
         position = LAST_POSITION if request.group_index is None else float(request.group_index)
         calls = (
-            SetRangeInHash(own_key, (("value", outcome),)),
+            SetRangeInHash(own_key, tuple(backend.outcome_fields(own_key, outcome, expires_ms).items())),
             ExpireHash(own_key, expires_ms),
             AddToSet(key, request.id, position),
             ExpireSet(key, expires_ms),

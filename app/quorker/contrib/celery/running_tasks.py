@@ -18,6 +18,12 @@ def is_in_task() -> bool:
     return bool(_celery.current_task) and _celery.current_app.current_worker_task is not None
 
 
+def collects_results() -> bool:
+    """Return whether the running task is the one with which Celery collects the results of a group
+    that has replaced a task."""
+    return bool(_celery.current_task) and _celery.current_task.name == "celery.accumulate"
+
+
 def make_patient() -> None:
     """Let each task wait for the cluster, from its start until its result and its follow-ups are
     stored. Eager tasks run inside their caller, and do not wait."""

@@ -142,6 +142,27 @@ def test_callback_of_a_chord_gets_more_results_than_fit_into_a_message(app, seri
         assert result.get(SECONDS, disable_sync_subtasks=False) == [[str(n), 400_000] for n in range(9)]
 
 
+@pytest.mark.slow
+def test_group_that_replaces_a_task_may_have_more_results_than_one_task(app):
+    @app.task(shared=False)
+    def render(number):
+        return str(number) * 400_000
+
+    @app.task(bind=True, shared=False)
+    def render_all(self):
+        return self.replace(group([render.s(number) for number in range(4)], app=app))
+
+    @app.task(shared=False)
+    def count(books):
+        return [len(book) for book in books]
+
+    with start_worker(app):
+        pages = render_all.delay().get(SECONDS, disable_sync_subtasks=False)
+        assert pages == [str(number) * 400_000 for number in range(4)]
+        chord = group([render_all.s(), render_all.s()], app=app) | count.s()
+        assert chord.delay().get(SECONDS, disable_sync_subtasks=False) == [4, 4]
+
+
 def add_up(numbers):
     return sum(numbers)
 

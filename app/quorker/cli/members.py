@@ -13,6 +13,7 @@ from quorker.cli.resources import read_back
 from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput, Rejected
 from quorker_core.member.changes import Action, MemberChange
+from quorker_transport.client.client import Client
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.membership import check_change
 
@@ -108,6 +109,7 @@ async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0
     row: MemberRow | None = None
     try:
         async with client.connect(writes=True) as connection:
+            await _skip_strangers(connection)
             await change_member(connection, client.actor, change)
             # A removed member may be the one that this command is connected to.
             if change.action is not Action.REMOVE:
@@ -128,6 +130,16 @@ async def _change(change: MemberChange, client: ClientOptions, wait: float = 0.0
     if row is not None:
         print_note(f"member {node} has no vote after {wait:g} s: `quorker member ls` shows why")
     return EXIT_TIMEOUT
+
+
+async def _skip_strangers(connection: Client) -> None:
+    """Move on to the next address while the connected process is no member yet. --address may list
+    the very member that waits to be added, which cannot pass the change on to a leader."""
+    for _ in connection.route.addresses[1:]:
+        if (await connection.status()).members:
+            return
+        connection.route.give_up()
+        await connection.route.wait_down()
 
 
 async def _row_of(connection: Connection, node: int, wait: float) -> MemberRow | None:

@@ -30,6 +30,7 @@ Steps: TypeAlias = Callable[["Operator"], Awaitable[None]]
 
 PLACEHOLDER: Final = re.compile(r"(?<![$\w])[A-Z][A-Z_]+(?![=\w])")
 UNAVAILABLE: Final = 503
+ELECTION_SECONDS: Final = 20.0  # A command that has waited longer for a leader has failed.
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,8 +130,9 @@ class Operator:
         self.lines.append(line)
 
         async def attempt() -> Ran | None:
+            began = trio.current_time()
             ran = await self._shell.run(line, self.cluster.client_environment | self.variables)
-            if ran.code == EXIT_NO_QUORUM != code:
+            if ran.code == EXIT_NO_QUORUM != code and trio.current_time() < began + ELECTION_SECONDS:
                 self.repeats += 1
                 return None
             return ran

@@ -171,7 +171,7 @@ def _tracebacks(directory: Path) -> dict[str, int]:
     """Count the tracebacks in each log, apart from those of the task that is meant to fail."""
     texts = {path.name: path.read_text(errors="replace") for path in directory.glob("*.log")}
     counts = {
-        name: text.count("Traceback (most") - text.count("\nValueError: there is no order")
+        name: text.count("Traceback (most") - text.count('raise ValueError(f"there is no order')
         for name, text in texts.items()
         if name != "commands.log"
     }

@@ -3,8 +3,10 @@
 from dataclasses import replace
 
 import pytest
+import trio
 import trustme
 
+from quorker.cli import main
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
@@ -96,3 +98,22 @@ async def test_member_that_was_removed_while_it_was_down_is_told_so(tmp_path, tl
         await leader.change_member(MemberChange(Action.REMOVE, 3))
         await cluster.start(3)
         assert "node 3 was removed" in str(await cluster.wait_failed(3))
+
+
+async def test_member_is_added_although_the_command_reaches_that_member_first(tmp_path, tls_of, monkeypatch):
+    monkeypatch.setattr("quorker_transport.client.route._in_order_of_trial", lambda given, _: list(given))
+    tls = tls_of("127.0.0.1")
+    async with local_cluster(tmp_path, 1, tls=tls) as cluster:
+        leader, listen = await cluster.wait_leader(), free_address(tmp_path, "127.0.0.1")
+        cluster.configs[2] = replace(
+            leader.config,
+            node_id=2,
+            data_dir=tmp_path / "new",
+            listen=listen,
+            members={},
+            join=(leader.address,),
+        )
+        await cluster.start(2)
+        line = f"member add 2={listen} --address {listen},{leader.address} --timeout 20"
+        files = f"--tls-certificate {tls.certificate} --tls-key {tls.key} --tls-authority {tls.authority}"
+        assert await trio.to_thread.run_sync(main, f"{line} {files}".split()) == 0

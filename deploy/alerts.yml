@@ -232,7 +232,7 @@ groups:
         expr: |
           max by (job, code) (
             quorker_findings{code=~"queue_without_worker|task_without_worker|schedule_broken|restore_paused"}
-            or quorker_findings{code=~"failed_jobs_evicted|history_gap|overloaded"}
+            or quorker_findings{code=~"failed_jobs_evicted|history_gap|overloaded|snapshot_failing"}
           ) > 0
         for: 5m
         labels: {severity: warning}

@@ -149,7 +149,7 @@ async def open_member(
 
     While it is open, it stores the recurring jobs that the code declares.
     """
-    monitor = None if http is None else _monitor(http)
+    monitor = None if http is None else new_monitor(http)
     if monitor is not None:
         config = replace(config, observe=monitor.observe)
     _refuse_in_worker_process(only_connects=False)
@@ -222,7 +222,7 @@ async def open_client_connection(
         warns=warns,
         follows_leader=True,
     )
-    pages = None if http is None else _monitor(http)
+    pages = None if http is None else new_monitor(http)
     async with (
         nullcontext()
         if pages is None
@@ -269,7 +269,7 @@ async def _direct_sender(client: Client, settings: WorkerSettings) -> AsyncGener
         yield sender
 
 
-def _monitor(address: str) -> Monitor:
+def new_monitor(address: str) -> Monitor:
     """Return the server for health checks and metrics. Raises `ConfigurationError` without the
     extra `metrics`."""
     try:

@@ -1,21 +1,29 @@
-"""Runs your own state machine on quorker's Raft, with trio. See docs/state-machines.md.
+"""Runs your own state machine on quorker's Raft. See docs/state-machines.md.
 
-async with open_member(KeyValue, "data") as member:
-    await member.submit(["put", "color", "blue"])
+`open_member` and `connect` take `async with` on asyncio and trio, and `with` in sync code.
 """
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Mapping, Sequence
-from contextlib import asynccontextmanager
+import math
+from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from functools import partial
 from pathlib import Path
-from typing import Final
+from types import TracebackType
+from typing import Final, TypeAlias, TypeVar, cast
 
 import trio
 
-from quorker_core.errors import Rejected
+from quorker.client.gateway import LoopGateway, RunThere, async_library, refuse_blocking
+from quorker.connection_context import NO_MEMBERS, ConnectionContext, OpenConnection
+from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import (
+    ASKS_TIME,
+    CHANGE_MARK,
+    NEEDS_TIME,
     READ_QUERY,
     MachineCommand,
     MachineError,
@@ -31,21 +39,42 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection, Status
 from quorker_transport.machine import this_machine
 from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.node import Node
 from quorker_transport.member.start import open_node
 from quorker_transport.network.tls import TlsPaths
 
-__all__ = ["MachineConnection", "MachineError", "Rejected", "StateMachine", "connect", "open_member"]
+__all__ = [
+    "MachineConnection",
+    "MachineError",
+    "Rejected",
+    "StateMachine",
+    "SyncMachineConnection",
+    "TlsPaths",
+    "connect",
+    "open_member",
+]
+
+T = TypeVar("T")
+Open: TypeAlias = Callable[[], AbstractAsyncContextManager[Connection]]
 
 # A connection has at most this many commands in flight, because this many results of the largest
 # size fit into one message.
 COMMANDS_AT_ONCE: Final = 48
+# A caller that waits for a change reads at most this often, however busy the machine is.
+REREAD_SECONDS: Final = 0.02
+WAIT_SECONDS: Final = 60.0  # how long one request waits for a change at the member
 
 
 class MachineConnection:
-    """Sends commands and queries to a cluster that runs a state machine."""
+    """Sends commands and queries to a cluster that runs a state machine. Each `timeout` is in
+    seconds, and covers all waiting of the call."""
 
-    def __init__(self, connection: Connection) -> None:
+    def __init__(
+        self, connection: Connection, timeout: float = 30.0, gateway: LoopGateway | None = None
+    ) -> None:
         self._connection = connection
+        self._timeout = timeout
+        self._gateway = gateway  # It is needed if the connection has a thread of its own.
         self._in_flight = trio.Semaphore(COMMANDS_AT_ONCE)
 
     async def submit(self, command: object, *, timeout: float | None = None) -> UserValue:
@@ -55,30 +84,188 @@ class MachineConnection:
         `NotApplied` and `Rejected` it had no effect. After `Unknown` it may have had one.
         """
         request = MachineCommand(pack_value(command, "the command"))
-        try:
-            async with self._in_flight:
-                return unpack_value(await self._connection.submit(request, timeout=timeout))
-        except Rejected as refusal:
-            raise error_for_caller(refusal) from None
+        return await self._run(partial(self._submit, request, self._timeout if timeout is None else timeout))
 
-    async def read(self, query: object = None, *, linearizable: bool = True) -> UserValue:
+    async def read(
+        self, query: object = None, *, linearizable: bool = True, timeout: float | None = None
+    ) -> UserValue:
         """Return the answer of the state machine's `read` method. The state includes every command
         that was acknowledged before this call. With `linearizable=False`, the member answers
         without a leader, from a state that may be old."""
-        args = {"query": pack_value(query, "the query")}
-        consistency: Final = "linearizable" if linearizable else "local"
-        failed, *reply = (await self._connection.query(READ_QUERY, args, consistency=consistency)).value
-        if failed:
-            raise error_for_caller(Rejected(*reply))
-        return unpack_value(reply[0])
+        packed, seconds = pack_value(query, "the query"), _seconds(timeout, self._timeout)
+        answer, _ = await self._run(partial(self._read, packed, seconds, linearizable=linearizable))
+        return answer
+
+    async def wait_for_change(
+        self, query: object, seen: object, *, timeout: float | None = None
+    ) -> UserValue:
+        """Wait until `read(query)` differs from `seen`, and return the new answer. The query is
+        repeated after commands and timers. Raises `TimeoutError` if a `timeout` is given."""
+        packed, seen = pack_value(query, "the query"), unpack_value(pack_value(seen, "the answer", None))
+        return await self._run(partial(self._wait_for_change, packed, seen, _seconds(timeout, math.inf)))
+
+    async def wait_for_leadership(self, *, leads: bool = True) -> None:
+        """Wait until the member of this process leads, or with `leads=False` until it does not. A
+        member that is cut off learns late that it was replaced, so this is no lock."""
+        await self._run(partial(self._wait_for_leadership, leads=leads))
 
     async def status(self) -> Status:
         """Return the status of the member that answers, with its leader and its address book."""
-        return await self._connection.status()
+        return await self._run(self._connection.status)
+
+    async def _run(self, call: Callable[[], Awaitable[T]]) -> T:
+        return (
+            await call() if self._gateway is None else cast("T", await self._gateway.request(RunThere(call)))
+        )
+
+    # ---------------------------------------- in the loop of the connection
+
+    async def _submit(self, request: MachineCommand, seconds: float) -> UserValue:
+        try:
+            self._in_flight.acquire_nowait()
+        except trio.WouldBlock:
+            seconds = await self._wait_for_place(seconds)
+        try:
+            return unpack_value(await self._connection.submit(request, timeout=seconds))
+        except Rejected as refusal:
+            raise error_for_caller(refusal) from None
+        finally:
+            self._in_flight.release()
+
+    async def _wait_for_place(self, seconds: float) -> float:
+        """Take a place among the commands in flight, and return the seconds that are left."""
+        with trio.move_on_after(_seconds(seconds, 0)) as scope:
+            await self._in_flight.acquire()
+            return max(0.001, scope.deadline - trio.current_time())
+        raise NotApplied(f"{COMMANDS_AT_ONCE} earlier commands got no answer within {seconds:g} s")
+
+    async def _read(self, query: bytes, seconds: float, *, linearizable: bool) -> tuple[UserValue, int]:
+        """Return the answer, and the log index of the state that gave it."""
+        why = f"the read got no answer within {seconds:g} s"
+        is_default = seconds == self._timeout
+        # At its own timeout the connection raises an error with the cause, so it gets a head start.
+        with trio.move_on_after(seconds + is_default * REREAD_SECONDS):
+            while True:
+                try:
+                    return await self._ask(query, linearizable=linearizable)
+                except (NotApplied, Unknown) as error:
+                    if is_default:
+                        raise
+                    why = str(error)
+                await trio.sleep(REREAD_SECONDS)
+        raise NotApplied(why)
+
+    async def _ask(self, query: bytes, *, linearizable: bool) -> tuple[UserValue, int]:
+        consistency: Final = "linearizable" if linearizable else "local"
+        ask = partial(self._connection.query, READ_QUERY, consistency=consistency)
+        answer = await ask({"query": query, ASKS_TIME: linearizable})
+        if answer.value[0] and answer.value[1] == NEEDS_TIME:
+            # The time goes through the log, so that no later command can get an earlier time.
+            await self._connection.submit(KeepAlive())
+            answer = await ask({"query": query})
+        failed, *reply = answer.value
+        if failed:
+            raise error_for_caller(Rejected(*reply))
+        return unpack_value(reply[0]), answer.applied_index
+
+    async def _wait_for_change(self, query: bytes, seen: object, seconds: float) -> UserValue:
+        with trio.move_on_after(seconds):
+            while True:
+                answer, index = await self._read(query, math.inf, linearizable=True)
+                if answer != seen:
+                    return answer
+                await trio.sleep(REREAD_SECONDS)
+                with suppress(trio.TooSlowError, NotApplied, Unknown):
+                    await self._connection.wait_finished(f"{CHANGE_MARK}{index}", WAIT_SECONDS)
+        raise TimeoutError(f"no other answer arrived within {seconds:g} s")
+
+    async def _wait_for_leadership(self, *, leads: bool) -> None:
+        if not isinstance(node := self._connection, Node):
+            raise InvalidInput("a client never leads: use the connection of open_member")
+        while node.is_leader != leads:
+            await node.driver.changed.wait()
 
 
-@asynccontextmanager
-async def open_member(
+def _seconds(timeout: float | None, default: float) -> float:
+    if timeout is not None and not timeout >= 0:  # This form also refuses NaN.
+        raise InvalidInput(f"timeout is {timeout!r}: give 0 or more seconds")
+    return default if timeout is None else timeout
+
+
+class SyncMachineConnection:
+    """Has the methods of `MachineConnection` for sync code. Threads can share it."""
+
+    def __init__(self, connection: MachineConnection, gateway: LoopGateway) -> None:
+        self._connection = connection
+        self._gateway = gateway
+
+    def submit(self, command: object, *, timeout: float | None = None) -> UserValue:
+        """Apply a command exactly once, and return what `apply` returned."""
+        return self._run(partial(self._connection.submit, command, timeout=timeout))
+
+    def read(
+        self, query: object = None, *, linearizable: bool = True, timeout: float | None = None
+    ) -> UserValue:
+        """Return the answer of the state machine's `read` method."""
+        return self._run(partial(self._connection.read, query, linearizable=linearizable, timeout=timeout))
+
+    def wait_for_change(self, query: object, seen: object, *, timeout: float | None = None) -> UserValue:
+        """Wait until `read(query)` differs from `seen`, and return the new answer."""
+        return self._run(partial(self._connection.wait_for_change, query, seen, timeout=timeout))
+
+    def wait_for_leadership(self, *, leads: bool = True) -> None:
+        """Wait until the member of this process leads, or with `leads=False` until it does not."""
+        self._run(partial(self._connection.wait_for_leadership, leads=leads))
+
+    def status(self) -> Status:
+        """Return the status of the member that answers."""
+        return self._run(self._connection.status)
+
+    def _run(self, call: Callable[[], Awaitable[T]]) -> T:
+        refuse_blocking("async with connect(...) as machine: await machine.submit(...)")
+        return cast("T", self._gateway.request_blocking(RunThere(call)))
+
+
+class MachineContext:
+    """Keeps a member or a client open for a block. On trio it runs in the caller's event loop, and
+    elsewhere in a thread of its own."""
+
+    def __init__(self, open_connection: Open, timeout: float, made_by: str) -> None:
+        self._open = open_connection
+        self._timeout = timeout
+        self._in_thread = ConnectionContext(self._open_with_gateway, made_by=made_by)
+        self._context: AbstractAsyncContextManager[object] = self._in_thread
+        self._gateway: LoopGateway
+
+    @asynccontextmanager
+    async def _open_with_gateway(self) -> AsyncGenerator[OpenConnection]:
+        async with self._open() as connection, trio.open_nursery() as nursery:
+            self._gateway = LoopGateway(connection, nursery, NO_MEMBERS)
+            yield OpenConnection(self._gateway, "", 0)
+            nursery.cancel_scope.cancel()
+
+    def __enter__(self) -> SyncMachineConnection:
+        connection = self._in_thread.__enter__().connection
+        return SyncMachineConnection(MachineConnection(connection, self._timeout), self._gateway)
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
+        self._in_thread.__exit__(kind, error, trace)
+
+    async def __aenter__(self) -> MachineConnection:
+        if async_library() == "asyncio":
+            self._context = self._in_thread
+            opened = await self._in_thread.__aenter__()
+            return MachineConnection(opened.connection, self._timeout, self._gateway)
+        self._context = context = self._open()
+        return MachineConnection(await context.__aenter__(), self._timeout)
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> bool | None:
+        return await self._context.__aexit__(kind, error, trace)
+
+
+def open_member(
     machine: type[StateMachine],
     data_dir: str | Path,
     *,
@@ -87,30 +274,32 @@ async def open_member(
     listen: str | None = None,
     cluster: str = "default",
     **settings: UserValue,
-) -> AsyncGenerator[MachineConnection]:
+) -> MachineContext:
     """Run a member of `machine`'s cluster during the block.
 
     `members` has the "host:port" of each member by id. Without it, this member is the whole
     cluster. `listen` defaults to its own address. `settings` are further fields of `NodeConfig`,
     such as `secret`, `tls` and `join`.
     """
-    check_machine(machine)
-    members = members or {}
-    config = NodeConfig(
-        machine=machine,
-        data_dir=Path(data_dir),
-        node_id=node_id,
-        members=members,
-        listen=listen or members.get(node_id, "127.0.0.1:0"),
-        cluster=cluster_name(machine, cluster),
-        **settings,
-    )
-    async with open_node(config) as node:
-        yield MachineConnection(node)
+    addresses = members or {}
+
+    def open_connection() -> AbstractAsyncContextManager[Connection]:
+        check_machine(machine)
+        config = NodeConfig(
+            machine=machine,
+            data_dir=Path(data_dir),
+            node_id=node_id,
+            members=addresses,
+            listen=listen or addresses.get(node_id, "127.0.0.1:0"),
+            cluster=cluster_name(machine, cluster),
+            **settings,
+        )
+        return open_node(config)
+
+    return MachineContext(open_connection, settings.get("default_timeout", 30.0), "open_member")
 
 
-@asynccontextmanager
-async def connect(
+def connect(
     machine: type[StateMachine],
     addresses: str | Sequence[str],
     *,
@@ -118,18 +307,21 @@ async def connect(
     secret: Secret | Path | None = None,
     tls: TlsPaths | None = None,
     timeout: float = 30.0,
-) -> AsyncGenerator[MachineConnection]:
+) -> MachineContext:
     """Connect to a cluster of `machine` during the block. The client moves to another of the
     `addresses` when its member fails. `timeout` is the default for each call, in seconds."""
-    check_machine(machine)
-    async with open_client(
-        addresses.split(",") if isinstance(addresses, str) else [*addresses],
-        secret=secret,
-        tls=tls,
-        cluster=cluster_name(machine, cluster),
-        # The name must be unique, because a client ends any other session with the same name.
-        name=f"client-{this_machine().random.getrandbits(64):016x}",
-        default_timeout=timeout,
-        follows_leader=True,
-    ) as client:
-        yield MachineConnection(client)
+
+    def open_connection() -> AbstractAsyncContextManager[Connection]:
+        check_machine(machine)
+        return open_client(
+            addresses.split(",") if isinstance(addresses, str) else [*addresses],
+            secret=secret,
+            tls=tls,
+            cluster=cluster_name(machine, cluster),
+            # The name must be unique, because a client ends any other session with the same name.
+            name=f"client-{this_machine().random.getrandbits(64):016x}",
+            default_timeout=timeout,
+            follows_leader=True,
+        )
+
+    return MachineContext(open_connection, timeout, "connect")

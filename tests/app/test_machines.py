@@ -2,31 +2,36 @@
 
 from __future__ import annotations
 
+import asyncio
 import itertools
 import re
 import runpy
 import subprocess
 import sys
-from contextlib import AsyncExitStack, ExitStack
+from contextlib import AsyncExitStack, ExitStack, suppress
 from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
+from quorker.cli import main
 from quorker.machines import MachineError, Rejected, StateMachine, connect, open_member
 from quorker.members.loopback_addresses import free_addresses
-from quorker_core.errors import ConfigurationError, IdentityMismatch, InvalidInput
+from quorker_core.errors import ConfigurationError, IdentityMismatch, InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.replay_watch import ReplayDiffers
 from quorker_transport.member.start import open_node
 
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples/key_value"
 FILES = ("key_value.py", "serve.py", "client.py")
 KeyValue = runpy.run_path(str(EXAMPLE / "key_value.py"))["KeyValue"]
+Locks = runpy.run_path(str(ROOT / "examples/locks/locks.py"))["Locks"]
 SMALL = {"segment_bytes": 1 << 20, "reserve_bytes": 0, "low_bytes": 0}
 OFTEN = {"snapshot_after_entries": 5, "keep_entries": 1, **SMALL}
 
@@ -39,6 +44,14 @@ class Careless(KeyValue):
                 raise KeyError(object())
             case "recurse":
                 return self.apply(command)
+            case "exit":
+                sys.exit(2)
+            case "allocate":
+                return bytearray(2**62)
+            case "count frames":
+                with suppress(RecursionError):
+                    return 1 + self.apply(command)
+                return 0
             case "return a set":
                 return {1}
             case "keep a set":
@@ -52,7 +65,7 @@ class Careless(KeyValue):
 def test_manual_shows_the_tested_example():
     page = (ROOT / "docs/state-machines.md").read_text()
     shown = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
-    assert shown == [(EXAMPLE / "key_value.py").read_text().split("\n", 2)[2]]
+    assert shown[0] == (EXAMPLE / "key_value.py").read_text().split("\n", 2)[2]
 
 
 @pytest.mark.slow
@@ -131,6 +144,8 @@ async def test_failures_of_apply_reach_the_caller_and_stop_no_member(tmp_path, c
         for command, cause in (
             ("raise", "KeyError"),
             ("recurse", "RecursionError"),
+            ("exit", "SystemExit"),
+            ("allocate", "MemoryError"),
             ("return a set", "InvalidInput"),
         ):
             with pytest.raises(MachineError, match=rf"^Careless\.apply failed with {cause}: see the log"):
@@ -234,10 +249,151 @@ async def test_custom_state_machine_refuses_job_commands_and_clients_of_other_st
     async with open_member(KeyValue, tmp_path, listen=address, **SMALL), open_client([address]) as jobs:
         with pytest.raises(Rejected, match="runs the state machine KeyValue and stores no jobs"):
             await jobs.submit(EnqueueJobs((NewJob("task", b"", "default"),)))
-        with pytest.raises(Rejected, match="only jobs can be backed up"):
-            await anext(jobs.copy_store())
         with pytest.raises(IdentityMismatch, match="machine KeyValue"):
             await AsyncExitStack().enter_async_context(connect(Careless, address))
+
+
+def test_stack_has_the_same_room_for_a_command_and_for_its_replay(tmp_path):
+    class Counts(Careless):
+        def apply(self, command):
+            self.values["frames"] = super().apply(command)
+            return self.values["frames"]
+
+    with open_member(Counts, tmp_path, **SMALL) as member:
+        frames = member.submit("count frames")
+    with open_member(Counts, tmp_path, **SMALL) as member:
+        assert member.read("frames") == frames
+
+
+@pytest.mark.parametrize(
+    "settings", [SMALL, OFTEN, {**SMALL, "supports": 6}], ids=["log", "snapshot", "level 6"]
+)
+def test_backup_of_a_stopped_member_restores_the_state(tmp_path, settings):
+    old, file, new = (str(tmp_path / name) for name in ("old", "file", "new"))
+    with open_member(KeyValue, old, **settings) as member:
+        for number in range(12):
+            member.submit(["append", "list", number])
+    assert main(["backup", file, "--data", old]) == main(["backup", "show", file]) == 0
+    assert main(["restore", file, new]) == 0
+    for length in (13, 14):
+        with open_member(KeyValue, new, **SMALL) as member:
+            assert member.submit(["append", "list", length - 1]) == length
+            assert member.read("list") == [*range(length)]
+
+
+class Negates(KeyValue):
+    name = "KeyValue"
+
+    def apply(self, command):
+        return -super().apply(command)
+
+
+def test_member_whose_replay_differs_never_starts_and_the_old_code_still_does(tmp_path):
+    with open_member(KeyValue, tmp_path, **SMALL) as member:
+        for _ in range(20):  # The replay takes several rounds, between which a snapshot is due.
+            member.submit(["append", "list", bytes(200_000)])
+    for _ in range(2):
+        with pytest.raises(ReplayDiffers, match="code_version"), open_member(Negates, tmp_path, **OFTEN):
+            pytest.fail("the member has started")
+    with open_member(KeyValue, tmp_path, **SMALL) as member:
+        assert member.submit(["append", "list", 0]) == 21
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_new_version_takes_over_behind_a_snapshot_that_the_old_code_refuses(tmp_path):
+    class Second(Negates):
+        code_version, previous_code = 2, KeyValue
+
+    class Alone(Second):
+        previous_code = None
+
+    first, second = free_addresses(2)
+    async with open_member(KeyValue, tmp_path / "1", listen=first, **SMALL) as member:
+        assert await member.submit(["append", "list", 0]) == 1
+    async with open_member(Second, tmp_path / "1", listen=first, **SMALL) as member:
+        while (await member.status()).code_version != 2:  # noqa: ASYNC110
+            await trio.sleep(0.05)
+        assert await member.submit(["append", "list", 1]) == -2
+    with pytest.raises(ConfigurationError, match="needs code_version 2, but this code has only 1"):
+        await AsyncExitStack().enter_async_context(open_member(KeyValue, tmp_path / "1", **SMALL))
+    async with (
+        open_member(Alone, tmp_path / "1", listen=first, **SMALL),
+        open_member(Alone, tmp_path / "2", node_id=2, listen=second, join=[first], **SMALL) as new,
+        open_client([first]) as operator,
+    ):
+        await operator.change_member(MemberChange(Action.ADD, 2, second))
+        assert await new.submit(["append", "list", 2]) == -3
+
+
+@pytest.mark.trio
+async def test_read_sees_a_lease_end_without_a_timer_and_only_such_a_read_writes(tmp_path):
+    async with open_member(Locks, tmp_path, supports=6, **SMALL) as locks:
+        await locks.submit(["acquire", "a", "ada", 50])
+        await trio.sleep(0.06)
+        assert await locks.read("a") is None
+        before = (await locks.status()).last_index
+        for _ in range(50):
+            assert await locks.read("free") is None
+        assert (await locks.status()).last_index - before < 25
+
+
+def test_asyncio_client_waits_for_a_timer_of_a_sync_member(tmp_path):
+    async def stand_by():
+        async with connect(Locks, address) as locks:
+            token = await locks.submit(["acquire", "a", "ada", 300])
+            assert await locks.wait_for_change("a", {"owner": "ada", "token": token}, timeout=20) is None
+            with pytest.raises(TimeoutError):
+                await locks.wait_for_change("a", None, timeout=0.1)
+            with pytest.raises(InvalidInput, match="a client never leads"):
+                await locks.wait_for_leadership()
+
+    (address,) = free_addresses(1)
+    with open_member(Locks, tmp_path, listen=address, **SMALL) as member:
+        member.wait_for_leadership()
+        asyncio.run(stand_by())
+        with connect(Locks, address) as locks:
+            assert locks.submit(["acquire", "a", "grace", 300]) == 2
+
+
+@pytest.mark.trio
+async def test_wait_for_a_change_does_not_poll(tmp_path):
+    class Counts(KeyValue):
+        def read(self, key):
+            reads.append(key)
+            return super().read(key)
+
+    async def wait():
+        assert await client.wait_for_change("key", None) == 1
+
+    reads, (address,) = [], free_addresses(1)
+    async with (
+        open_member(Counts, tmp_path, listen=address, **SMALL) as member,
+        connect(Counts, address) as client,
+        trio.open_nursery() as nursery,
+    ):
+        nursery.start_soon(wait)
+        await wait_until(lambda: reads, "the client has read")
+        await trio.sleep(0.3)
+        await member.submit(["put", "key", 1])
+    assert len(reads) == 2
+
+
+@pytest.mark.trio
+async def test_timeout_covers_the_wait_for_a_place_among_the_commands(tmp_path):
+    members = dict(enumerate(free_addresses(3), 1))
+    async with (
+        open_member(KeyValue, tmp_path, members=members, **SMALL) as member,
+        trio.open_nursery() as tasks,
+    ):
+        for _ in range(48):
+            tasks.start_soon(member.submit, "waits")
+        await trio.testing.wait_all_tasks_blocked()
+        with pytest.raises(NotApplied, match="48 earlier commands"):
+            await member.submit("late", timeout=0.05)
+        with pytest.raises(NotApplied, match=r"within 0\.05 s"):
+            await member.read("key", timeout=0.05)
+        tasks.cancel_scope.cancel()
 
 
 class Waits(KeyValue):
@@ -261,6 +417,11 @@ class StartsWithASet(KeyValue):
         (Waits, "must not be async"),
         (NeedsArguments, "must work without arguments"),
         (StartsWithASet, "cannot be saved and restored"),
+        (type("Same", (KeyValue,), {"previous_code": KeyValue}), "must be above 1"),
+        (
+            type("Renamed", (KeyValue,), {"previous_code": KeyValue, "code_version": 2}),
+            "give both the `name`",
+        ),
     ],
 )
 @pytest.mark.trio

@@ -80,6 +80,7 @@ class Status:
     # Tells this cluster from others of the same name. It is "" below level 7, and in a new member.
     cluster_identity: str = ""
     last_term: int = 0  # the term of the entry at `last_index`; versions before 0.5.0 do not report it
+    code_version: int = 0  # that of a user's state machine, once this member needs no older one
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

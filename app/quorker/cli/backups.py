@@ -28,6 +28,7 @@ from quorker_core.history.ranges import union
 from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.queries.monitoring import state_counts, statistics
 from quorker_core.member.backup import PIECE_BYTES, Backup, BackupEncoder
+from quorker_core.member.machine_store import SavedMachineStore
 from quorker_core.member.restore import clock_position, first_position, pause_all, placeholder_for
 from quorker_transport.clock import wall_ms
 from quorker_transport.history.backup import new_database, read_history_file
@@ -211,7 +212,13 @@ def show(file: FileOrDash, *, client: ClientOptions = ClientOptions()) -> None:
         "made": instant_text(origin.made_wt, " UTC"),
         "epoch": store.epoch,
         "log index": store.applied_index,
-        "jobs": jobs_text(state_counts(store)),
+        **(
+            {
+                "state": f"{sum(map(len, store.table.pieces)):,} bytes, and {len(store.table.unapplied):,} commands"
+            }
+            if isinstance(store, SavedMachineStore)
+            else {"jobs": jobs_text(state_counts(store))}
+        ),
         **(history if on_disk != 0 else {}),
         "size": f"{size / 2**20:.1f} MiB",
     }

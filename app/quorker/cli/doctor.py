@@ -70,7 +70,7 @@ CHECK_OF_FINDING: Final = {
         ),
         "members",
     ),
-    **dict.fromkeys(("disk_full", "disk_low"), "disk space"),
+    **dict.fromkeys(("disk_full", "disk_low", "snapshot_failing"), "disk space"),
     **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted", "history_gap"), "store"),
     "disk_slow": "fsync",
     "clock_skew": "clocks",

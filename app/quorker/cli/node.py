@@ -16,6 +16,7 @@ from quorker.application import App
 from quorker.cli import serving
 from quorker.cli.config_file import ConfigTable
 from quorker.cli.dashboard import ServePages, pages_at
+from quorker.cli.machine_node import run_machine
 from quorker.cli.options import (
     DEFAULT_ADDRESS,
     VARIABLE_IS_KNOWN,
@@ -44,7 +45,10 @@ from quorker.cli.values import (
 )
 from quorker.connection_context import ConnectionContext, OpenConnection
 from quorker.runtime.environment import expand_home, tls_paths
+from quorker.runtime.importing import import_attribute
+from quorker.telemetry.task_logging import app_may_configure_logging
 from quorker_core.errors import ConfigurationError
+from quorker_core.member.state_machine import StateMachine
 from quorker_transport.member.config import Profile
 from quorker_transport.memory_pauses import tune_gc
 
@@ -141,13 +145,19 @@ node_program = Program(
 def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> None:
     """Run a cluster member that executes the tasks of APP (MODULE:app).
 
-    Without APP it runs no jobs: leave them to `quorker worker`.
+    Without APP it runs no jobs: leave them to `quorker worker`. APP may also be the class of your
+    own state machine.
 
     SIGTERM or Ctrl-C stops it after its running jobs. A second signal ends it at once: other
     members run its jobs again when its session expires.
     """
     serving.prepare_process(options.log_level, options.log_format)
     if app is not None:
+        with app_may_configure_logging():
+            target = import_attribute(app)
+        if isinstance(target, type) and issubclass(target, StateMachine):
+            trio.run(run_machine, target, options)
+            return
         loaded = serving.load_working_app(app, options.workers)
     elif options.cluster is None:
         raise ConfigurationError("a member without APP needs the name of its cluster: --cluster NAME")

@@ -37,6 +37,7 @@ from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import reason_and_author
 from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_transport.connection import Connection
 
 T = TypeVar("T")
@@ -90,7 +91,10 @@ async def read(client: ClientOptions, operation: Operation[T]) -> T:
 
 
 async def note_staleness(connection: Connection) -> None:
-    if why := reads.staleness(await connection.status()):
+    status = await connection.status()
+    if CLUSTER_MARK in status.cluster_id:
+        print_note(f"{status.cluster_id} runs a state machine: commands about jobs are for job stores")
+    if why := reads.staleness(status):
         print_note(f"{why}: `quorker status` shows more")
 
 

@@ -137,6 +137,7 @@ def print_status(
             + (found.faulted and f", {found.faulted}"),
             "cluster": found.cluster_id + (found.cluster_identity and f", identity {found.cluster_identity}"),
             "version": found.version and f"{found.version}, level {found.level}",
+            "machine": f"code {found.code_version}" if found.code_version else "",
             "upgrade": raise_text(found),
             "leader": "none known" if found.leader == NOBODY else f"{found.leader}{received}",
             "members": f"{', '.join(map(str, found.members))}: {len(found.members)} vote, {spare} may fail",

@@ -35,6 +35,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
+from quorker_core.member.machine_store import backup_store_type
 from quorker_core.member.restore import Position, begin_anew
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
@@ -172,7 +173,7 @@ def open_backup(read: ReadAt, path: str) -> Backup:
         origin = Origin(checked_text(cluster, CLUSTER_CHARS_MAX), checked_int(made_wt))
     except ProtocolError as error:
         raise CorruptionError(path, len(magic), f"its origin cannot be read: {error}") from error
-    store = JobStore.restore(takewhile(bool, chunks))
+    store = backup_store_type(origin.cluster).restore(takewhile(bool, chunks))
     backup, has_history = Backup(origin, store, saved_last=store.history.last), magic == MAGIC_WITH_HISTORY
     backup.replayed = apply_log_tail(store, takewhile(bool, chunks) if has_history else chunks, path)
     if has_history:

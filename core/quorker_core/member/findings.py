@@ -126,6 +126,9 @@ MEMBER_BEHIND: Final = FindingKind(
 CLOCK_SKEW: Final = FindingKind(
     "clock_skew", "warning", "synchronize the clocks with NTP, because schedules follow the leader's"
 )
+SNAPSHOT_FAILING: Final = FindingKind(
+    "snapshot_failing", "warning", "fix the method `snapshot` of your state machine, and restart the members"
+)
 DISK_LOW: Final = FindingKind("disk_low", "warning", "free space on that disk", log_after_seconds=60)
 DISK_SLOW: Final = FindingKind(
     "disk_slow", "warning", "stop other programs that write to that disk, or use a faster disk"

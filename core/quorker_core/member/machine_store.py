@@ -4,175 +4,176 @@ A replica needs more from its store than `apply`: sessions that make commands ta
 addresses of members, levels, and a digest that shows when members differ. `MachineStore` inherits
 all that from the job store, so these rules exist only once. It passes `MachineCommand` to the
 machine, and refuses the commands of job clients.
-
-An exception in the machine's code never stops a member. Every member would raise it at the same
-log entry, again after each restart. The caller gets an error instead.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
 from inspect import isabstract, isclass, iscoroutinefunction
 from typing import Final
 
-from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
+from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
-from quorker_core.jobs.commands.catalogue import CloseSession, KeepAlive, ReplaceSessions, SetRangeInHash
-from quorker_core.jobs.commands.outcome import Reply, done, rejected
+from quorker_core.jobs.commands.catalogue import (
+    AppendAudit,
+    CloseSession,
+    KeepAlive,
+    ReplaceSessions,
+    SetRangeInHash,
+    Wire,
+    encode,
+)
+from quorker_core.jobs.commands.outcome import OK, Reply, rejected
+from quorker_core.jobs.kernel.state import INDEX_MAX
 from quorker_core.jobs.records.limits import StoreLimits
-from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.hosted_machine import HostedMachine, SavedMachine, at_fixed_depth
+from quorker_core.member.restore import is_placeholder
 from quorker_core.member.state_machine import (
-    FAILED,
+    ASKS_TIME,
+    CLUSTER_MARK,
+    LOG_TIME,
+    MACHINE_LEVEL,
+    NEEDS_TIME,
     READ_QUERY,
-    REFUSED,
-    VALUE_BYTES_MAX,
+    CompareStates,
+    FireTimer,
     MachineCommand,
     MachineError,
     StateMachine,
+    SwitchCode,
     name_of,
-    pack_value,
-    unpack_value,
 )
 from quorker_core.packing import Decoded
 
-MACHINE_ROW: Final = 250
-ROW_BYTES: Final = 64 << 10
-TEXT_CHARS_MAX: Final = 1_000
-METHODS: Final = ("apply", "read", "snapshot", "restore")
+METHODS: Final = ("apply", "read", "snapshot", "restore", "next_timer_ms", "on_timer")
 SHARED_OPS: Final = frozenset(each.OP for each in (CloseSession, KeepAlive, ReplaceSessions, SetRangeInHash))
 """The job store's commands that sessions also send to a store with a custom state machine.
 `SetRangeInHash` is among them because members record themselves in hashes."""
+TIMER_PAUSE_MS: Final = 100  # limits how fast a timer that stays due fills the log
 
 
-class HostedMachine(Table):
-    """Calls one instance of a state machine with packed values, and keeps its state in snapshots.
-    `on_error` gets each failure of `apply` or `read`, with the original exception as its cause."""
-
-    def __init__(self, machine: type[StateMachine], on_error: Callable[[MachineError], None]) -> None:
-        self.machine = machine()
-        self.name = name_of(machine)
-        self._on_error = on_error
-        self._pieces: list[bytes] = []  # the parts of the snapshot that is being read
-
-    def apply(self, command: bytes, now_ms: int) -> Reply:
-        self.machine.now_ms = now_ms
-        return self._call("apply", command, VALUE_BYTES_MAX)
-
-    def read(self, query: bytes) -> Reply:
-        return self._call("read", query, None)
-
-    def _call(self, method: str, argument: bytes, bytes_max: int | None) -> Reply:
-        try:
-            return done(self._result_of(method, argument, bytes_max))
-        except Rejected as refusal:
-            return rejected(REFUSED + _text(refusal.reason), _text(refusal.detail))
-        except MachineError as error:
-            self._on_error(error)
-            # Replies are part of the digest, and the text of an exception may differ among members.
-            cause = type(error.__cause__).__name__
-            return rejected(FAILED, f"{self.name}.{method} failed with {cause}: see the log of any member")
-
-    def _result_of(self, method: str, argument: bytes, bytes_max: int | None) -> bytes:
-        try:
-            return pack_value(getattr(self.machine, method)(unpack_value(argument)), "its result", bytes_max)
-        except (Rejected, MemoryError):
-            # A lack of memory differs between members, so it must not become a reply.
-            raise
-        except Exception as error:
-            raise self._failure(method, error) from error
-
-    def _failure(self, method: str, error: Exception) -> MachineError:
-        return MachineError(f"{self.name}.{method} failed with {type(error).__name__}: {error}")
-
-    def save(self) -> bytes:
-        """Return the packed state, or raise `MachineError`."""
-        try:
-            return pack_value((self.machine.now_ms, self.machine.snapshot()), "its result", None)
-        except Exception as error:
-            raise self._failure("snapshot", error) from error
-
-    def load(self, saved: bytes) -> None:
-        """Give the new state machine a state that `save` returned, or raise `MachineError`."""
-        self.machine.now_ms, state = unpack_value(saved)
-        try:
-            self.machine.restore(state)
-        except Exception as error:
-            raise self._failure("restore", error) from error
-
-    # ------------------------------------------------------------------ as a table
-
-    def freeze(self) -> FrozenRows:
-        """Save the machine's state, and return a function that yields it as snapshot rows. If
-        saving fails, that function raises the error, so that only the snapshot fails and the member
-        continues."""
-        saved: bytes | MachineError
-        try:
-            saved = self.save()
-        except MachineError as error:
-            saved = error
-
-        def rows() -> Iterable[Row]:
-            if isinstance(saved, MachineError):
-                raise saved
-            return ((MACHINE_ROW, saved[at : at + ROW_BYTES]) for at in range(0, len(saved), ROW_BYTES))
-
-        return rows
-
-    def readers(self) -> RowReaders:
-        return {MACHINE_ROW: self._pieces.append}
-
-    def load_rows(self) -> None:
-        """Restore the state machine from the snapshot rows that were read. `finish_restore` must
-        not do that, because an exception there means that the snapshot is damaged."""
-        saved, self._pieces = b"".join(self._pieces), []
-        self.load(saved)
-
-
-class MachineStore(JobStore):
-    """Applies log entries to a state machine. `store_type` returns the subclass for one state
-    machine."""
+class SavedMachineStore(JobStore):
+    """Applies log entries without the machine's code, for backups. `changed_index` is the last log
+    index at which the machine may have changed. A snapshot must reach `snapshot_index` before the
+    code that applied the earlier commands can go."""
 
     @staticmethod
-    def host() -> HostedMachine:
-        raise NotImplementedError
+    def host() -> SavedMachine:
+        return SavedMachine()
 
     def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
         super().__init__(limits, epoch, level)
-        self.hosted = self.add_table(self.host())
+        self.table = self.add_table(self.host())
+        self.changed_index = self.snapshot_index = 0
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
+        is_new_level = self.level >= MACHINE_LEVEL
         match wire:
-            case [MachineCommand.OP, bytes(command)]:
-                return self.hosted.apply(command, self.lt)
+            case [MachineCommand.OP, bytes()]:
+                return self.change_machine(wire)
+            case [AppendAudit.OP, *_] if is_new_level:
+                return super().perform(seq, wire)
             case [int(op), *_] if self.session is not None and op not in SHARED_OPS:
                 return rejected(
                     "not_a_job_store",
-                    f"this cluster runs the state machine {self.hosted.name} and stores no jobs: "
+                    f"this cluster runs the state machine {self.table.name} and stores no jobs: "
                     "check the address",
                 )
+            case [FireTimer.OP] | [SwitchCode.OP, int()] if is_new_level:
+                return self.change_machine(wire)
+            case [CompareStates.OP] if is_new_level:
+                self.on_compare()
+                return OK
             case _:
                 return super().perform(seq, wire)
 
-    def query(self, name: str, args: dict[str, Decoded]) -> object:
-        """Answer `READ_QUERY` by calling the state machine's `read`. The job store's queries still
-        work, because `quorker status` and `quorker member` use them."""
-        if name != READ_QUERY:
-            return super().query(name, args)
-        match args:
-            case {"query": bytes(query)}:
-                return self.hosted.read(query)
-            case _:
-                raise InvalidInput("query: this argument must be bytes")
+    def change_machine(self, wire: Decoded) -> Reply:
+        self.changed_index, perform = self.applied_index, partial(self.table.perform, wire, self.lt)
+        return at_fixed_depth(perform) if self.level >= MACHINE_LEVEL else perform()
+
+    def on_compare(self) -> None:
+        """Handle `CompareStates`, which changes nothing that is replicated."""
 
     @classmethod
     def restore(
         cls, chunks: Iterable[bytes], limits: StoreLimits | None = None, epoch: int | None = None
     ) -> JobStore:
         store = super().restore(chunks, limits, epoch)
-        assert isinstance(store, MachineStore)
-        store.hosted.load_rows()
+        assert isinstance(store, SavedMachineStore)
+        if not store.table.pieces and not is_placeholder(store):
+            raise MachineError(
+                "this data comes from a backup by quorker 0.4.0, which left out the state of the machine: "
+                "back up the original data directory again"
+            )
+        if store.table.unapplied:
+            store.snapshot_index = store.applied_index + 1
+        store.table.load_rows()
+        store.changed_index = store.applied_index
         return store
+
+
+class MachineStore(SavedMachineStore):
+    """Applies log entries to a state machine. `store_type` returns the subclass for one state
+    machine.
+
+    For a `CompareStates` after the log index `compares_after`, `compared` gets the index and the
+    packed state, which is empty if saving failed. The limit keeps a replay of the log quick.
+    """
+
+    def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
+        super().__init__(limits, epoch, level)
+        assert isinstance(self.table, HostedMachine)
+        self.hosted = self.table
+        self.compares_after = INDEX_MAX
+        self.compared: tuple[int, bytes] | None = None
+        self._timer: tuple[int, int | None] = -1, None  # `changed_index`, and the timer after it
+        self._timer_pause_lt = 0
+
+    def change_machine(self, wire: Decoded) -> Reply:
+        before = self.hosted.machine
+        reply = super().change_machine(wire)
+        if self.hosted.machine is not before:
+            self.snapshot_index = self.applied_index
+        if wire[0] == FireTimer.OP:
+            self._timer_pause_lt = self.lt + TIMER_PAUSE_MS
+        return reply
+
+    def on_compare(self) -> None:
+        if self.applied_index > self.compares_after:
+            self.compared = self.applied_index, b""
+            with suppress(MachineError):
+                self.compared = self.applied_index, self.hosted.save()
+
+    def _timer_lt(self) -> int | None:
+        if self.level < MACHINE_LEVEL:
+            return None
+        if self._timer[0] != self.changed_index:
+            self._timer = self.changed_index, self.hosted.next_timer_ms()
+        return None if self._timer[1] is None else max(self._timer[1], self._timer_pause_lt)
+
+    def due(self, lt_now: int, wt_now: int, *, has_space: bool = True) -> list[Wire]:
+        commands, timer_lt = super().due(lt_now, wt_now, has_space=has_space), self._timer_lt()
+        is_due = has_space and timer_lt is not None and timer_lt <= lt_now
+        return [*commands, encode(FireTimer())] if is_due else commands
+
+    def next_due(self, *, has_space: bool = True) -> tuple[int | None, int | None]:
+        due_lt, due_wt = super().next_due(has_space=has_space)
+        times = due_lt, self._timer_lt() if has_space else None
+        return min((each for each in times if each is not None), default=None), due_wt
+
+    def query(self, name: str, args: dict[str, Decoded]) -> object:
+        """Answer `READ_QUERY` by calling the state machine's `read`. The job store's queries still
+        work, because `quorker status` and `quorker member` use them."""
+        if name != READ_QUERY:
+            return super().query(name, args)
+        if not isinstance(query := args.get("query"), bytes):
+            raise InvalidInput("query: this argument must be bytes")
+        reads = LOG_TIME.reads
+        reply = self.hosted.read(query, self.lt)
+        return rejected(NEEDS_TIME) if args.get(ASKS_TIME) and LOG_TIME.reads != reads else reply
 
 
 def store_type(make_host: Callable[[], HostedMachine]) -> type[MachineStore]:
@@ -186,9 +187,14 @@ def store_type(make_host: Callable[[], HostedMachine]) -> type[MachineStore]:
     return Store
 
 
+def backup_store_type(cluster: str) -> type[JobStore]:
+    """Return the kind of store that holds a backup of the cluster with this full name."""
+    return SavedMachineStore if CLUSTER_MARK in cluster else JobStore
+
+
 def check_machine(machine: object) -> None:
-    """Raise `ConfigurationError` unless `machine` is a valid `StateMachine` class whose empty state
-    can be saved and restored."""
+    """Raise `ConfigurationError` unless `machine` and its predecessors are valid `StateMachine`
+    classes whose empty states can be saved and restored."""
     if not isclass(machine) or not issubclass(machine, StateMachine):
         raise ConfigurationError(f"{machine!r} is no subclass of StateMachine: pass the class itself")
     if isabstract(machine):
@@ -197,20 +203,37 @@ def check_machine(machine: object) -> None:
     for method in METHODS:
         if iscoroutinefunction(getattr(machine, method)):
             raise ConfigurationError(f"{machine.__name__}.{method} must not be async: it may not wait")
+    _check_version(machine)
     try:
-        first, second = HostedMachine(machine, _raise), HostedMachine(machine, _raise)
+        hosted = HostedMachine(machine, _raise)
+        hosted.machine = machine()
     except Exception as error:
         raise ConfigurationError(f"{machine.__name__}() must work without arguments: {error}") from error
     try:
-        second.load(first.save())
+        hosted.load(hosted.save(), machine.code_version)
     except MachineError as error:
         raise ConfigurationError(f"an empty machine cannot be saved and restored: {error}") from error
 
 
+def _check_version(machine: type[StateMachine]) -> None:
+    version, previous, name = machine.code_version, machine.previous_code, machine.__name__
+    if type(version) is not int or not 0 < version < 2**31:
+        raise ConfigurationError(
+            f"{name}.code_version is {version!r}: use a whole number from 1 to 2**31 - 1"
+        )
+    if previous is None:
+        return
+    if isclass(previous) and getattr(previous, "code_version", 0) >= version:
+        raise ConfigurationError(
+            f"{name}.code_version is {version}: it must be above {previous.code_version}, that of its previous_code"
+        )
+    check_machine(previous)
+    if name_of(previous) != name_of(machine):
+        raise ConfigurationError(
+            f"{name} has the name {name_of(machine)!r}, but its previous_code has {name_of(previous)!r}: "
+            "give both the `name` under which the cluster runs"
+        )
+
+
 def _raise(error: MachineError) -> None:
     raise error
-
-
-def _text(value: object) -> str:
-    """Return the value as text that is short enough for a reply and can be encoded as UTF-8."""
-    return str(value)[:TEXT_CHARS_MAX].encode(errors="replace").decode()

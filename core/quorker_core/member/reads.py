@@ -8,8 +8,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.member.machine_store import MachineStore
 from quorker_core.member.replica import Replica
 from quorker_core.member.restore import PLACEHOLDER_INDEX, is_placeholder
+from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import ReadFailed, ReadReady
 
 UNKNOWN: Final = -1
@@ -131,11 +133,20 @@ class Waits:
         if wait.index > self._replica.store_index:
             self.behind[wait] = None
             return False
+        if wait.job_id[:1] == CHANGE_MARK and self._awaits_change(wait.job_id[1:]):
+            wait.index = self._replica.store_index + 1
+            self.behind[wait] = None
+            return False
         state = self._replica.store.jobs.state_of(wait.job_id)
         if state is None or state in ENDED:
             return True
         self._by_job.setdefault(wait.job_id, {})[wait] = None
         return False
+
+    def _awaits_change(self, index: str) -> bool:
+        """Return whether the store has a state machine that is unchanged since this log index."""
+        store, is_number = self._replica.store, index.isdecimal() and len(index) < 20
+        return isinstance(store, MachineStore) and is_number and store.changed_index <= int(index)
 
     # ------------------------------------------------------------------ reads
 

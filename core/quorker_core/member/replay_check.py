@@ -23,6 +23,7 @@ class ReplayCheck:
     digest: bytes = b""
     last_index: int = 0
     alarm: str = ""
+    delays_snapshots: bool = False  # whether a snapshot must wait until the replay has been checked
     doubtful_refusals: int = 0  # see `_is_doubtful`
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:

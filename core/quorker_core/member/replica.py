@@ -602,8 +602,8 @@ class Replica:
         index = self.raft.applied_index
         if self.saving is not None or self.loading is not None or index <= self.snapshots.index:
             return
-        term = self.raft.log.term_at(index)
-        if term is None:
+        term, check = self.raft.log.term_at(index), self.replay_check
+        if term is None or (check.delays_snapshots and (check.alarm or index < check.index)):
             return
         meta = SnapshotMeta(index, term, self.raft.conf_state)
         self.saving = meta

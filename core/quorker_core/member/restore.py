@@ -37,6 +37,7 @@ from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.restore_keys import LARGE_VALUES_KEY, RESTORE_KEY
 from quorker_core.jobs.schedules.handlers import pause_recurring
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.state_machine import MACHINE_KEY
 from quorker_core.raft.messages import ConfState, NodeId
 
 PAUSED_BY: Final = "quorker restore"  # the author of the pauses that `pause_all` makes
@@ -135,7 +136,7 @@ def begin_anew(store: JobStore, first: Position) -> None:
     if store.at_level.has_identity:
         store.identity = identity_from(store.chain, first.number)
     store.begin(store.applied_index, ApplyResult())
-    for key in (ADDRESSES_KEY, MEMBERS_KEY, LARGE_VALUES_KEY):
+    for key in (ADDRESSES_KEY, MEMBERS_KEY, LARGE_VALUES_KEY, MACHINE_KEY):
         store.collections.hashes.drop(key)
     for session in list(store.sessions.values()):
         end_session(store, session, "ended before the restore of a backup", lost=True)

@@ -8,7 +8,7 @@ shape. `machine_store` runs a machine inside a member.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from typing import Annotated, Final
+from typing import Annotated, ClassVar, Final
 
 from quorker_core import packing
 from quorker_core.errors import InvalidInput, OperationError, Rejected
@@ -24,6 +24,37 @@ FAILED: Final = "machine_error"  # the reason of the reply when the state machin
 # them for reasons of the job store.
 REFUSED: Final = "machine:"
 CLUSTER_MARK: Final = " (machine "
+# A member gives this refusal to a query with the argument `ASKS_TIME` if `read` has used `now_ms`.
+# The client then writes to the log, which advances the log time, and repeats the query.
+NEEDS_TIME: Final = "needs_time"
+ASKS_TIME: Final = "asks_time"
+# A wait for the job id "@17" ends once the machine has had a command after log index 17.
+CHANGE_MARK: Final = "@"
+MACHINE_KEY: Final = "quorker:machine"  # members report their versions and states in this hash
+MACHINE_LEVEL: Final = 7  # the first level with timers, versions and comparisons of the state
+USUAL_CAUSES: Final = (
+    "The usual causes are a clock, a random number, uuid4(), hash() or the order of a set in `apply` or "
+    "`snapshot`, a `read` that changes the state, and code that was changed without a new code_version"
+)
+
+
+class LogTime:
+    """Implements the attribute `now_ms`, and counts how often it is read. Only a query that reads
+    it needs the present time, which costs a log entry."""
+
+    def __init__(self) -> None:
+        self.reads = 0
+
+    def __get__(self, machine: object, kind: object = None) -> int:
+        self.reads += 1
+        now_ms: int = 0 if machine is None else vars(machine).get("now_ms", 0)
+        return now_ms
+
+    def __set__(self, machine: object, now_ms: int) -> None:
+        machine.__dict__["now_ms"] = now_ms
+
+
+LOG_TIME: Final = LogTime()
 
 
 class StateMachine(ABC):
@@ -37,9 +68,15 @@ class StateMachine(ABC):
     name = ""
     """Identifies the machine in data directories and connections. The default is the class name."""
 
-    now_ms = 0
-    """The log time of the newest command, in milliseconds. It is the same on every member and never
-    goes back, so use it instead of a clock."""
+    code_version: ClassVar[int] = 1
+    """Raise this number with each change of what `apply` or `on_timer` does."""
+
+    previous_code: ClassVar[type[StateMachine] | None] = None
+    """The class with the previous `code_version`. It runs until all members have the new class."""
+
+    now_ms = LOG_TIME
+    """The log time of the current command or query, in milliseconds. It is the same on every member
+    and never goes back, so use it instead of a clock."""
 
     @abstractmethod
     def apply(self, command: UserValue) -> object:
@@ -49,6 +86,13 @@ class StateMachine(ABC):
     def read(self, query: UserValue) -> object:
         """Answer a query without changing the state."""
         raise Rejected("no_read", f"{type(self).__name__} defines no method `read`")
+
+    def next_timer_ms(self) -> int | None:
+        """Return the `now_ms` at which `on_timer` is due, or None. Do not change the state."""
+        return None
+
+    def on_timer(self) -> None:  # noqa: B027  # optional
+        """Change the state like `apply` when the timer is due, so that it is no longer due."""
 
     @abstractmethod
     def snapshot(self) -> object:
@@ -74,6 +118,44 @@ class MachineCommand(Command):
     MAKES_TOKENS = False
 
     data: Annotated[bytes, bounds.binary("command", VALUE_BYTES_MAX)]
+
+
+class _LeaderCommand(Command):
+    """Only a leader proposes these commands, outside any session."""
+
+    __slots__ = ()
+    LEVEL = MACHINE_LEVEL
+    URGENCY = Urgency.NORMAL
+    MAKES_TOKENS = False
+
+
+@record
+class FireTimer(_LeaderCommand):
+    """Calls `on_timer` if the machine's timer is due."""
+
+    OP = 251
+
+
+@record
+class SwitchCode(_LeaderCommand):
+    """Applies all later commands with the class that has this `code_version`."""
+
+    OP = 252
+
+    version: bounds.Token
+
+
+@record
+class CompareStates(_LeaderCommand):
+    """Makes each member save the machine's state at this entry, and report a digest of it."""
+
+    OP = 253
+
+
+def versions_of(machine: type[StateMachine]) -> dict[int, type[StateMachine]]:
+    """Return the class and its predecessors by their `code_version`."""
+    older = {} if machine.previous_code is None else versions_of(machine.previous_code)
+    return {**older, machine.code_version: machine}
 
 
 def name_of(machine: type[StateMachine]) -> str:

@@ -4,12 +4,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 from typing import Final, TypeAlias
 
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.member.state_machine import (
+    NEEDS_TIME,
     READ_QUERY,
     MachineCommand,
     error_for_caller,
@@ -24,6 +27,7 @@ from quorker_sim.world.clock import NodeClock
 
 Done: TypeAlias = Callable[[UserValue, QuorkerError | None], None]
 PATIENCE_MS: Final = 2_000
+LONGEST_READ_MS: Final = 20_000
 
 
 class MachineClient(SessionClient):
@@ -56,7 +60,9 @@ class MachineClient(SessionClient):
         packed = pack_value(query, "the query")
 
         def send(number: int) -> None:
-            self._reads[number] = MachineQuery(number, READ_QUERY, "", linearizable, self.seen, packed)
+            self._reads[number] = MachineQuery(
+                number, READ_QUERY, "", linearizable, self.seen, packed, linearizable
+            )
             self._ask(self._reads[number])
             late = NotApplied(f"no member answered within {patience_ms} ms")
             self.later(patience_ms, lambda: self._finish(number, None, late))
@@ -102,7 +108,22 @@ class MachineClient(SessionClient):
             self._note_received()
         self.seen = max(self.seen, index)
         failed, *reply = value
-        self._finish(number, reply[0], Rejected(*reply) if failed else None)
+        if not failed or reply[0] != NEEDS_TIME:
+            self._finish(number, reply[0], Rejected(*reply) if failed else None)
+        elif number in self._reads and self._reads[number].asks_time:
+            self.later(0, partial(self._advance_time, self._reads.pop(number)))
+
+    def _advance_time(self, query: MachineQuery) -> None:
+        """Write to the log, and then repeat a query that uses the time."""
+
+        def ask_again(_: Decoded, error: QuorkerError | None) -> None:
+            if error is not None:
+                self._finish(query.number, None, NotApplied(str(error)))
+            elif query.number in self._open_calls:
+                self._reads[query.number] = replace(query, asks_time=False)
+                self._ask(self._reads[query.number])
+
+        self.session.submit(KeepAlive(), self.now_ms, self.now_ms + LONGEST_READ_MS, ask_again)
 
     # ------------------------------------------------------------------ the process and its session
 

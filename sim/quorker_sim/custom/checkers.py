@@ -4,20 +4,24 @@ repeated writes."""
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Hashable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 from typing import Final
 
-from quorker_core.errors import InvalidInput, Rejected
-from quorker_core.member.state_machine import StateMachine, pack_value, unpack_value
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.member.hosted_machine import HostedMachine
+from quorker_core.member.state_machine import FireTimer, MachineCommand, StateMachine, pack_value
 from quorker_core.packing import UserValue
 from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
 from quorker_sim.custom.parts import Oracle
 from quorker_sim.linearizability.histories import Operation
 from quorker_sim.linearizability.search import Verdict, judge
+from quorker_sim.oracles.machine_journal import Journal, MachineCall
+from quorker_sim.oracles.machines import Outcome, raise_error
 
 STEPS_MAX: Final = 200_000
 CALLS_SHOWN: Final = 4
+LEADER_CALL: Final = "leader"
 
 
 class Linearizable(Oracle):
@@ -26,9 +30,10 @@ class Linearizable(Oracle):
 
     `model` is the class of that machine. With the default, the machine under test, the check finds
     stale reads. With a simpler class that has the same commands, it also finds wrong results. The
-    model's `now_ms` is always 0. `key` maps a command or query to an independent part of the state,
-    which speeds up the search. A call that failed must have no effect, but its error is not
-    compared.
+    model gets the `now_ms` that each call had in the run, and its timer fires where the machine's
+    did. `key` maps a command or query to an independent part of the state, which speeds up the
+    search. A call that failed must have no effect, but its error is not compared. A run whose
+    search takes too long counts as undecided.
     """
 
     def __init__(
@@ -38,19 +43,28 @@ class Linearizable(Oracle):
 
     def check(self, client: SimulatedClient) -> None:
         calls = [call for call in self.cluster.history if call.ok or (call.unknown and call.verb == "submit")]
-        machine: StateMachine = self.cluster.machine
-        model = _MachineModel(self._model or type(machine), calls)
+        if (journal := self.cluster.journal) is None:
+            raise InvalidInput("Linearizable needs a simulation of a state machine")
+        model = _MachineModel(self._model or journal.machine, calls, _log_times(calls, journal))
         operations = [self._operation(number, call) for number, call in enumerate(calls)]
+        keys = dict.fromkeys(each.key for each in operations)
+        # Timers and switches of the code are calls of no client, which concern every key.
+        operations += [
+            Operation(0, LEADER_CALL, each, None, 2 * each.at_ns - 1, 2 * each.at_ns + 2, key=key)
+            for each in journal.changes
+            if each.request[0] != MachineCommand.OP
+            for key in keys
+        ]
         judgement = judge(operations, model, steps_max=STEPS_MAX)
         if judgement.verdict is Verdict.UNKNOWN:
-            raise InvalidInput(
-                f"no verdict on {len(calls)} calls after {STEPS_MAX} steps: pass `key`, or make fewer requests"
-            )
+            self.cluster.undecided += 1
+            self.cluster.log(f"Linearizable is undecided on {len(calls)} calls: pass `key`, or make fewer")
         if judgement.verdict is Verdict.NOT_LINEARIZABLE:
-            stuck = [calls[int(each.argument)] for each in judgement.stuck or judgement.conflict]
-            last = (
-                f"after {calls[int(judgement.placed[-1].argument)]}" if judgement.placed else "at the start"
+            stuck, placed = (
+                [calls[int(each.argument)] for each in found if each.function != LEADER_CALL]
+                for found in (judgement.stuck or judgement.conflict, judgement.placed)
             )
+            last = f"after {placed[-1]}" if placed else "at the start"
             raise AssertionError(f"{last}, no order explains {_listed(call for call in stuck if call.ok)}")
 
     def _operation(self, number: int, call: ClientCall) -> Operation:
@@ -70,26 +84,70 @@ class Linearizable(Oracle):
         )
 
 
+def _log_times(calls: Sequence[ClientCall], journal: Journal) -> dict[ClientCall, int]:
+    """Return the `now_ms` that each call had. Calls with the same request and result may swap their
+    times. A call that was never applied gets the time at its start."""
+    commands = [each for each in journal.changes if each.request[0] == MachineCommand.OP]
+    times: dict[ClientCall, int] = {}
+    for call in sorted(calls, key=lambda call: (not call.ok, call.returned_ns if call.ok else 0)):
+        if call.verb != "submit":
+            found = _first_match(call, reversed(journal.reads))
+        elif found := _first_match(call, commands):
+            commands.remove(found)
+        earlier = (each.now_ms for each in journal.changes if each.at_ns <= call.called_ns)
+        times[call] = found.now_ms if found else max(earlier, default=0)
+    return times
+
+
+def _first_match(call: ClientCall, candidates: Iterable[MachineCall]) -> MachineCall | None:
+    request = _packed(call.request)
+    for each in candidates:
+        is_same = (each.request[1] if call.verb == "submit" else each.request) == request
+        if not is_same or each.reply[0] or each.at_ns < call.called_ns:
+            continue
+        if not call.ok or (each.at_ns <= (call.returned_ns or 0) and _result_in(each.reply) == call.value):
+            return each
+    return None
+
+
+def _result_in(reply: Reply) -> UserValue:
+    return Outcome(reply, b"").result
+
+
 class _MachineModel:
-    """Lets the search for an order run a state machine. A state is a packed snapshot."""
+    """Lets the search for an order run a state machine. A state is a packed snapshot and the
+    version of the code."""
 
     keyed = True
 
-    def __init__(self, machine: type[StateMachine], calls: Sequence[ClientCall]) -> None:
-        self._machine, self._calls = machine, calls
+    def __init__(
+        self, machine: type[StateMachine], calls: Sequence[ClientCall], times: Mapping[ClientCall, int]
+    ) -> None:
+        self._hosted, self._calls, self._times = HostedMachine(machine, raise_error), calls, times
+        self._first = self._hosted.save(), 0
 
     def start(self) -> Hashable:
-        return _packed(self._machine().snapshot())
+        return self._first
 
-    def step(self, state: bytes, operation: Operation) -> Hashable | None:
-        call, machine = self._calls[int(operation.argument)], self._machine()
-        machine.restore(unpack_value(state))
-        with suppress(Rejected):
-            perform = machine.apply if call.verb == "submit" else machine.read
-            result = unpack_value(_packed(perform(unpack_value(_packed(call.request)))))
-            if call.unknown or result == call.value:
-                return _packed(machine.snapshot())
-        return None
+    def step(self, state: tuple[bytes, int], operation: Operation) -> Hashable | None:
+        hosted = self._hosted
+        hosted.load(*state)
+        if operation.function == LEADER_CALL:
+            wire, now_ms, _, _ = operation.argument
+            if wire[0] == FireTimer.OP or wire[1] in hosted.classes:
+                hosted.perform(wire, now_ms)
+        elif not self._explains(self._calls[int(operation.argument)]):
+            return None
+        hosted.machine.now_ms = 0  # States that differ only in their time are the same.
+        return hosted.save(), hosted.version
+
+    def _explains(self, call: ClientCall) -> bool:
+        request, now_ms = _packed(call.request), self._times[call]
+        if call.verb == "submit":
+            reply = self._hosted.perform((MachineCommand.OP, request), now_ms)
+        else:
+            reply = self._hosted.read(request, now_ms)
+        return not reply[0] and (call.unknown or _result_in(reply) == call.value)
 
 
 def _packed(value: object) -> bytes:

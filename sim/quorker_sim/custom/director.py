@@ -172,4 +172,8 @@ def _blaming(name: str) -> Generator[None]:
     except AssertionError as error:
         raise Violation(name, str(error) or extract_tb(error.__traceback__)[-1].line or "") from error
     except Exception as error:
-        raise Violation("exception", f"{type(error).__name__} in {name}: {error}") from error
+        is_event = isinstance(error, AttributeError) and (
+            isinstance(error.obj, simpy.Event) or "is not yet available" in str(error)
+        )
+        hint = ": a `yield` is missing, as in `call = yield client.submit(...)`" if is_event else ""
+        raise Violation("exception", f"{type(error).__name__} in {name}: {error}{hint}") from error

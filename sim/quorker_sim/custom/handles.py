@@ -12,9 +12,11 @@ from typing import Final, Literal, TypeAlias
 import simpy
 
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
+from quorker_core.member.state_machine import StateMachine
 from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.limits import check_fault
+from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.stories.story import NOTHING, RUN, EventKind, Story
 from quorker_sim.stories.words import value_words
 from quorker_sim.world.kernel import MS, SimKernel
@@ -102,6 +104,8 @@ class SimulatedCluster(ABC):
         self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
         self.on_returned: Callable[[ClientCall], None] = lambda _: None
         self.timeout_ms = PATIENT_MS
+        self.journal: Journal | None = None
+        self.undecided = 0  # how many oracles have reached no verdict
         self._story = story
 
     @property
@@ -146,6 +150,12 @@ class SimulatedCluster(ABC):
         if not self.is_calm:
             self._strike(replace(fault, at_ns=self.env.now))
         return self.sleep(ms)
+
+    def upgrade(self, machine: type[StateMachine]) -> simpy.Process:
+        """Restart the members one by one with a new class of the state machine, and let the cluster
+        switch to its `code_version`. Return the event of the end. An upgrade stops where it is when
+        all faults end."""
+        raise InvalidInput(f"upgrade({machine!r}) needs a simulation of a state machine")
 
     def log(self, text: str) -> None:
         """Add a line to the run's story, which is the list of its events."""

@@ -6,9 +6,11 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
+import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
+from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Fault
@@ -24,6 +26,7 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 
 CALM_NS: Final = 15 * SECOND
+RESTART_MS: Final = 100
 PROFILE: Final = replace(
     JOBS, name="state machine", chaos_ms=(1_500, 3_000), faults_max=12, steady_ppm=0, bursts=False
 )
@@ -74,6 +77,11 @@ class MachineRun(MachineCluster):
     def live(self) -> None:
         super().live()
         self.phase("check", self.case.calm_ns, _Hooks("check", self.director.check))
+        self.journal.saved = self._final_state()
+
+    def _final_state(self) -> bytes:
+        stores = [node.store for node in self.nodes.values() if node.raft is not None]
+        return max(stores, key=lambda store: store.applied_index).hosted.save() if stores else b""
 
     def on_applied(self, node_id: NodeId, index: int, machine: StateMachine) -> None:
         self.director.on_applied(machine)
@@ -107,7 +115,7 @@ class _Hooks:
 class _MachineHandle(SimulatedCluster):
     def __init__(self, run: MachineRun) -> None:
         super().__init__(run.case, run.world.kernel, run.world.trace.story)
-        self._run = run
+        self._run, self.journal = run, run.journal
 
     @property
     def leader(self) -> int | None:
@@ -122,6 +130,25 @@ class _MachineHandle(SimulatedCluster):
     def machine(self) -> StateMachine | None:
         running = [node for node in self._run.nodes.values() if node.raft is not None]
         return max(running, key=lambda node: node.store.applied_index).machine if running else None
+
+    def upgrade(self, machine: type[StateMachine]) -> simpy.Process:
+        check_machine(machine)
+        return self.env.process(self._upgrade(machine))
+
+    def _upgrade(self, machine: type[StateMachine]) -> ProcessGenerator:
+        nodes, version = self._run.nodes, machine.code_version
+        self._run.journal.machine = machine
+        for node in nodes.values():
+            if node.installed is not machine and not self.is_calm:
+                node.installed = machine
+                yield self.inject("crash", node.id, ms=RESTART_MS)
+        while not self.is_calm:
+            yield self.sleep(RESTART_MS)
+            running = [node.store.hosted for node in nodes.values() if node.raft is not None]
+            if any(hosted.version >= version for hosted in running):
+                return
+            if all(version in hosted.classes for hosted in running) and (leader := leader_of(nodes)):
+                leader.propose_switch(version)
 
     def _strike(self, fault: Fault) -> None:
         self._run.nemesis.schedule(fault)

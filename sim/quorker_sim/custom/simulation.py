@@ -34,16 +34,18 @@ from quorker_sim.cases.replay import PREFIX, case_of, replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, load, save
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.custom.director import Part, named
-from quorker_sim.custom.handles import ClientCall, fault_kind
+from quorker_sim.custom.handles import ClientCall, SimulatedCluster, fault_kind
 from quorker_sim.custom.on_machine import MachineRun, machine_case
+from quorker_sim.custom.other_process import repeat_elsewhere
 from quorker_sim.custom.parts import CustomFault, Workload
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.runs.cluster import report_of, report_of_real
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, explain, outline
 from quorker_sim.stories.story import RUN, EventKind, Story
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
 
 if TYPE_CHECKING:
@@ -66,7 +68,8 @@ class Simulation:
     `Oracle`, a `CustomFault`, or a generator function that takes the cluster and runs as a simpy
     process. Pass a class, or an instance that each run copies. `faults` names the built-in faults
     that seeds may draw. By default they draw all kinds, and also a bad network and crashes at
-    particular steps. Raises `InvalidInput`.
+    particular steps. `wait_seconds` is the simulated time that requests get after the faults have
+    ended; raise it if a workload waits for a long lease. Raises `InvalidInput`.
     """
 
     def __init__(
@@ -75,6 +78,7 @@ class Simulation:
         *parts: Part,
         members: int = 3,
         faults: Iterable[str] | None = None,
+        wait_seconds: int | None = None,
     ) -> None:
         if isinstance(target, type) or not hasattr(target, "task_queues"):
             check_machine(target)
@@ -82,10 +86,13 @@ class Simulation:
             raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
         if isinstance(faults, str):
             raise InvalidInput(f"faults is the text {faults!r}: pass a list, such as [{faults!r}]")
+        if wait_seconds is not None and (type(wait_seconds) is not int or wait_seconds < 1):
+            raise InvalidInput(f"wait_seconds is {wait_seconds!r}: it must be a whole number from 1")
         if not parts:
             raise InvalidInput("this simulation tests nothing: pass a Workload after the machine or App")
         self._target, self._parts, self._members = target, named(parts), members
         self._faults = None if faults is None else tuple(map(fault_kind, faults))
+        self._wait_ns = (wait_seconds or 0) * SECOND
         self._globals = sys._getframe(1).f_globals  # pyright: ignore[reportPrivateUsage]
 
     # ------------------------------------------------------------------ cases
@@ -99,6 +106,9 @@ class Simulation:
             from quorker_sim.custom.on_app import app_case  # imported late, because importing it is slow
 
             case = app_case(seed, self._members)
+        if self._wait_ns > case.calm_ns:
+            factor = 1 + self._wait_ns // case.calm_ns
+            case = replace(case, calm_ns=self._wait_ns, events_max=factor * case.events_max)
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
         return self._with_aimed_faults(case if self._faults is None else self._with_chosen_faults(case))
 
@@ -175,21 +185,22 @@ class Simulation:
             case = what if isinstance(what, Case) else self.case(what)
         case = replace(case, simulation=self._reference())
         check_case(case, "case")
-        return SimulationRun(self, *self._run(case, Trace()))
+        report, cluster = self._run(case, Trace())
+        return SimulationRun(self, report, cluster.history, cluster.journal, cluster.undecided)
 
     def report(self, case: Case, trace: Trace) -> RunReport:
         """Run a case and return its report. `run_case` calls this method for a case that names a
         simulation."""
         return self._run(case, trace)[0]
 
-    def _run(self, case: Case, trace: Trace) -> tuple[RunReport, list[ClientCall]]:
+    def _run(self, case: Case, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
         if isinstance(self._target, type):
             cluster = MachineRun(case, trace, self._target, self._parts)
-            return report_of(cluster), cluster.director.cluster.history
+            return report_of(cluster), cluster.director.cluster
         from quorker_sim.custom.on_app import AppRun  # imported late, because importing it is slow
 
         real = AppRun(case, trace, self._target, self._parts)
-        return report_of_real(real), real.director.cluster.history
+        return report_of_real(real), real.director.cluster
 
     def search(self, seeds: int | Iterable[int] = SEEDS) -> Search:
         """Run seeds until one breaks a guarantee. `seeds` lists them, or is the number of seeds to
@@ -211,6 +222,7 @@ class Simulation:
         if search.failure is not None:
             search.failure.shrink().check()
         search.require_success()
+        search.repeat_in_other_processes()
         return search
 
 
@@ -234,12 +246,23 @@ class Search:
     """The number of calls by outcome: "ok", "failed" and "unknown"."""
     failure: SimulationRun | None = None
     """The run that broke a guarantee, if any."""
+    undecided: int = 0
+    """The number of runs in which `Linearizable` reached no verdict."""
+    _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
 
     def add(self, run: SimulationRun) -> None:
         self.runs += 1
         self.faults += sum(count for what, count in run.report.sometimes.items() if what.startswith("fault "))
         self.calls.update("ok" if call.ok else "failed" if call.failed else "unknown" for call in run.history)
         self.failure = run if run.violation is not None else None
+        self.undecided += bool(run.undecided)
+        if run.journal is not None and run.journal.saved and len(self._journals) < SEEDS:
+            self._journals[run.case.seed] = run.journal
+
+    def repeat_in_other_processes(self) -> None:
+        """Apply the commands of a state machine's runs in processes with other hash seeds. Raises a
+        `Violation` if a result or the state differs."""
+        repeat_elsewhere(self._journals)
 
     def require_success(self) -> None:
         if not self.calls["ok"]:
@@ -247,7 +270,8 @@ class Search:
 
     def __str__(self) -> str:
         outcomes = ", ".join(f"{self.calls[each]} {each}" for each in ("ok", "failed", "unknown"))
-        return f"{self.runs} runs, {self.faults} faults, {self.calls.total()} calls ({outcomes})"
+        undecided = f"; Linearizable is undecided in {self.undecided} runs" if self.undecided else ""
+        return f"{self.runs} runs, {self.faults} faults, {self.calls.total()} calls ({outcomes}){undecided}"
 
 
 class SimulationRun:
@@ -256,7 +280,15 @@ class SimulationRun:
     history: list[ClientCall]
     """All calls of the clients."""
 
-    def __init__(self, simulation: Simulation, report: RunReport, history: list[ClientCall]) -> None:
+    def __init__(
+        self,
+        simulation: Simulation,
+        report: RunReport,
+        history: list[ClientCall],
+        journal: Journal | None = None,
+        undecided: int = 0,
+    ) -> None:
+        self.journal, self.undecided = journal, undecided
         self._simulation, self.report, self.history = simulation, report, history
 
     def __repr__(self) -> str:

@@ -4,20 +4,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import partial
 
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.effects import EntryApplied
 from quorker_core.member.machine_store import MachineStore, store_type
-from quorker_core.member.state_machine import READ_QUERY, StateMachine, unpack_value
+from quorker_core.member.replica import submit_own
+from quorker_core.member.state_machine import (
+    ASKS_TIME,
+    READ_QUERY,
+    MachineCommand,
+    StateMachine,
+    SwitchCode,
+    unpack_value,
+)
+from quorker_core.packing import Decoded
 from quorker_core.raft.messages import NodeId
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection, SimQuery
-from quorker_sim.oracles.machines import CheckedMachine
+from quorker_sim.oracles.machine_journal import Journal, MachineCall
+from quorker_sim.oracles.machines import CheckedMachine, call_words
 from quorker_sim.stories.words import machine_reply_words, value_words
 from quorker_sim.world.clock import NodeClock
 
@@ -27,6 +36,7 @@ class MachineQuery(SimQuery):
     """Carries the packed `query` of a client's read."""
 
     query: bytes
+    asks_time: bool = False
 
 
 class MachineNode(MemberNode):
@@ -39,11 +49,14 @@ class MachineNode(MemberNode):
         node_id: NodeId,
         clock: NodeClock,
         disk: SimDisk,
-        machine: type[StateMachine],
+        journal: Journal,
         on_applied: Callable[[NodeId, int, StateMachine], None],
     ) -> None:
         super().__init__(world, node_id, clock, disk)
-        self._store_type = store_type(partial(CheckedMachine, machine, self._narrate_command))
+        self.installed = journal.machine  # the class with which the next process starts
+        self._journal = journal
+        self._store_type = store_type(lambda: CheckedMachine(self._started_with, self._on_change))
+        self._started_with = self.installed
         self._on_applied = on_applied
 
     @property
@@ -59,12 +72,23 @@ class MachineNode(MemberNode):
     def make_store(self, chunks: Sequence[bytes]) -> JobStore:
         return self._store_type.restore(chunks) if chunks else self._store_type(level=NEWEST)
 
-    def _narrate_command(self, command: bytes, reply: Reply) -> None:
-        story = self.world.trace.story
-        if story is not None and story.is_first_to_apply(
-            f"n{self.id}.{self.incarnation}", self.store.applied_index
-        ):
-            story.decide(f"applies {value_words(unpack_value(command))} -> {machine_reply_words(reply)}")
+    def start(self) -> None:
+        self._started_with = self.installed
+        super().start()
+
+    def propose_switch(self, version: int) -> None:
+        self._do(lambda: submit_own(self.replica, SwitchCode(version)))
+
+    def _on_change(self, wire: Decoded, reply: Reply) -> None:
+        story, store, process = self.world.trace.story, self.store, f"n{self.id}.{self.incarnation}"
+        call = MachineCall(wire, store.lt, reply, self.world.kernel.now)
+        self._journal.add_change(process, store.applied_index, call)
+        if story is None or not story.is_first_to_apply(process, store.applied_index):
+            return
+        if wire[0] == MachineCommand.OP:
+            story.decide(f"applies {value_words(unpack_value(wire[1]))} -> {machine_reply_words(reply)}")
+        else:
+            story.decide(f"applies {call_words(store.hosted.name, wire)}")
 
     def check_applied(self, effect: EntryApplied) -> None:
         # Of entries that were applied together, only the last one matches the machine's current
@@ -74,6 +98,8 @@ class MachineNode(MemberNode):
 
     def answer(self, connection: SimConnection, query: SimQuery, floor: int) -> None:
         assert isinstance(query, MachineQuery)
-        reply, index, _ = self.member.query(READ_QUERY, {"query": query.query}, self.now_ms)
+        args = {"query": query.query, ASKS_TIME: query.asks_time}
+        reply, index, _ = self.member.query(READ_QUERY, args, self.now_ms)
+        self._journal.reads.append(MachineCall(query.query, self.store.lt, reply, self.world.kernel.now))
         self.world.oracles.on_read(self.id, index, floor)
         connection.to_client(connection.client.on_answer, query.number, index, reply)

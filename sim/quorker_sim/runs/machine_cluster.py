@@ -21,6 +21,7 @@ from quorker_sim.members.host import leader_of
 from quorker_sim.members.machine_node import MachineNode
 from quorker_sim.members.membership import check_addresses
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.oracles.machines import check_equal
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
@@ -37,7 +38,7 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
 
     def __init__(self, case: Case, trace: Trace, machine: type[StateMachine]) -> None:
         check_machine(machine)
-        self.machine = machine
+        self.journal = Journal(machine)
         super().__init__(case, trace)
 
     # ------------------------------------------------------------------ for subclasses
@@ -60,7 +61,7 @@ class MachineCluster(ClientCluster[MachineNode, MachineClient]):
     # ------------------------------------------------------------------ the phases
 
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> MachineNode:
-        return MachineNode(self.world, node_id, clock, disk, self.machine, self.on_applied)
+        return MachineNode(self.world, node_id, clock, disk, self.journal, self.on_applied)
 
     def client(self, number: int, clock: NodeClock, home: MachineNode | None) -> MachineClient:
         return MachineClient(number, clock, self._dialer, home)

@@ -14,6 +14,7 @@ import trio
 import trio.lowlevel
 
 from quorker.admin.members import read_findings
+from quorker.machines import MachineConnection, StateMachine
 from quorker.telemetry.monitor import Monitor
 from quorker_core.errors import Busy, OutOfSpace, Rejected
 from quorker_core.jobs.commands import catalogue as c
@@ -21,6 +22,7 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import clocks, disk_trouble, silence, store_health
 from quorker_core.member.findings import KINDS
 from quorker_core.member.last_backup import BACKUP_KEY, last_backup_in
+from quorker_core.member.state_machine import cluster_name
 from quorker_core.raft import rejoin
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
@@ -70,6 +72,34 @@ async def test_store_that_is_full_of_succeeded_jobs_is_reported_as_healthy(
     assert await operator.status() == []
     printed = (await operator.run("status")).out
     assert re.search(r"jobs +200 succeeded\n", printed), "it counts the jobs in memory and on disk"
+
+
+class Values(StateMachine):
+    value = None
+
+    def apply(self, command):
+        self.value = {"set": {1}, "own": id(self)}.get(command)
+
+    def snapshot(self):
+        return self.value
+
+    def restore(self, state):
+        self.value = state
+
+
+@pytest.mark.slow
+async def test_state_machine_that_cannot_be_saved_or_differs_between_members_is_reported(operator, tmp_path):
+    async with local_cluster(tmp_path, 2, machine=Values, cluster=cluster_name(Values, "default")) as two:
+        operator.cluster, member = two, MachineConnection(await two.elect(1))
+        await operator.run("upgrade finish")
+        await member.submit("set")
+        assert "Values.snapshot failed" in (await operator.sees("snapshot_failing"))["summary"]
+        await member.submit("own")
+        await operator.sees_end("snapshot_failing")
+        assert "states of Values differ" in (await operator.sees("members_disagree"))["summary"]
+        await member.submit("none")
+        await operator.sees_end("members_disagree")
+        assert "for job stores" in (await operator.run("job ls")).err
 
 
 # Members ------------------------------------------------------------------------------------------

@@ -24,6 +24,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import Backup, Origin, apply_log_tail, log_tail_chunks
+from quorker_core.member.machine_store import backup_store_type
 from quorker_core.member.restore import first_configuration, is_placeholder
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_core.wire.handshake import cluster_id_of
@@ -153,9 +154,9 @@ def _read_store(fs: GuardedFileSystem, cluster: str, directory: Path) -> tuple[J
         raise InvalidInput(
             f"{directory} {problem}: run `quorker backup FILE --data {directory} --cluster NAME`, and restore FILE"
         )
-    found, store = read_directory(fs, identity), JobStore()
+    found, store = read_directory(fs, identity), backup_store_type(cluster)()
     if found.snapshot is not None and found.snapshot.meta.index > BOOTSTRAP_INDEX:
-        store = JobStore.restore(SnapshotStore(fs, identity.cluster_id).chunks(found.snapshot))
+        store = type(store).restore(SnapshotStore(fs, identity.cluster_id).chunks(found.snapshot))
     store.epoch = max(store.epoch, identity.restore_epoch)
     return store, apply_log_tail(store, log_tail_chunks(found.durable.entries), str(directory))
 

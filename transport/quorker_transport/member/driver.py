@@ -87,6 +87,7 @@ class StateDiverged(QuorkerError):
     """This member's state differs from the majority's. It stops and keeps its files."""
 
     exit_code = EXIT_CORRUPT
+    verdict: Diverged | None = None
 
 
 class Links(Protocol):
@@ -379,6 +380,7 @@ class Driver:
         self.replica.observe_time(now_ms)
         self.recent.check(now_ms, late_ms, self.writer.fsync_seconds)
         self.replay_watch.tick()
+        self.replay_watch.stop_machine()
         self.writer.tick(now_ms, nursery)
         self.owner.tick(now_ms)
         if now_ms >= self._checks_at_ms:
@@ -503,6 +505,8 @@ class Driver:
         self.owner.on_level_needed(effect.level)
 
     def _on_applied(self, effect: EntryApplied) -> None:
+        if self.replica.replay_check.alarm:
+            self.replay_watch.stop_machine()
         if effect.outcome.finished:
             self.owner.on_finished(effect.outcome.finished)
         if effect.outcome.notices:
@@ -533,6 +537,10 @@ def _raise_fatal(effect: Fatal) -> None:
 
 
 def _raise_diverged(effect: Diverged) -> None:
-    raise StateDiverged(
+    error = StateDiverged(
         f"{effect}. Its files are kept. Move its directory aside, and start it with --members and --rejoin"
+        if effect.theirs
+        else f"{effect}. Keep the directories of all members, because no other copy may exist"
     )
+    error.verdict = effect
+    raise error

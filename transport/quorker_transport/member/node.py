@@ -50,6 +50,7 @@ from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
 from quorker_transport.member.health import member_findings
 from quorker_transport.member.job_history import HistoryService
+from quorker_transport.member.machine_service import MachineService
 from quorker_transport.member.membership import Membership
 from quorker_transport.member.pacing import DEFER_MS, QueryTurns, Recipient
 from quorker_transport.member.recalls import RecallService
@@ -102,6 +103,7 @@ class Node:
         self.member.on_records = self.job_history.add
         self.recalls = RecallService(replica, self.job_history, self.wake)
         self.member.on_deferred = self.recalls.add
+        self.machine_service = MachineService(replica, self.own.submit, self.wake)
         self._workers = workers.WorkerReports()
         self._answered = False
         self._kept: list[tuple[Recipient, bytes]] = []
@@ -278,6 +280,7 @@ class Node:
             disk_free_bytes=self.disk.free_bytes,
             settings=tuple(self.config.shared_settings.items()),
             cluster_identity=self.cluster_identity,
+            code_version=self.machine_service.code_version,
         )
 
     def findings(self, *, of_jobs: bool = True) -> list[Finding]:
@@ -288,6 +291,7 @@ class Node:
         found = [*member_findings(self.member, self.status_now(), self.config.low_bytes)]
         found += self.job_history.findings()
         found += self.second_cluster.findings()
+        found += self.machine_service.findings()
         if of_jobs and self.replica.raft.leader != NOBODY:
             found += self._store_findings()
         return merge_findings(found)

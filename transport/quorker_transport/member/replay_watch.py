@@ -5,10 +5,18 @@ from __future__ import annotations
 import logging
 from typing import Protocol
 
+from quorker_core.errors import EXIT_CORRUPT, QuorkerError
+from quorker_core.member.machine_store import MachineStore
 from quorker_core.member.replay_check import ReplayCheck
 from quorker_core.member.replica import Replica
 
 log = logging.getLogger("quorker.transport.node")
+
+
+class ReplayDiffers(QuorkerError):
+    """A state machine has answered its log differently than before a restart. The member stops."""
+
+    exit_code = EXIT_CORRUPT
 
 
 class DigestDisk(Protocol):
@@ -31,10 +39,23 @@ class ReplayWatch:
         self._disk = disk
         index, digest = disk.applied
         self._check = replica.replay_check = ReplayCheck(index, digest, max(index, disk.last_index))
+        # A snapshot by changed code would replace the log that the earlier code needs.
+        self._check.delays_snapshots = isinstance(replica.store, MachineStore)
+
+    def stop_machine(self) -> None:
+        """Raise `ReplayDiffers` if the replay of a user's state machine differs."""
+        if self._check.alarm and isinstance(store := self._replica.store, MachineStore):
+            raise ReplayDiffers(
+                f"{self._check.alarm}. Either {store.hosted.name}.apply was changed without a new "
+                "code_version, or it is not deterministic. Keep this directory, and start the member with "
+                'the code that it had before. See "Change the code" in docs/state-machines.md'
+            )
 
     def tick(self) -> None:
         """Log what the check has found, and hand the newest digest to the disk."""
         check, store, node = self._check, self._replica.store, self._replica.node_id
+        if check.alarm and isinstance(store, MachineStore):
+            return  # The stored digest stays, so that the next start is compared with it too.
         if check.alarm and not self.alarm:
             self.alarm = f"member {node}: {check.alarm}"
             log.error("%s. Acknowledged jobs may be missing: copy its data directory now", self.alarm)

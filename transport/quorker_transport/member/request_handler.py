@@ -20,6 +20,7 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.member import ClientMessage, Notices, Replies, RouteChanged
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.restore import is_placeholder
+from quorker_core.member.state_machine import FAILED, MachineError
 from quorker_core.raft.messages import (
     NOBODY,
     AppendEntries,
@@ -249,6 +250,8 @@ class ConnectedClient:
             fail(FailureKind.REJECTED, error.reason, error.detail)
         except InvalidInput as error:
             fail(FailureKind.REJECTED, "invalid_input", error)
+        except MachineError as error:  # a backup of a state that cannot be saved
+            fail(FailureKind.REJECTED, FAILED, error)
         except HistoryNotRead as error:
             fail(FailureKind.NOT_APPLIED, "history_unreadable", error)
         except NotApplied as error:
@@ -293,8 +296,6 @@ class ConnectedClient:
     async def _copy(self, request: CopyStore) -> Answer:
         """Return the next chunk of a backup. Each chunk needs a request, so a slow client uses no
         more memory than the copy of the store."""
-        if self._node.config.machine is not None:
-            raise Rejected("not_a_job_store", "this cluster runs a state machine: only jobs can be backed up")
         if request.begins:
             if not request.linearizable:
                 self._require_data()

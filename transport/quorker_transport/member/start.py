@@ -28,7 +28,8 @@ from quorker_core.member import entry_work
 from quorker_core.member.changes import table_in
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.member.founding import committed_identity
-from quorker_core.member.machine_store import HostedMachine, store_type
+from quorker_core.member.hosted_machine import HostedMachine
+from quorker_core.member.machine_store import store_type
 from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.member.restore import is_placeholder, mark_of
 from quorker_core.member.shutdown import Shutdown
@@ -43,7 +44,7 @@ from quorker_transport.directory.flight_recorder import Recorder, start_recorded
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.member.config import NodeConfig
-from quorker_transport.member.driver import Driver
+from quorker_transport.member.driver import Driver, StateDiverged
 from quorker_transport.member.empty_directory import rejoin_warning, settled_config
 from quorker_transport.member.identity import (
     Refusals,
@@ -55,6 +56,7 @@ from quorker_transport.member.identity import (
     with_advice,
 )
 from quorker_transport.member.joining import Joining
+from quorker_transport.member.machine_divergence import save_and_explain
 from quorker_transport.member.membership import Membership
 from quorker_transport.member.node import Node
 from quorker_transport.member.request_handler import RequestHandler
@@ -83,6 +85,8 @@ ANNOUNCE_SECONDS: Final = 3600.0
 ANNOUNCE_PAUSE_SECONDS: Final = 1.0
 ANSWER_SECONDS: Final = 5.0
 SHUTDOWN_POLL_SECONDS: Final = 0.005
+# Users' code diverges more often than the job store, so its results are compared more often.
+MACHINE_CLAIM_ENTRIES: Final = 4
 FILES_WANTED: Final = 65_536
 Found: TypeAlias = list[tuple[DurableState, JobStore]]
 """Holds the recovered log and store as its only item. The reader pops the item, so that no variable
@@ -275,13 +279,16 @@ def replica_config(config: NodeConfig, incarnation: int) -> ReplicaConfig:
         lazy_commit=True,
     )
     after_bytes, after_entries = config.snapshot_limits
-    return ReplicaConfig(
+    settings = ReplicaConfig(
         raft,
         snapshot_after_bytes=after_bytes,
         snapshot_after_entries=after_entries,
         keep_entries=config.keep_entries,
         keep_bytes=KEEP_BYTES,
         entry_work_max=entry_work.ENTRY_WORK_MAX,
+    )
+    return (
+        settings if config.machine is None else replace(settings, claim_every_entries=MACHINE_CLAIM_ENTRIES)
     )
 
 
@@ -375,6 +382,8 @@ class _Prepared:
     def fail(self, error: BaseException) -> None:
         """Stop the node, and make `open_node` raise `error`. Only the first error is kept."""
         if self.failure is None:
+            if isinstance(error, StateDiverged) and error.verdict and self.config.machine:
+                error = StateDiverged(save_and_explain(error.verdict, self.node.replica, self.config))
             if self.has_started:  # during the start, `open_node` raises the error instead
                 log.error("node %s must stop: %s", self.config.node_id, error)
             self.failure = error
@@ -531,6 +540,8 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
     driver.wake()
     await _replay(node)
     node.own.open()
+    if config.machine is not None:
+        nursery.start_soon(node.machine_service.run, lambda: driver.connected)
     prepared.handler.accept_calls()
 
 

@@ -15,6 +15,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.custom.simulation import SEEDS, SHRINK_RUNS, SimulationRun, simulation_at
 from quorker_sim.exhaustive.search import STATES_MAX, Scope, search
+from quorker_sim.oracles.checks import Violation
 
 COUNT_MAX: Final = 7
 """The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
@@ -41,6 +42,11 @@ def run_tests(
     document = {"runs": found.runs, "faults": found.faults, "calls": dict(found.calls), "wrong": ""}
     if found.failure is None:
         found.require_success()
+        try:
+            found.repeat_in_other_processes()
+        except Violation as violation:
+            print_result(output, {**document, "wrong": str(violation)}, f"another process breaks {violation}")
+            return EXIT_REFUSED
         print_result(output, document, f"every guarantee held: {found}")
         return EXIT_OK
     seed, smallest = found.failure.case.seed, found.failure.shrink(runs)

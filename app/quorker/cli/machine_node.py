@@ -1,0 +1,58 @@
+"""`quorker node MODULE:Class` runs a member of a user's state machine."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import trio
+
+from quorker.cli import serving
+from quorker.cli.values import read_members
+from quorker.connection_context import new_monitor
+from quorker.machines import StateMachine, open_member
+from quorker.runtime.environment import tls_paths
+from quorker_core.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from quorker.cli.node import NodeOptions
+
+
+async def run_machine(machine: type[StateMachine], options: NodeOptions) -> None:
+    """Run a member until a signal stops it."""
+    for name in ("workers", "queues", "lease", "preload", "dashboard", "record"):
+        if getattr(options, name):
+            raise ConfigurationError(
+                f"--{name} is for job stores, and {machine.__name__} is a state machine: leave it out"
+            )
+    member = open_member(
+        machine,
+        options.data_dir,
+        node_id=options.node_id,
+        listen=options.listen,
+        members=read_members(options.members),
+        join=[address for given in options.join for address in given.split(",")],
+        cluster=options.cluster or "default",
+        secret=options.secret_file,
+        tls=tls_paths(options.tls_certificate, options.tls_key, options.tls_authority),
+        insecure_no_auth=options.insecure_no_auth,
+        profile=options.profile,
+        election_timeout=options.election_timeout,
+        snapshot_mib=options.snapshot_mib,
+        rejoin=options.rejoin,
+        rejoin_if_empty=options.rejoin_if_empty,
+        observe=None if options.http is None else new_monitor(options.http).observe,
+    )
+
+    async def serve() -> None:
+        async with member as connection:
+            cluster = (await connection.status()).cluster_id
+            where = f"cluster {cluster}, {options.listen}, data {options.data_dir}"
+            print(f"node {options.node_id} is up: {where} (Ctrl-C stops)", flush=True)
+            serving.notify_ready()
+            await trio.sleep_forever()
+
+    stopping = serving.until_stopped(f"node {options.node_id}", at_eof=options.stop_at_eof)
+    async with stopping as stop, trio.open_nursery() as nursery:
+        nursery.start_soon(serve)
+        await stop.wait()
+        nursery.cancel_scope.cancel()  # A cancelled member still hands its leadership over.

@@ -1,0 +1,252 @@
+"""Calls a user's state machine, and keeps its state in snapshots.
+
+An exception in the machine's code never stops a member. Every member would raise it at the same
+log entry, again after each restart. The caller gets an error instead. That error is part of the
+digest, so a member that alone runs out of memory differs from the majority, and stops.
+
+Tools such as `quorker backup` do not have the user's class. They use `SavedMachine`, which keeps
+the packed state and the commands that follow it. A member applies those when it loads the state.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Iterable
+from functools import partial
+from typing import Final, TypeVar
+
+from quorker_core.errors import ConfigurationError, Rejected
+from quorker_core.jobs.commands.outcome import OK, Reply, done, rejected
+from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
+from quorker_core.member.state_machine import (
+    FAILED,
+    REFUSED,
+    VALUE_BYTES_MAX,
+    FireTimer,
+    MachineCommand,
+    MachineError,
+    StateMachine,
+    name_of,
+    pack_value,
+    unpack_value,
+    versions_of,
+)
+from quorker_core.packing import Decoded
+
+T = TypeVar("T")
+
+MACHINE_ROW: Final = 250
+VERSION_ROW: Final = 251
+UNAPPLIED_ROW: Final = 252
+ROW_BYTES: Final = 64 << 10
+TEXT_CHARS_MAX: Final = 1_000
+STACK_DEPTH: Final = 150  # more frames than a member has below a call of `apply`
+
+
+class SavedMachine(Table):
+    """Holds a machine's packed state without running its code. `version` is the version of the code
+    that the log has named, or 0. `unapplied` has the log time, the number and the fields of each
+    command after that state."""
+
+    name = ""
+
+    def __init__(self) -> None:
+        self.version = 0
+        self.pieces: list[bytes] = []
+        self.unapplied: list[Row] = []
+
+    def perform(self, wire: Decoded, now_ms: int) -> Reply:
+        """Take a `MachineCommand`, a `FireTimer` or a `SwitchCode` in wire form."""
+        self.unapplied.append((now_ms, *wire))
+        return OK
+
+    def freeze(self) -> FrozenRows:
+        unapplied = [(UNAPPLIED_ROW, *each) for each in self.unapplied]
+        return partial(_rows, self.version, b"".join(self.pieces), unapplied)
+
+    def readers(self) -> RowReaders:
+        def read_unapplied(*fields: Decoded) -> None:
+            self.unapplied.append(fields)
+
+        return {
+            MACHINE_ROW: self.pieces.append,
+            VERSION_ROW: partial(setattr, self, "version"),
+            UNAPPLIED_ROW: read_unapplied,
+        }
+
+    def load_rows(self) -> None:
+        """Restore the state machine from the snapshot rows that were read. `finish_restore` must
+        not do that, because an exception there means that the snapshot is damaged."""
+
+
+def _rows(version: int, saved: bytes | MachineError, unapplied: Iterable[Row] = ()) -> Iterable[Row]:
+    if isinstance(saved, MachineError):
+        raise saved
+    if version:
+        yield VERSION_ROW, version
+    yield from ((MACHINE_ROW, saved[at : at + ROW_BYTES]) for at in range(0, len(saved) or 1, ROW_BYTES))
+    yield from unapplied
+
+
+class HostedMachine(SavedMachine):
+    """Calls one instance of a state machine with packed values. `on_error` gets each failure of the
+    machine's code, with the original exception as its cause. `save_error` says why the last `save`
+    failed, or is "".
+
+    Until the log names a version, the oldest of the `classes` runs.
+    """
+
+    def __init__(self, machine: type[StateMachine], on_error: Callable[[MachineError], None]) -> None:
+        super().__init__()
+        self.classes = versions_of(machine)
+        self.machine = self.classes[min(self.classes)]()
+        self.machine.now_ms = 0
+        self.name = name_of(machine)
+        self.save_error = ""
+        self._on_error = on_error
+
+    def perform(self, wire: Decoded, now_ms: int) -> Reply:
+        self.machine.now_ms = now_ms
+        match wire:
+            case [MachineCommand.OP, command]:
+                return self._call("apply", lambda: self.machine.apply(unpack_value(command)))
+            case [FireTimer.OP]:
+                return self._call("on_timer", self._fire_timer)
+            case _:
+                return self._switch(wire[1])
+
+    def read(self, query: bytes, now_ms: int) -> Reply:
+        """Answer a query as of the log time `now_ms`, which does not become part of the state."""
+        before, self.machine.now_ms = vars(self.machine).get("now_ms", 0), now_ms
+        reply = self._call("read", lambda: self.machine.read(unpack_value(query)), None)
+        self.machine.now_ms = before
+        return reply
+
+    def next_timer_ms(self) -> int | None:
+        """Return the log time of the machine's timer, or None if it has none or fails."""
+
+        def ask() -> int | None:
+            due = self.machine.next_timer_ms()
+            return None if due is None else int(due)
+
+        reply: Decoded = self._call("next_timer_ms", ask)
+        due_ms: int | None = None if reply[0] else unpack_value(reply[1])
+        return due_ms
+
+    def _fire_timer(self) -> None:
+        # A command may have moved the timer after the leader proposed this entry.
+        due = self.machine.next_timer_ms()
+        if due is not None and int(due) <= self.machine.now_ms:
+            self.machine.on_timer()
+
+    def _switch(self, version: int) -> Reply:
+        """Pass the state to the class of a newer version. If that fails, the old class stays."""
+        if version <= self.version:
+            return OK
+        kind = self._class_of(version)
+        try:
+            if kind is not type(self.machine):
+                self.machine = self._restored(kind, self.save())
+        except MachineError as error:
+            return self._failed("restore", error)
+        self.version = version
+        return OK
+
+    def _class_of(self, version: int) -> type[StateMachine]:
+        if version not in self.classes:
+            raise ConfigurationError(
+                f"the data of {self.name} needs code_version {version}, but this code has only "
+                f"{', '.join(map(str, sorted(self.classes)))}: run the class with that version, or name it "
+                "as the previous_code of the newer class"
+            )
+        return self.classes[version]
+
+    # ------------------------------------------------------------------ errors of the user's code
+
+    def _call(self, method: str, call: Callable[[], object], size: int | None = VALUE_BYTES_MAX) -> Reply:
+        try:
+            return done(self._guarded(method, lambda: pack_value(call(), "its result", size)))
+        except MachineError as error:
+            if isinstance(cause := error.__cause__, Rejected):
+                reason, detail = getattr(cause, "reason", ""), getattr(cause, "detail", "")
+                return rejected(REFUSED + _text(reason), _text(detail))
+            return self._failed(method, error)
+
+    def _failed(self, method: str, error: MachineError) -> Reply:
+        self._on_error(error)
+        # Replies are part of the digest, and the text of an exception may differ among members.
+        cause = type(error.__cause__).__name__
+        return rejected(FAILED, f"{self.name}.{method} failed with {cause}: see the log of any member")
+
+    def _guarded(self, method: str, call: Callable[[], T]) -> T:
+        """Turn what the user's code raises into a `MachineError`. Ctrl-C still ends the process."""
+        try:
+            return call()
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            why = f"{type(error).__name__}: {_text(error)}"
+            raise MachineError(f"{self.name}.{method} failed with {why}") from error
+
+    # ------------------------------------------------------------------ snapshots
+
+    def save(self) -> bytes:
+        """Return the packed state, or raise `MachineError`."""
+        machine, self.save_error = self.machine, ""
+        try:
+            return self._guarded(
+                "snapshot", lambda: pack_value((machine.now_ms, machine.snapshot()), "its result", None)
+            )
+        except MachineError as error:
+            self.save_error = str(error)
+            raise
+
+    def load(self, saved: bytes, version: int = 0) -> None:
+        """Take a state that `save` returned under this version, or raise `MachineError`."""
+        self.machine = self._restored(self._class_of(version or min(self.classes)), saved)
+        self.version = version
+
+    def _restored(self, kind: type[StateMachine], saved: bytes) -> StateMachine:
+        machine = self._guarded("__init__", kind)
+        machine.now_ms = 0
+        if saved:
+            machine.now_ms, state = unpack_value(saved)
+            self._guarded("restore", lambda: machine.restore(state))
+        return machine
+
+    def freeze(self) -> FrozenRows:
+        """Save the machine's state, and return a function that yields it as snapshot rows. If
+        saving fails, that function raises the error, so that only the snapshot fails and the member
+        continues."""
+        try:
+            return partial(_rows, self.version, self.save())
+        except MachineError as error:
+            return partial(_rows, self.version, error)
+
+    def load_rows(self) -> None:
+        self.load(b"".join(self.pieces), self.version)
+        for now_ms, *wire in self.unapplied:
+            at_fixed_depth(partial(self.perform, wire, now_ms))
+        self.pieces, self.unapplied = [], []
+
+
+def at_fixed_depth(call: Callable[[], Reply]) -> Reply:
+    """Make a call with `STACK_DEPTH` frames below it. A leader, a follower and a replay reach the
+    machine through different functions, so they would otherwise get a `RecursionError` at different
+    places."""
+    depth, frame = 0, inspect.currentframe()
+    while frame is not None:
+        depth, frame = depth + 1, frame.f_back
+    return _deeper(STACK_DEPTH - depth, call)
+
+
+def _deeper(frames: int, call: Callable[[], Reply]) -> Reply:
+    return _deeper(frames - 1, call) if frames > 0 else call()
+
+
+def _text(value: object) -> str:
+    """Return the value as text that is short enough for a reply and can be encoded as UTF-8."""
+    try:
+        return str(value)[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+    except (Exception, SystemExit):  # noqa: BLE001  # `__str__` is the user's code too
+        return type(value).__name__

@@ -1,0 +1,40 @@
+"""Records what the members of a run have passed to a user's state machine, and at which log time.
+
+Clients do not learn the log time of their calls, but an oracle needs it to repeat them.
+"""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from quorker_core.jobs.commands.outcome import Reply
+from quorker_core.member.state_machine import StateMachine
+from quorker_core.packing import Decoded
+
+
+class MachineCall(NamedTuple):
+    """Describes one call of the machine. `request` is a command in wire form, or a packed query."""
+
+    request: Decoded
+    now_ms: int
+    reply: Reply
+    at_ns: int
+
+
+class Journal:
+    """Holds every read, and every command, timer and switch of the code when the first member
+    applied it. `machine` is the newest class of the run, and `saved` is the final state."""
+
+    def __init__(self, machine: type[StateMachine]) -> None:
+        self.machine = machine
+        self.changes: list[MachineCall] = []
+        self.reads: list[MachineCall] = []
+        self.saved = b""
+        self._index = 0
+        self._first = ""  # the process that has applied `_index` first
+
+    def add_change(self, process: str, index: int, call: MachineCall) -> None:
+        if index > self._index:
+            self._index, self._first = index, process
+        if (index, process) == (self._index, self._first):
+            self.changes.append(call)

@@ -87,6 +87,6 @@ def _conclude(state: ModelState, batch: ModelBatch) -> None:
     batch.expires = 0
     if state_name != PENDING:
         batch.has_failed |= state_name == "Failed"
-        batch.expires = state.lt + (batch.retention or state.kept[state_name])
+        batch.expires = max(1, state.lt + (batch.retention or state.kept[state_name]))
         if state.children(batch.reference):
             state.leave_unresolved(batch.reference)

@@ -20,7 +20,7 @@ def enter(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) ->
     job.token = job.expires = 0
     set_state(state, job, state_name, due=due)
     if state_name in state.kept:
-        job.expires = 0 if _holds_its_key(job) else state.lt + retention(state, job)
+        job.expires = 0 if _holds_its_key(job) else max(1, state.lt + retention(state, job))
         state.stats[state_name.lower()] += 1
         state.ended[state_name.lower()] += 1
 

@@ -50,6 +50,7 @@ class Starts:
         # For each queued job that nothing holds back, this counts how many jobs of each tenant have
         # started ahead of it.
         self._passed: dict[str, Counter[str]] = {}
+        self._has_run: set[str] = set()
         self._waiting: dict[str, Job] = {}  # the queued jobs after the last entry
 
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
@@ -71,6 +72,7 @@ class Starts:
         for job in started:
             self._check_limits(job)
             self._check_rate(job)
+        self._has_run.update(lease.job_id for lease in store.leases.values())
         used_turns = self._turns_without_start(outcome)
         opened_lines = self._lines_opened_by_dispatch(outcome)
         free = self._free_jobs(started)
@@ -142,7 +144,9 @@ class Starts:
         """Check a start against the job's rate limit, with the generic cell rate algorithm. A
         durable job that wakes up does not count as a new start."""
         rules, now_us = self._rules(job), self._store.lt * 1000
-        if len(job.states) > 1 and job.states[-2].data == WOKEN:
+        # A job that keeps only one state does not show why it was queued.
+        may_have_woken = job.id in self._store.steps and job.id in self._has_run
+        if job.states[-2].data == WOKEN if len(job.states) > 1 else may_have_woken:
             return
         pace = rules.rate, rules.rate_ms, rules.burst
         known, spent_us = self._paces.pop(rules.key, (pace, 0))

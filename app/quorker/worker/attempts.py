@@ -139,7 +139,7 @@ class Attempts:
         # The task may have noticed its timeout before trio did.
         returned_early = job.knows_time_is_up and isinstance(ended, Done)
         if ended is None or returned_early:
-            ended = _timed_out(task, timeout)._replace(trace="" if returned_early else scope.stack)
+            ended = _timed_out(task, timeout, "" if returned_early else scope.stack)
         if filtered is not None:
             await filtered.follow(ended, job.stop_reason)
         if type(ended) is not Done and isinstance(ended, Failure) and not job.stop_reason:
@@ -221,9 +221,9 @@ def stop_running(job: GrantedJob, reason: str) -> None:
     logger.warning("stopping job %s (%s): %s", job.grant.job_id, job.grant.task, printable(abridged(reason)))
 
 
-def _timed_out(task: RegisteredTask, timeout: float | None) -> Failure:
+def _timed_out(task: RegisteredTask, timeout: float | None, stack: str) -> Failure:
     left = " (a thread cannot be killed: its result will be dropped)" if task.runs_in == "thread" else ""
-    return timed_out(task.name, timeout, left)
+    return timed_out(task.name, timeout, left)._replace(trace=stack)
 
 
 def _unknown_task(name: str, tasks: Mapping[str, RegisteredTask]) -> Failure:

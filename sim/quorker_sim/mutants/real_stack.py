@@ -66,7 +66,7 @@ def _lose_without_subscribing(on_lost: Original, driver: object, reason: str) ->
         on_lost(driver, reason)
 
 
-def _succeed_in_silence(_: object, __: object) -> object:
+def _succeed_in_silence(*_: object) -> object:
     return resolve_name("quorker.worker.children.Done")(b"")
 
 

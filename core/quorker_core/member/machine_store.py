@@ -223,7 +223,7 @@ def _check_version(machine: type[StateMachine]) -> None:
         )
     if previous is None:
         return
-    if isclass(previous) and getattr(previous, "code_version", 0) >= version:
+    if getattr(previous, "code_version", 0) >= version:
         raise ConfigurationError(
             f"{name}.code_version is {version}: it must be above {previous.code_version}, that of its previous_code"
         )

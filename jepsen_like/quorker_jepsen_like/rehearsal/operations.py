@@ -151,7 +151,7 @@ async def replace_disk(operator: Operator) -> None:
     shutil.rmtree(cluster.data_path(3))
     await operator.start_member(operator.printed("quorker node"))
     await operator.check_data(3)
-    await operator.follow("quorker doctor", says="member 3")
+    await operator.follow("quorker doctor", says="3, all answer")
     await cluster.kill(3)
     shutil.rmtree(cluster.data_path(3))
     await cluster.start(3, "--rejoin-if-empty")

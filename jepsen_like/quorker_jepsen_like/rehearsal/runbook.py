@@ -10,7 +10,7 @@ from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
 @procedure("runbook.md#runbook", "runbook.md#disk_slow", "runbook.md#history_gap", short=True)
 async def look_at_health(operator: Operator) -> None:
     await operator.follow("quorker status", says="3 vote")
-    await operator.follow("quorker doctor", says="member 3")
+    await operator.follow("quorker doctor", says="3, all answer")
     # The exit code depends on the speed of this machine's disk.
     data = operator.cluster.data_path(1)
     await operator.follow("quorker doctor --data", says="fsync", code=None, DIRECTORY=data)

@@ -45,7 +45,7 @@ def test_sorted_queue_and_task_names_and_job_totals_stay_correct_after_every_cha
         assert [name for (name,) in store.index.task_names] == sorted(store.index.tasks)
         counts, queues = store.query("statistics", {}), store.queues.values()
         assert counts["queued"] == sum(queue.length for queue in queues)
-        assert counts["limited"] == sum(queue.limited for queue in queues)
+        assert counts["limited"] == sum(bool(key) for queue in queues for *_, key, _ in queue.limited_rows)
 
     for seed in range(3):
         store = JobStore(level=NEWEST)

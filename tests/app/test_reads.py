@@ -91,6 +91,21 @@ def methods_of(owner):
     return sorted(name for name in names if f"a{name}" in names)
 
 
+async def call_both_forms(owner, name, values):
+    """Call the sync and the async form of a method, with `values` for its required parameters."""
+    method = getattr(owner, name)
+    parameters = inspect.signature(method).parameters.values()
+    needed = [
+        each.name for each in parameters if each.default is each.empty and each.kind != each.VAR_KEYWORD
+    ]
+    for recurring_id in ("nightly", "removed") if "recurring_id" in needed else ("",):
+        given = {each: values.get(each, recurring_id) for each in needed}
+        with suppress(*[RecurringNotFound] * (recurring_id == "removed")):
+            await getattr(owner, f"a{name}")(**given)
+        with suppress(*[RecurringNotFound] * (recurring_id == "removed")):
+            await trio.to_thread.run_sync(lambda given=given: method(**given))
+
+
 async def test_no_reading_function_changes_the_store(tmp_path):
     async with unchanged_store(tmp_path) as (_, ids, check):
         job, batch = shop.job(ids["job"]), shop.batch_by_id(ids["batch"])
@@ -104,20 +119,15 @@ async def test_no_reading_function_changes_the_store(tmp_path):
         }  # fmt: skip
         for owner in owners:
             for name in {*methods_of(owner)} - CHANGING_METHODS - {"enqueue_many"}:
-                method = getattr(owner, name)
-                parameters = inspect.signature(method).parameters.values()
-                needed = [
-                    each.name
-                    for each in parameters
-                    if each.default is each.empty and each.kind != each.VAR_KEYWORD
-                ]
-                for recurring_id in ("nightly", "removed") if "recurring_id" in needed else ("",):
-                    given = {each: values.get(each, recurring_id) for each in needed}
-                    with suppress(*[RecurringNotFound] * (recurring_id == "removed")):
-                        await getattr(owner, f"a{name}")(**given)
-                    with suppress(*[RecurringNotFound] * (recurring_id == "removed")):
-                        await trio.to_thread.run_sync(lambda method=method, given=given: method(**given))
+                await call_both_forms(owner, name, values)
                 check(f"{type(owner).__name__}.{name}")
+
+
+async def start_and_stop_tail(line, capsys):
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(program.run_async, shlex.split(line))
+        await wait_until(lambda: "following" in capsys.readouterr().err, "tail has started")
+        nursery.cancel_scope.cancel()
 
 
 async def test_no_reading_command_changes_the_store(tmp_path, capsys):
@@ -128,10 +138,7 @@ async def test_no_reading_command_changes_the_store(tmp_path, capsys):
                 continue
             line = f"{command} {ARGUMENTS.get(command, '').format(**ids)} --address {address} --timeout 30"
             if command == "tail":  # It never ends.
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(program.run_async, shlex.split(line))
-                    await wait_until(lambda: "following" in capsys.readouterr().err, "tail has started")
-                    nursery.cancel_scope.cancel()
+                await start_and_stop_tail(line, capsys)
                 code = 0
             else:
                 code = await trio.to_thread.run_sync(main, shlex.split(line))
@@ -140,6 +147,13 @@ async def test_no_reading_command_changes_the_store(tmp_path, capsys):
                 capsys.readouterr(),
             )
             check(command)
+
+
+async def status_of_get(browser, path, query):
+    async with browser.stream("GET", path, params=query) as answer:
+        if not path.endswith("/events"):  # This stream never ends.
+            await answer.aread()
+        return answer.status_code
 
 
 async def test_no_get_request_changes_the_store(tmp_path):
@@ -156,8 +170,5 @@ async def test_no_get_request_changes_the_store(tmp_path):
                 continue
             name = {"recurring": "nightly", "queues": "default", "tenants": "acme"}.get(route.split("/")[1])
             query = {"name": name} if name else {"by": "task"} if route.endswith("/counts") else {}
-            async with browser.stream("GET", route.format(**values), params=query) as answer:
-                if not route.endswith("/events"):  # This stream never ends.
-                    await answer.aread()
-                assert answer.status_code < 500, route
+            assert await status_of_get(browser, route.format(**values), query) < 500, route
             check(route)

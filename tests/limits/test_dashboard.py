@@ -149,16 +149,15 @@ async def test_callers_that_wait_for_a_result(tmp_path):
     ids=lambda each: getattr(each, "what", ""),
 )
 async def test_long_responses(tmp_path, quota, method, path):
-    async with dashboard(tmp_path) as (browser, member, network):
+    async with dashboard(tmp_path) as (browser, member, network), trio.open_nursery() as nursery:
         await enqueue(member, 3)
         network.is_open = trio.Event()
-        async with trio.open_nursery() as nursery:
-            for count in (quota.at_most, 1):
-                expected = len(network.statuses) + count
-                for _ in range(count):
-                    nursery.start_soon(browser.request, method, API + path)
-                await wait_until(lambda: len(network.statuses) == expected, "the responses begin")  # noqa: B023
-            assert network.statuses == [*[200] * quota.at_most, 503]
-            network.is_open.set()
-            if quota is EVENT_STREAMS:  # These never end.
-                nursery.cancel_scope.cancel()
+        for count in (quota.at_most, 1):
+            expected = len(network.statuses) + count
+            for _ in range(count):
+                nursery.start_soon(browser.request, method, API + path)
+            await wait_until(lambda: len(network.statuses) == expected, "the responses begin")  # noqa: B023
+        assert network.statuses == [*[200] * quota.at_most, 503]
+        network.is_open.set()
+        if quota is EVENT_STREAMS:  # These never end.
+            nursery.cancel_scope.cancel()

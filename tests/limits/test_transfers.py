@@ -115,8 +115,7 @@ async def test_bulk_calls_and_pages(tmp_path):
         async with app.connect(cluster[1].address):
             jobs = await app.aenqueue_many([task] * count)
             async with app.batch("b") as batch:
-                for _ in range(count):
-                    batch.add(task)
+                assert len([batch.add(task) for _ in range(count)]) == count
             assert len({job.id for job in (*jobs, *await batch.amembers())}) == 2 * count
             assert await batch.acancel() == count
             assert await app.queues.apurge("default") == count

@@ -126,6 +126,18 @@ async def test_waiter_whose_notice_is_lost_gets_the_lock_and_counts_only_the_tim
     assert trio.current_time() == lock_waits.CHECK_SECONDS
 
 
+async def hand_over(member, holder, waiter, monkeypatch, *, reconnects):
+    held = await StorageConnection(holder).acquire_distributed_lock("a", 0)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(StorageConnection(waiter).acquire_distributed_lock, "a", 60)
+        await wait_until(lambda: member.replica.store.locks["a"].waiters, "the caller waits")
+        await waiter.query("clock", {})
+        with monkeypatch.context() as cut:
+            if reconnects:
+                cut.setattr(ConnectedClient, "_send_notice", lambda self, notice: self._link.close())
+            await held.release()
+
+
 @pytest.mark.slow
 async def test_waiters_at_a_member_and_at_a_client_are_notified_also_across_a_reconnection(
     tmp_path, monkeypatch
@@ -138,18 +150,8 @@ async def test_waiters_at_a_member_and_at_a_client_are_notified_also_across_a_re
             (client, member, False),
             (member, client, True),
         ):
-            held = await StorageConnection(holder).acquire_distributed_lock("a", 0)
             with trio.fail_after(60):
-                async with trio.open_nursery() as nursery:
-                    nursery.start_soon(StorageConnection(waiter).acquire_distributed_lock, "a", 60)
-                    await wait_until(lambda: locks()["a"].waiters, "the caller waits")
-                    await waiter.query("clock", {})
-                    with monkeypatch.context() as cut:
-                        if reconnects:
-                            cut.setattr(
-                                ConnectedClient, "_send_notice", lambda self, notice: self._link.close()
-                            )
-                        await held.release()
+                await hand_over(member, holder, waiter, monkeypatch, reconnects=reconnects)
             await member.submit(c.ReleaseLock("a", locks()["a"].token))
 
 

@@ -146,13 +146,18 @@ async def _matching_release(run: BodyRun) -> Release:
     try:
         for release in run.readings.releases_that_differ():
             run.start_again(release)
-            with suppress(Suspended, Exception):
-                ending = await _replay_once(run, *await _arguments(run))
-                if not isinstance(ending.error, Exception) or not run.matcher.is_behind(""):
-                    return release
+            if await _matches_its_records(run):
+                return release
         return ""
     finally:
         run.only_replays = only_replays
+
+
+async def _matches_its_records(run: BodyRun) -> bool:
+    with suppress(Suspended, Exception):
+        ending = await _replay_once(run, *await _arguments(run))
+        return not isinstance(ending.error, Exception) or not run.matcher.is_behind("")
+    return False
 
 
 async def _arguments(run: BodyRun) -> tuple[Args, Kwargs]:

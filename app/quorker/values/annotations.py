@@ -125,10 +125,13 @@ def _imported_for_checkers(module: Any, name: str) -> Annotation:
                 imported = import_module(alias.name)
                 found = imported if alias.asname else sys.modules[top]
             else:
-                source = __import__(
-                    statement.module or "", module.__dict__, None, [alias.name], statement.level
+                source = import_module("." * statement.level + (statement.module or ""), module.__package__)
+                has_name = hasattr(source, alias.name)  # Otherwise the name is that of a submodule.
+                found = (
+                    getattr(source, alias.name)
+                    if has_name
+                    else import_module(f".{alias.name}", source.__name__)
                 )
-                found = getattr(source, alias.name)
     return found
 
 

@@ -45,8 +45,9 @@ async def run_machine(machine: type[StateMachine], options: NodeOptions) -> None
 
     async def serve() -> None:
         async with member as connection:
-            cluster = (await connection.status()).cluster_id
-            where = f"cluster {cluster}, {options.listen}, data {options.data_dir}"
+            status = await connection.status()
+            address = dict(status.addresses).get(options.node_id) or options.listen
+            where = f"cluster {status.cluster_id}, {address}, data {options.data_dir}"
             print(f"node {options.node_id} is up: {where} (Ctrl-C stops)", flush=True)
             serving.notify_ready()
             await trio.sleep_forever()

@@ -113,7 +113,8 @@ class CheckedMachine(HostedMachine):
             raise Violation(
                 SNAPSHOT_CHANGES,
                 f"{call} gave {_shown(own.result)}, but {_shown(unsaved.result)} on an instance whose "
-                "`snapshot` was never called: members take snapshots at different times",
+                "`snapshot` was never called: either `snapshot` changes the state, or all instances share "
+                "a list or dict, such as one in the body of the class",
             )
         return before, own
 

@@ -144,13 +144,12 @@ class MachineConnection:
         why = f"the read got no answer within {seconds:g} s"
         is_default = seconds == self._timeout
         # At its own timeout the connection raises an error with the cause, so it gets a head start.
+        retried = () if is_default else (NotApplied, Unknown)
         with trio.move_on_after(seconds + is_default * REREAD_SECONDS):
             while True:
                 try:
                     return await self._ask(query, linearizable=linearizable)
-                except (NotApplied, Unknown) as error:
-                    if is_default:
-                        raise
+                except retried as error:
                     why = str(error)
                 await trio.sleep(REREAD_SECONDS)
         raise NotApplied(why)

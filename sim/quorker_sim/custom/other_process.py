@@ -6,17 +6,18 @@ All simulated members share one process. Real members have different process ids
 
 from __future__ import annotations
 
+import json
 import logging
-import os
-import pickle
-import subprocess
 import sys
 from collections.abc import Mapping
-from pathlib import Path
-from tempfile import TemporaryDirectory
+from contextlib import redirect_stdout
+from pkgutil import resolve_name
 from typing import Final
 
+from quorker_core import packing
 from quorker_core.member.hosted_machine import HostedMachine
+from quorker_core.packing import Decoded
+from quorker_sim.campaign.determinism import ChildFailed, Interpreter, ask
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
@@ -24,50 +25,59 @@ from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
 log = logging.getLogger("quorker.sim")
 
 HASH_SEEDS: Final = ("1", "2")  # With two, at least one differs from the seed of this process.
-IS_CHILD: Final = "QUORKER_SIM_REPEATS"
-# The module of the class is imported only after the search path is set.
-PROGRAM: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as m; m.repeat_file(sys.argv[1])"
+# A child adds this to its arguments. A module that runs a simulation when it is imported would
+# otherwise start children without end.
+IS_CHILD: Final = "--repeats-commands"
+CHILD: Final = f"from {__name__} import answer_stdin; answer_stdin()"
 ADVICE: Final = "do not use hash(), id(), the process id or the order of a set"
 
 
 def repeat_elsewhere(journals: Mapping[int, Journal]) -> None:
     """Raise a `Violation` if another process gets other results or another state from the commands
     of these seeds. Nothing is checked if that process could not import the class."""
-    if IS_CHILD in os.environ or any(each.machine.__module__ == "__main__" for each in journals.values()):
+    runs = [
+        (seed, name, each.changes, each.saved)
+        for seed, each in journals.items()
+        if (name := _import_name(each))
+    ]
+    if not runs or IS_CHILD in sys.argv:
         return
-    try:
-        data = pickle.dumps(dict(journals))
-    except (pickle.PicklingError, AttributeError):  # The class is defined in a function.
-        return
-    with TemporaryDirectory() as folder:
-        path = Path(folder, "journals")
-        for hash_seed in HASH_SEEDS if journals else ():
-            path.write_bytes(data)
-            environment = {**os.environ, "PYTHONHASHSEED": hash_seed, IS_CHILD: "1"}
-            command = [sys.executable, "-c", PROGRAM, str(path), *sys.path]
-            child = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
-            if child.returncode:
-                log.warning("cannot repeat the commands in another process: %s", child.stderr[-500:])
-                return
-            if difference := path.read_text(encoding="utf-8"):
-                raise Violation("the machine is deterministic", f"{difference}: {ADVICE}")
+    question = {"path": [*map(str, sys.path)], "runs": packing.packb(runs).hex()}
+    for hash_seed in HASH_SEEDS:
+        try:
+            difference = ask(Interpreter(hash_seed=hash_seed), question, CHILD)
+        except ChildFailed as error:
+            log.warning("cannot repeat the commands in another process: %s", error)
+            return
+        if difference:
+            raise Violation("the machine is deterministic", f"{difference}: {ADVICE}")
 
 
-def repeat_file(name: str) -> None:
-    """Replace the file of journals with the first difference, or with nothing."""
-    journals: dict[int, Journal] = pickle.loads(Path(name).read_bytes())
-    differences = (
-        f"in seed {seed}, {text}" for seed, each in journals.items() if (text := _difference(each))
-    )
-    Path(name).write_text(next(differences, ""), encoding="utf-8")
+def _import_name(journal: Journal) -> str:
+    """Return MODULE:NAME for the machine's class, or "" if another process cannot import it."""
+    module, name = journal.machine.__module__, journal.machine.__qualname__
+    is_there = getattr(sys.modules.get(module), name, None) is journal.machine
+    return f"{module}:{name}" if is_there and module != "__main__" else ""
 
 
-def _difference(journal: Journal) -> str:
-    hosted = HostedMachine(journal.machine, lambda _: None)
-    for call in journal.changes:
-        if (reply := hosted.perform(call.request, call.now_ms)) != call.reply:
-            results = Outcome(call.reply, b"").result, Outcome(reply, b"").result
-            words = call_words(hosted.name, call.request)
-            return f"{words} gave {results[0]!r:.200}, but {results[1]!r:.200} in another process"
-    is_same = is_same_state(journal.saved, hosted.save())
+def answer_stdin() -> None:
+    """Print the first difference as JSON, or an empty text. The child process calls this."""
+    question = json.load(sys.stdin)
+    sys.path[:] = question["path"]
+    sys.argv.append(IS_CHILD)
+    runs = packing.unpackb(bytes.fromhex(question["runs"]), use_list=False)
+    with redirect_stdout(sys.stderr):  # The user's code may print.
+        found = next((f"in seed {seed}, {text}" for seed, *run in runs if (text := _difference(*run))), "")
+    json.dump(found, sys.stdout)
+
+
+def _difference(name: str, changes: Decoded, saved: bytes) -> str:
+    hosted = HostedMachine(resolve_name(name), lambda _: None)
+    for wire, now_ms, expected, _ in changes:
+        if (reply := hosted.perform(wire, now_ms)) != expected:
+            first, second = Outcome(expected, b"").result, Outcome(reply, b"").result
+            return (
+                f"{call_words(hosted.name, wire)} gave {first!r:.200}, but {second!r:.200} in another process"
+            )
+    is_same = is_same_state(saved, hosted.save())
     return "" if is_same else f"the same commands gave {hosted.name} another snapshot in another process"

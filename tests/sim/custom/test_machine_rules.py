@@ -154,3 +154,13 @@ def test_dependence_on_the_process_is_found(line, tmp_path, monkeypatch):
             Simulation(machine, Contend, members=1, faults=[]).check(1)
     finally:
         del sys.modules["own_machine"]
+
+
+@pytest.mark.slow
+def test_correct_machine_passes_in_other_processes(monkeypatch, caplog):
+    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "examples/locks")
+    try:
+        Simulation(importlib.import_module("locks").Locks, Contend, members=1, faults=[]).check(1)
+    finally:
+        del sys.modules["locks"]
+    assert "cannot repeat" not in caplog.text

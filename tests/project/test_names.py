@@ -63,6 +63,8 @@ EXAMPLES = {
     "task_protocol",  # a setting of Celery
     "result_expires",  # a setting of Celery
     "close",  # a parameter of SQLAlchemy
+    "max_length",  # a parameter of msgspec
+    "stat",  # a column of ps
     "files",  # the name of a queue
     "extra",  # a parameter of logging
     "get",  # a parameter of the dashboard's `route`

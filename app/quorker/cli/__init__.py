@@ -16,7 +16,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorker.runtime.exiting import exit_despite_threads
 from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
 
 THREADS_SECONDS: Final = 5.0  # At exit, a member or worker waits this long for the app's threads.
@@ -37,6 +36,8 @@ def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) ->
         code = run(words)
     finally:
         if (is_program or arguments is None) and words and words[0] in _RUNNING_TASKS:
+            from quorker.runtime.exiting import exit_despite_threads  # Other commands start sooner.
+
             exit_despite_threads(partial(_exit_now, code), THREADS_SECONDS, EXIT_SECONDS_MAX)
     return code
 

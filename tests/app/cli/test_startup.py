@@ -16,7 +16,6 @@ NEEDED = {
         "quorker",
         "quorker.runtime",
         "quorker.runtime.former_names",
-        "quorker.runtime.exiting",
         "quorker_core",
         "quorker_core.errors",
     ),

@@ -118,6 +118,7 @@ def test_oracle_rejects_sending_an_entry_of_a_newer_format_level_to_an_older_ver
 
 def test_members_at_different_levels_are_rejected() -> None:
     members, new, old = Levels(), JobStore(level=NEW), JobStore(level=OLD)
+    new.identity = "0123456789abcdef"
     members.on_state(1, new)
     members.on_state(2, new)
     with pytest.raises(Violation, match="replicas are equal"):

@@ -65,6 +65,7 @@ EXAMPLES = {
     "close",  # a parameter of SQLAlchemy
     "max_length",  # a parameter of msgspec
     "stat",  # a column of ps
+    "says",  # a parameter of the rehearsal's operator
     "files",  # the name of a queue
     "extra",  # a parameter of logging
     "get",  # a parameter of the dashboard's `route`

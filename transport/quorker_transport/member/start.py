@@ -444,7 +444,7 @@ class _Prepared:
         any other cluster."""
         identity = self.node.replica.store.identity
         if identity and identity != self.party.cluster_identity:
-            log.info("%s has the cluster identity %s", _own_name(self.config), identity)
+            log.debug("%s has the cluster identity %s", _own_name(self.config), identity)
             self._set_party(replace(self.party, cluster_identity=identity))
             self.links.disconnect_unsupported()
             self.listener.disconnect_unsupported()

@@ -1,5 +1,6 @@
-"""`make test-versions`: the tests with the lowest and the newest versions that `pyproject.toml`
-allows, and on each Python that users may have.
+"""`make test-versions`: the tests with the newest versions that `pyproject.toml` allows on each
+Python that users may have, and with the lowest versions on the oldest of these Pythons. Many of the
+lowest versions cannot be installed on a later one.
 
 Each combination has its own environment in `.venv/versions/`. The last lines say how each one
 ended, and which Python was not found.
@@ -19,9 +20,9 @@ from typing import Final
 ROOT: Final = Path(__file__).parents[1]
 SUPPORTED: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 PYTHONS: Final = os.environ.get("PYTHONS", "").split() or SUPPORTED
-"""Versions or paths of interpreters."""
+"""Versions or paths of interpreters, the oldest first."""
 FOR_TOOLS: Final = ("bench", "docs", "lint", "notebooks", "test")  # extras that no user of quorker needs
-NAME_AND_LOWEST: Final = re.compile(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)(?:; *(.*))?")
+NAME_AND_LOWEST: Final = re.compile(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)(?:,<[\w.]+)?(?:; *(.*))?")
 
 
 def lowest_versions() -> str:
@@ -57,7 +58,8 @@ def prepare(python: str, version: str, *, lowest: bool) -> Path:
     constraints = home / "constraints.txt"
     constraints.write_text(lowest_versions() if lowest else "")
     install = [inside, "-m", "pip", "install", "--quiet", "--upgrade", "--upgrade-strategy", "eager"]
-    subprocess.run([*install, "-c", constraints, "-e", f"{ROOT}[all,test]"], check=True)
+    for_old_starlette = ["httpx"] if lowest else []  # Its test client does not know httpx2.
+    subprocess.run([*install, "-c", constraints, "-e", f"{ROOT}[all,test]", *for_old_starlette], check=True)
     return inside
 
 
@@ -74,7 +76,7 @@ def installed_pythons(results: dict[str, str]) -> Iterator[tuple[str, str]]:
 def main(arguments: list[str]) -> int:
     results: dict[str, str] = {}
     for version, python in installed_pythons(results):
-        for lowest in (True, False):
+        for lowest in (True, False) if version == PYTHONS[0] else (False,):
             name = f"Python {version}, {'lowest' if lowest else 'newest'} versions"
             print(f"--- {name}", flush=True)
             try:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import cyclopts
 import pytest
 
 from quorker.cli import main
@@ -148,7 +149,8 @@ def test_wrong_value_in_the_environment_names_the_variable(
 
 
 def test_address_variable_can_name_several_members(quorker: Quorker, monkeypatch: pytest.MonkeyPatch) -> None:
-    for separator in (",", " ", ", "):
+    # We document commas. cyclopts 5 also splits a variable at spaces.
+    for separator in (",", ", ") if cyclopts.__version__.startswith("4.") else (",", ", ", " "):
         monkeypatch.setenv("QUORKER_ADDRESS", f"127.0.0.1:1{separator}127.0.0.1:2")
         ran = quorker("status", "--timeout", "0.2")
         assert ran.code == EXIT_NO_QUORUM, ran

@@ -7,6 +7,7 @@ import time
 from pathlib import Path
 from types import SimpleNamespace
 
+import celery
 import pytest
 from celery import chain, chord, group
 from celery.contrib.testing import worker as testing
@@ -31,7 +32,8 @@ def test_tasks_chains_groups_and_chords_of_an_unchanged_celery_project_run(app, 
     assert group(add.clone((n, n)) for n in range(5))().get(SECONDS) == [0, 2, 4, 6, 8]
     assert chord([add.clone((n, n)) for n in range(5)])(total).get(SECONDS) == 20
     one, two, three, four, five = (add.clone((0, number)).set(immutable=True) for number in range(1, 6))
-    assert chain(group(one, chain(two, group(three, four))), five)().get(SECONDS) == 5
+    if celery.VERSION >= (5, 7):  # Before, the inner group overwrites the size of the chord.
+        assert chain(group(one, chain(two, group(three, four))), five)().get(SECONDS) == 5
     assert chord([app.signature("shop_tasks.bring_along", (n,)) for n in (10, 20)])(total).get(SECONDS) == 62
     failed = chord([add.clone((1, 1)), add.clone((1, None))])(total).get(SECONDS, propagate=False)
     assert isinstance(failed, ChordError)

@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import re
 import runpy
+import signal
 import subprocess
 import sys
 from contextlib import AsyncExitStack, ExitStack, suppress
@@ -18,7 +19,8 @@ import trio.testing
 from quorker.cli import main
 from quorker.machines import MachineError, Rejected, StateMachine, connect, open_member
 from quorker.members.loopback_addresses import free_addresses
-from quorker_core.errors import ConfigurationError, IdentityMismatch, InvalidInput, NotApplied
+from quorker.values.failure import sole_member
+from quorker_core.errors import EXIT_USAGE, ConfigurationError, IdentityMismatch, InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.waiting import wait_until
@@ -160,6 +162,90 @@ async def test_failures_of_apply_reach_the_caller_and_stop_no_member(tmp_path, c
         assert await member.read("half") == "done"
 
 
+class Unprintable(BaseException):
+    def __str__(self):
+        raise KeyboardInterrupt
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        KeyboardInterrupt(),
+        GeneratorExit(),
+        asyncio.CancelledError(),
+        BaseExceptionGroup("", [KeyboardInterrupt()]),
+        Unprintable(),
+    ],
+    ids=lambda error: type(error).__name__,
+)
+@pytest.mark.trio
+async def test_no_base_exception_of_the_code_stops_a_member(tmp_path, caplog, error):
+    class Raises(KeyValue):
+        def fail(self, *_):
+            raise error
+
+        apply = read = on_timer = fail
+
+        def next_timer_ms(self):
+            return 0
+
+        def snapshot(self):
+            return self.fail() if self.now_ms else {}
+
+    failed = f"failed with {type(error).__name__}"
+    async with open_member(Raises, tmp_path, **OFTEN) as member:
+        for call in (member.submit, member.read) * 6:
+            with pytest.raises(MachineError, match=failed):
+                await call(None)
+        for method in ("on_timer", "snapshot"):
+            await wait_until(
+                lambda method=method: f"{method} {failed}" in caplog.text, f"{method} has failed"
+            )
+        assert (await member.status()).leader == 1
+
+
+def exit_once(number, _frame):
+    signal.signal(number, signal.SIG_IGN)
+    sys.exit(1)
+
+
+@pytest.mark.parametrize(
+    ("number", "handler"),
+    [
+        (signal.SIGINT, signal.default_int_handler),  # trio replaces this handler with its own
+        (signal.SIGUSR1, signal.default_int_handler),
+        (signal.SIGUSR1, exit_once),
+        (signal.SIGUSR1, lambda *_: sys.exit(1)),
+    ],
+)
+def test_signal_inside_apply_never_becomes_a_reply_or_a_state(tmp_path, caplog, number, handler):
+    class Interrupted(KeyValue):
+        def apply(self, command):
+            self.values["halves"] = 1
+            # Ctrl-C is delayed, so not even code that catches it can differ on one member.
+            with suppress(*[KeyboardInterrupt] * (number == signal.SIGINT)):
+                if signals:
+                    signal.raise_signal(signals.pop())
+                self.values["halves"] = 2
+            return self.values["halves"]
+
+    async def serve():
+        async with open_member(Interrupted, tmp_path, **SMALL) as member:
+            await member.submit(None)
+            await trio.sleep_forever()
+
+    signals, before = [number], signal.signal(number, handler)
+    try:
+        with pytest.raises((KeyboardInterrupt, BaseExceptionGroup)) as raised:
+            trio.run(serve)
+    finally:
+        signal.signal(number, before)
+    assert isinstance(sole_member(raised.value), KeyboardInterrupt | SystemExit)
+    assert "failed with" not in caplog.text
+    with open_member(Interrupted, tmp_path, **SMALL) as member:
+        assert member.read("halves") == 2
+
+
 @pytest.mark.trio
 async def test_state_that_cannot_be_saved_as_a_snapshot_is_recovered_from_the_log(tmp_path, caplog):
     async with open_member(Careless, tmp_path, **OFTEN) as member:
@@ -279,6 +365,29 @@ def test_backup_of_a_stopped_member_restores_the_state(tmp_path, settings):
         with open_member(KeyValue, new, **SMALL) as member:
             assert member.submit(["append", "list", length - 1]) == length
             assert member.read("list") == [*range(length)]
+
+
+@pytest.mark.slow
+def test_one_restore_gives_its_state_to_members_that_start_empty(tmp_path):
+    members = dict(enumerate(free_addresses(3), 1))
+    with open_member(KeyValue, tmp_path / "old", **SMALL) as member:
+        member.submit(["append", "list", 0])
+    restore = ["restore", f"{tmp_path}/old", f"{tmp_path}/2", "--id", "2", "--others-join"]
+    assert main(restore) == EXIT_USAGE
+    assert main([*restore, "--members", ",".join(f"{node}={at}" for node, at in members.items())]) == 0
+
+    def start(node):
+        where = {"listen": members[node], "join": [] if node == 2 else [members[2]]}
+        return open_member(KeyValue, tmp_path / f"{node}", node_id=node, **where, **SMALL)
+
+    with start(1) as first, start(3) as third:
+        with pytest.raises(NotApplied):  # The empty members are a majority, but begin no cluster.
+            first.submit(["append", "list", "early"], timeout=0.2)
+        with start(2):
+            assert first.submit(["append", "list", 1]) == 2
+            assert third.submit(["append", "list", 2]) == 3
+    with start(1) as first, start(3):
+        assert first.read("list") == [0, 1, 2]
 
 
 class Negates(KeyValue):

@@ -28,6 +28,7 @@ from quorker_core.history.ranges import union
 from quorker_core.jobs.commands.bounds import DURATION_MAX
 from quorker_core.jobs.queries.monitoring import state_counts, statistics
 from quorker_core.member.backup import PIECE_BYTES, Backup, BackupEncoder
+from quorker_core.member.changes import record_voters
 from quorker_core.member.machine_store import SavedMachineStore
 from quorker_core.member.restore import clock_position, first_position, pause_all, placeholder_for
 from quorker_transport.clock import wall_ms
@@ -247,6 +248,10 @@ def restore(
     history: Annotated[
         Path | None, option("The file that `quorker backup --history` wrote with FILE.")
     ] = None,
+    others_join: Annotated[
+        bool,
+        option("Restore only this member. The others start on empty directories with --join.", negative=""),
+    ] = False,
 ) -> None:
     """Make the data directory of a new cluster's member from FILE, or from standard input with -.
 
@@ -254,16 +259,20 @@ def restore(
 
     Run it for each member with the same FILE and options, then start them with `quorker node`.
     The member with the lowest id must be started: the others get the jobs from it. Its clock must
-    be right, because it keeps the new job ids and fencing tokens above all earlier ones.
+    be right, because it keeps the new job ids and fencing tokens above all earlier ones. With
+    --others-join, run it only once: that member has the jobs, whatever its id.
     """
     addresses = read_members(members)
     for node, address in addresses.items():
         parse_endpoint(address, what=f"address of node {node}")
     if addresses and id not in addresses:
         raise InvalidInput(f"--members does not name member {id}, which will use {data}")
+    if others_join and len(addresses) < 2:
+        raise InvalidInput("--others-join needs --members with this member and the others")
+    founder = id if others_join else min(addresses, default=id)
     with open_input(file) as (source, _):
-        origin, now_wt, founder = source.origin, wall_ms(), min(addresses, default=id)
-        # Only the member with the lowest id needs the position at which the new Raft log starts.
+        origin, now_wt = source.origin, wall_ms()
+        # Only the founder needs the position at which the new Raft log starts.
         # The position is computed for every member, because computing it also validates --epoch.
         first = first_position(source.store, origin.made_wt, now_wt, epoch)
         if id == founder:
@@ -271,6 +280,8 @@ def restore(
             if paused:
                 pause_all(source.store)
             source.begin_anew(first)
+            if others_join:
+                record_voters(source.store, addresses)
             fill = partial(_fill_history, source) if source.store.history.last or history else None
             write_directory(data, origin.cluster, id, addresses, source.store, fill)
         else:
@@ -285,6 +296,8 @@ def restore(
             print_note(f"the cluster starts paused only if member {founder} is restored with --paused too")
         return
     print(f"member {id} of cluster {origin.cluster}, epoch {first.epoch}: start it with --data {data}")
+    if others_join:
+        print(f"start the other members on empty directories with --join {addresses[id]}, without --members")
     if paused:
         print_note("queues and schedules are paused until you run `quorker restore resume`")
     if first != clock_position(now_wt):
@@ -319,6 +332,8 @@ restore_program.command(resume_program)
 @resume_program.default
 async def resume(*, client: ClientOptions = ClientOptions()) -> None:
     """Resume the queues and schedules that `restore --paused` has paused. Other pauses stay."""
-    queues, schedules = await resources.write(client, resume_restored(client.actor))
+    async with client.connect(writes=True) as connection:
+        await resources.note_machine(connection)
+        queues, schedules = await run(connection, resume_restored(client.actor))
     text = f"resumed {count_text(len(queues), 'queue')} and {count_text(len(schedules), 'schedule')}"
     print_result(client.output, {"queues": queues, "schedules": schedules}, text)

@@ -11,7 +11,7 @@ from quorker.admin.text import count_text, duration_text, instant_text
 from quorker.cli.jobs import JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, command_group
 from quorker.cli.output import print_fields, print_json, print_line, print_result
-from quorker.cli.resources import Resource, is_confirmed, print_page, read, write
+from quorker.cli.resources import Resource, is_confirmed, note_machine, print_page, read, write
 from quorker.cli.values import StateOption, option
 from quorker.values.checks import checked_option, checked_states
 from quorker_core.jobs.commands import bounds
@@ -106,6 +106,7 @@ async def jobs(
 async def cancel(batch: str, *, client: ChangeOptions = ChangeOptions()) -> None:
     """Delete the jobs of a batch that have not finished. Running jobs are stopped."""
     async with client.connect() as connection:
+        await note_machine(connection)
         found = await run(connection, reads.batch(batch))
         is_listed = client.dry_run or not client.yes
         rows = (await run(connection, reads.jobs_of_batch(batch, UNFINISHED))).items if is_listed else ()

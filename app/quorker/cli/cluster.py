@@ -23,9 +23,9 @@ from quorker.cli.resources import (
     add_list_command,
     add_pause_commands,
     is_confirmed,
+    note_machine,
     print_page,
     read,
-    write,
     write_and_show,
 )
 from quorker.cli.values import DurationOption, StateOption, check_range, option
@@ -88,6 +88,8 @@ async def purge(
     rows, count = list[JobSummaryRow](), 0
     if client.dry_run or not client.yes:
         async with client.connect() as connection:
+            if client.dry_run:
+                await note_machine(connection)
             stored_wt = (await run(connection, reads.clock("linearizable"))).wt
             search = search.unchanged_since(stored_wt)  # Keep jobs that arrive while the user decides.
             shown = PREVIEW_ROWS if client.output == "table" else EVERYTHING
@@ -95,9 +97,10 @@ async def purge(
             count = (await run(connection, count_jobs(search, is_over=lambda: False))).total
     if not is_confirmed(client, JOBS, "delete", rows, f" of queue {queue}", count):
         return
-    deleted = await write(
-        client, change_matches(client.actor, DELETE, search, ProgressNotes("jobs deleted", count))
-    )
+    async with client.connect(writes=True) as connection:
+        await note_machine(connection)
+        progress = ProgressNotes("jobs deleted", count)
+        deleted = await run(connection, change_matches(client.actor, DELETE, search, progress))
     text = f"{queue}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"name": queue, "deleted": deleted}, text)
 
@@ -310,4 +313,5 @@ async def list_audit(
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """List who changed jobs, queues, workers and members, the newest change first."""
-    await print_page(client, partial(audit.entries, routine=not operators_only), AUDIT_COLUMNS, page)
+    entries = partial(audit.entries, routine=not operators_only)
+    await print_page(client, entries, AUDIT_COLUMNS, page, is_about_jobs=False)

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Final, TypeAlias
 
 import trio
 
 from quorker.cli.options import ClientOptions, client_program
+from quorker.cli.resources import note_machine
 from quorker.cli.serving import keep_connecting, until_stopped
 from quorker.cli.values import option
 from quorker.client.gateway import OpensClients
 from quorker.dashboard import needing_extra
+from quorker_core.errors import OperationError
+from quorker_transport.client.client import Client
 from quorker_transport.connection import Connection
 from quorker_transport.network.endpoint import parse_endpoint
 
@@ -42,12 +46,17 @@ async def dashboard(
     def announce(address: str) -> None:
         print(f"the dashboard is at {address} (Ctrl-C stops)", flush=True)
 
+    async def connect(connection: Client) -> None:
+        await keep_connecting(connection, client.cluster)
+        with suppress(OperationError):
+            await note_machine(connection)
+
     async with (
         client.connect(writes=True, wait=False) as connection,
         until_stopped("the dashboard", at_eof=False) as stop,
         trio.open_nursery() as nursery,
     ):
-        nursery.start_soon(keep_connecting, connection, client.cluster)
+        nursery.start_soon(connect, connection)
         await serve(client, connection, stop, announce)
         nursery.cancel_scope.cancel()
 

@@ -17,6 +17,7 @@ from quorker.admin.reads import run
 from quorker.application import App, load_app
 from quorker.cli.options import ClientOptions, shared
 from quorker.cli.output import print_result
+from quorker.cli.resources import note_machine
 from quorker.cli.values import option
 from quorker.durable.checking import SavedJob, check_job, pack_jobs, read_unfinished, unpack_jobs
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
@@ -87,6 +88,7 @@ def _tally(name: str, pairs: Sequence[tuple[str, str | int]]) -> list[dict[str, 
 
 async def _read(app: App, client: ClientOptions) -> list[SavedJob]:
     async with client.connect() as connection:
+        await note_machine(connection)
         return await run(connection, read_unfinished(app))
 
 

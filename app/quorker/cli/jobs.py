@@ -23,7 +23,15 @@ from quorker.cli.enqueueing import enqueue
 from quorker.cli.job_check import check
 from quorker.cli.options import ChangeOptions, ClientOptions, command_group
 from quorker.cli.output import Format, print_fields, print_json, print_line, print_note, print_result
-from quorker.cli.resources import Resource, change_and_report, is_confirmed, note_staleness, read, show_each
+from quorker.cli.resources import (
+    Resource,
+    change_and_report,
+    is_confirmed,
+    note_machine,
+    note_staleness,
+    read,
+    show_each,
+)
 from quorker.cli.steps import list_steps, requeue_from, signal
 from quorker.cli.values import DurationOption, StateOption, check_range, option
 from quorker_core.errors import InvalidInput, QuorkerError
@@ -310,6 +318,7 @@ async def _change(
 
 async def _show_named(verb: JobVerb, names: Sequence[str], states: States, client: ChangeOptions) -> None:
     async with client.connect() as connection:
+        await note_machine(connection)
         found = {name: await run(connection, reads.find_job(name)) for name in names}
     rows = [row for row in found.values() if row is not None]
     is_confirmed(client, JOBS, verb.name, [row for row in rows if not states or row.state in states])

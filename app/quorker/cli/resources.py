@@ -38,7 +38,7 @@ from quorker.records import Page
 from quorker.values.checks import reason_and_author
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.member.state_machine import CLUSTER_MARK
-from quorker_transport.connection import Connection
+from quorker_transport.connection import Connection, Status
 
 T = TypeVar("T")
 T_contra = TypeVar("T_contra", contravariant=True)
@@ -83,26 +83,38 @@ async def read_back(done: str, read: Callable[[], Awaitable[T]], seconds: float 
 # Commands that read -----------------------------------------------------------------------------
 
 
-async def read(client: ClientOptions, operation: Operation[T]) -> T:
+async def read(client: ClientOptions, operation: Operation[T], *, is_about_jobs: bool = True) -> T:
     """Connect and run a read. A note on stderr says if the answer may be out of date."""
     async with client.connect() as connection:
-        await note_staleness(connection)
+        await note_staleness(connection, is_about_jobs=is_about_jobs)
         return await run(connection, operation)
 
 
-async def note_staleness(connection: Connection) -> None:
+async def note_staleness(connection: Connection, *, is_about_jobs: bool = True) -> Status:
+    status = await (note_machine(connection) if is_about_jobs else connection.status())
+    if why := reads.staleness(status):
+        print_note(f"{why}: `quorker status` shows more")
+    return status
+
+
+async def note_machine(connection: Connection) -> Status:
+    """Say on stderr if the cluster has no jobs because it runs a state machine."""
     status = await connection.status()
     if CLUSTER_MARK in status.cluster_id:
         print_note(f"{status.cluster_id} runs a state machine: commands about jobs are for job stores")
-    if why := reads.staleness(status):
-        print_note(f"{why}: `quorker status` shows more")
+    return status
 
 
 async def print_page(
-    client: ClientOptions, read_page: Read[T], columns: Columns[T], page: PageOptions
+    client: ClientOptions,
+    read_page: Read[T],
+    columns: Columns[T],
+    page: PageOptions,
+    *,
+    is_about_jobs: bool = True,
 ) -> None:
     """Print one page of a list, and say on stderr how to get the next one."""
-    found = await read(client, read_page(page.rows(client.output), page.after))
+    found = await read(client, read_page(page.rows(client.output), page.after), is_about_jobs=is_about_jobs)
     print_rows(client.output, found.items, columns)
     if found.after:
         print_note(f"there may be more: continue with --after {found.after}")

@@ -16,9 +16,10 @@ from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import Format, print_note, print_result
 from quorker.cli.resources import note_staleness
 from quorker.cli.values import AS_DURATION, check_range, option
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.queries.rows import JobSummaryRow
 from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_transport.connection import Connection
 
 INTERVAL_MIN: Final = 1.0
@@ -57,7 +58,8 @@ async def tail(
         return left > 0
 
     async with client.connect() as connection:
-        await note_staleness(connection)
+        if CLUSTER_MARK in (await note_staleness(connection)).cluster_id:
+            raise QuorkerError("there are no jobs to follow: check the address")
         await follow(connection, which, interval, show)
 
 

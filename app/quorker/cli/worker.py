@@ -41,8 +41,9 @@ from quorker.connection_context import OpenConnection, open_client_connection
 from quorker.options import ProcessLimits, read_worker_settings
 from quorker.runtime.environment import tls_paths
 from quorker.values.checks import read_lease
-from quorker_core.errors import InvalidInput, OperationError
+from quorker_core.errors import IdentityMismatch, InvalidInput, OperationError
 from quorker_core.jobs.queries.rows import SessionRow
+from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_transport.client.client import Client
 from quorker_transport.connection import Connection
 
@@ -136,6 +137,8 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
     _collect_less_often(plan.slots)
     addresses = ",".join(options.address).split(",")
     cluster = options.cluster or app.name
+    if CLUSTER_MARK in cluster:
+        raise InvalidInput(f"{cluster} runs a state machine, and workers are for job stores")
     opening = open_client_connection(
         app,
         addresses,
@@ -167,7 +170,14 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
 
 
 async def _print_when_connected(client: Client, cluster: str, ready: str) -> None:
-    await serving.keep_connecting(client, cluster)
+    try:
+        await serving.keep_connecting(client, cluster)
+    except IdentityMismatch as error:
+        if CLUSTER_MARK in str(error):
+            raise IdentityMismatch(
+                f"{error}. That is a state machine, and workers are for job stores"
+            ) from error
+        raise
     print(ready, flush=True)
 
 

@@ -120,6 +120,13 @@ def table_in(store: JobStore) -> MemberTable:
     return MemberTable(places, frozenset(removed))
 
 
+def record_voters(store: JobStore, addresses: Mapping[NodeId, str]) -> None:
+    """Write the member table into the first state of a restored cluster. Members that start without
+    a list of members learn each other's addresses only from there."""
+    rows = {str(node): f"{_VOTER} {address}" for node, address in sorted(addresses.items())}
+    store.collections.hashes.merge(ADDRESSES_KEY, rows)
+
+
 def refuses_rows(store: JobStore) -> bool:
     """Return whether the store would refuse to write to the member table now."""
     return not store.at_level.accepts_member_rows and check_reserve(store) is not None

@@ -88,15 +88,25 @@ def _rows(version: int, saved: bytes | MachineError, unapplied: Iterable[Row] = 
     yield from unapplied
 
 
+def _is_ctrl_c(error: BaseException) -> bool:
+    return isinstance(error, KeyboardInterrupt)
+
+
 class HostedMachine(SavedMachine):
     """Calls one instance of a state machine with packed values. `on_error` gets each failure of the
     machine's code, with the original exception as its cause. `save_error` says why the last `save`
-    failed, or is "".
+    failed, or is "". An exception for which `is_from_signal` is true is raised again, because the
+    other members do not get it.
 
     Until the log names a version, the oldest of the `classes` runs.
     """
 
-    def __init__(self, machine: type[StateMachine], on_error: Callable[[MachineError], None]) -> None:
+    def __init__(
+        self,
+        machine: type[StateMachine],
+        on_error: Callable[[MachineError], None],
+        is_from_signal: Callable[[BaseException], bool] = _is_ctrl_c,
+    ) -> None:
         super().__init__()
         self.classes = versions_of(machine)
         self.machine = self.classes[min(self.classes)]()
@@ -104,6 +114,7 @@ class HostedMachine(SavedMachine):
         self.name = name_of(machine)
         self.save_error = ""
         self._on_error = on_error
+        self._is_from_signal = is_from_signal
 
     def perform(self, wire: Decoded, now_ms: int) -> Reply:
         self.machine.now_ms = now_ms
@@ -118,9 +129,10 @@ class HostedMachine(SavedMachine):
     def read(self, query: bytes, now_ms: int) -> Reply:
         """Answer a query as of the log time `now_ms`, which does not become part of the state."""
         before, self.machine.now_ms = vars(self.machine).get("now_ms", 0), now_ms
-        reply = self._call("read", lambda: self.machine.read(unpack_value(query)), None)
-        self.machine.now_ms = before
-        return reply
+        try:
+            return self._call("read", lambda: self.machine.read(unpack_value(query)), None)
+        finally:
+            self.machine.now_ms = before
 
     def next_timer_ms(self) -> int | None:
         """Return the log time of the machine's timer, or None if it has none or fails."""
@@ -169,7 +181,7 @@ class HostedMachine(SavedMachine):
         except MachineError as error:
             if isinstance(cause := error.__cause__, Rejected):
                 reason, detail = getattr(cause, "reason", ""), getattr(cause, "detail", "")
-                return rejected(REFUSED + _text(reason), _text(detail))
+                return rejected(REFUSED + self._text(reason), self._text(detail))
             return self._failed(method, error)
 
     def _failed(self, method: str, error: MachineError) -> Reply:
@@ -182,11 +194,20 @@ class HostedMachine(SavedMachine):
         """Turn what the user's code raises into a `MachineError`. Ctrl-C still ends the process."""
         try:
             return call()
-        except KeyboardInterrupt:
-            raise
         except BaseException as error:
-            why = f"{type(error).__name__}: {_text(error)}"
+            if self._is_from_signal(error):
+                raise
+            why = f"{type(error).__name__}: {self._text(error)}"
             raise MachineError(f"{self.name}.{method} failed with {why}") from error
+
+    def _text(self, value: object) -> str:
+        """Return the value as text that is short enough for a reply and can be encoded as UTF-8."""
+        try:
+            return str(value)[:TEXT_CHARS_MAX].encode(errors="replace").decode()
+        except BaseException as error:  # `__str__` is the user's code too
+            if self._is_from_signal(error):
+                raise
+            return type(value).__name__
 
     # ------------------------------------------------------------------ snapshots
 
@@ -242,11 +263,3 @@ def at_fixed_depth(call: Callable[[], Reply]) -> Reply:
 
 def _deeper(frames: int, call: Callable[[], Reply]) -> Reply:
     return _deeper(frames - 1, call) if frames > 0 else call()
-
-
-def _text(value: object) -> str:
-    """Return the value as text that is short enough for a reply and can be encoded as UTF-8."""
-    try:
-        return str(value)[:TEXT_CHARS_MAX].encode(errors="replace").decode()
-    except (Exception, SystemExit):  # noqa: BLE001  # `__str__` is the user's code too
-        return type(value).__name__

@@ -101,6 +101,7 @@ class Replica:
     level: int = FIRST_LEVEL
     job_counts: JobCounts = field(default_factory=JobCounts)
     replay_check: ReplayCheck = field(default_factory=ReplayCheck)
+    is_inside_entry: bool = False  # stays true if an exception has left an entry half applied
     leader_changes: int = 0  # how many changes of the leader this member has seen
     _led_term: int = 0  # the last term in which this member was the leader
     _effects: list[ReplicaEffect] = field(default_factory=list[ReplicaEffect])
@@ -550,7 +551,9 @@ class Replica:
 
     def _apply_batch(self, entry: Entry, batch: bytes) -> None:
         index = entry.index
+        self.is_inside_entry = True
         outcome = self.store.apply(index, batch)
+        self.is_inside_entry = False
         if entry.term == self._led_term:
             self.job_counts.on_applied(self.store)
         self._agreement.remember(index, self.store.chain)

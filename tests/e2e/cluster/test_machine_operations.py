@@ -55,11 +55,12 @@ class Service:
         shutil.copy(EXAMPLE, folder)
         (folder / "fix.py").write_text(FIX)
 
-    def start(self, target, data, *numbers):
+    def start(self, target, data, *numbers, join=None):
         for number in numbers:
             command = [sys.executable, "-m", "quorker", "node", target, "--id", str(number)]
             command += ["--data", f"{data}{number}", "--listen", self.addresses[number - 1]]
-            command += ["--members", self.members, *(["--http", self.http] if number == 1 else [])]
+            command += ["--join", join] if join else ["--members", self.members]
+            command += ["--http", self.http] if number == 1 else []
             with (self.folder / f"log{number}").open("w") as log:
                 process = subprocess.Popen(command, env=os.environ, stdout=log, stderr=log)
             self.processes[number] = self.stack.enter_context(process)
@@ -101,12 +102,13 @@ class Service:
         assert [holder["token"] for holder in holders] == [*tokens.values()]
         assert len({*tokens.values()}) == len(tokens)
 
-    async def restore(self, file, data, *numbers):
-        self.members = ",".join(self.members.split(",")[: len(numbers)])
-        for number in numbers:
-            await quorker("restore", file, f"{data}{number}", "--id", str(number), "--members", self.members)
-        self.start("fix:Alone", data, *numbers)
-        await self.wait_up(*numbers)
+    async def restore(self, file, data, chosen, *others):
+        self.members = ",".join(f"{number}={self.addresses[number - 1]}" for number in (chosen, *others))
+        options = ["--id", str(chosen), "--members", self.members, *(["--others-join"] if others else [])]
+        await quorker("restore", file, f"{data}{chosen}", *options)
+        self.start("fix:Alone", data, chosen)
+        self.start("fix:Alone", data, *others, join=self.addresses[chosen - 1])
+        await self.wait_up(chosen, *others)
 
 
 async def until(condition):
@@ -148,7 +150,7 @@ async def operate(service, capsys):
     advice = service.log(chosen).splitlines()[-1]
     assert "uuid4()" in advice
     ((_, _, file, _),) = commands_in(advice)
-    await service.restore(file, "b", 1, 2, 3)
+    await service.restore(file, "b", chosen, *{1, 2, 3} - {chosen})
 
     async with service.load() as locks:
         await service.check_tokens(locks)

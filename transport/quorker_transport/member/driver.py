@@ -201,7 +201,7 @@ class Driver:
         self._woken = self._is_reading = False
         self._parked: trio.lowlevel.Task | None = None  # the task of `run`, while it sleeps
         self._context: Context | None = None  # the context variables of `run`, while it runs
-        self._failure: Exception | None = None  # an error that `pump` raised in another task
+        self._failure: BaseException | None = None  # an error that `pump` raised in another task
         self._perform = self._performers()
 
     def _performers(self) -> dict[type, Callable[[Any], object]]:
@@ -308,7 +308,7 @@ class Driver:
         try:
             if self.pump(may_defer=has_entries and can_wait and not self.waiting):
                 self._announce_commit()
-        except Exception as error:  # noqa: BLE001  # raised again by `run`
+        except BaseException as error:  # noqa: BLE001  # raised again by `run`
             self._failure, self._context = error, None
             self.wake()
 
@@ -408,6 +408,7 @@ class Driver:
 
     # ------------------------------------------------------------------ the pump
 
+    @trio.lowlevel.enable_ki_protection  # Ctrl-C must not end a user's `apply` on one member.
     def pump(self, *, may_defer: bool = False) -> bool:
         """Perform effects until there are none, or until other tasks should run. With `may_defer`,
         stop after a write, and apply the committed entries later.

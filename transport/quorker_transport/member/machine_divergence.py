@@ -35,7 +35,8 @@ def save_and_explain(verdict: Diverged, replica: Replica, config: NodeConfig) ->
         problem, path = f"{problem}. Its state could not be saved ({error})", config.data_dir
     return (
         f"{problem}. Keep the directories of all members, and fix the code. To continue with this member's "
-        f"state, run `quorker restore {shlex.quote(str(path))} NEW_DIRECTORY`"
+        f"state, run `quorker restore {shlex.quote(str(path))} NEW_DIRECTORY` here, with --id, --members and "
+        "--others-join"
     )
 
 

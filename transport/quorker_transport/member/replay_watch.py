@@ -67,5 +67,6 @@ class ReplayWatch:
             )
             check.doubtful_refusals = 0
         # Keep the stored digest until the replay has reached its index and been compared with it.
-        if store.applied_index >= check.index:
+        # A half applied entry has no digest.
+        if store.applied_index >= check.index and not self._replica.is_inside_entry:
             self._disk.applied = store.applied_index, store.chain

@@ -57,6 +57,7 @@ from quorker_transport.member.identity import (
 )
 from quorker_transport.member.joining import Joining
 from quorker_transport.member.machine_divergence import save_and_explain
+from quorker_transport.member.machine_signals import is_from_signal
 from quorker_transport.member.membership import Membership
 from quorker_transport.member.node import Node
 from quorker_transport.member.request_handler import RequestHandler
@@ -234,9 +235,9 @@ def _store_type(config: NodeConfig) -> type[JobStore]:
     def log_error(error: MachineError) -> None:
         log.error("node %s: %s", config.node_id, error, exc_info=error.__cause__)
 
-    return (
-        JobStore if config.machine is None else store_type(partial(HostedMachine, config.machine, log_error))
-    )
+    if config.machine is None:
+        return JobStore
+    return store_type(partial(HostedMachine, config.machine, log_error, is_from_signal))
 
 
 def _check_members(config: NodeConfig, durable: DurableState, store: JobStore) -> None:
@@ -491,6 +492,10 @@ async def _run_parts(
                 task_status.started()
     except Exception as error:  # noqa: BLE001  # `_running` raises it again
         prepared.fail(_sole(error))
+    except BaseException:
+        if prepared.has_started:  # A signal may have left an entry half applied, so save no snapshot.
+            prepared.node.faulted = "interrupted"
+        raise
     finally:
         block.cancel()
         prepared.node.own.end("the member has stopped")

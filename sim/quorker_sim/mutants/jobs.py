@@ -481,7 +481,7 @@ BATCHES: Final = (
         known="celery 5612, 1881, 2324, 1662: chords that fire early or never"),
     bug("callbacks-never-come", "A batch whose last member fails leaves its callbacks waiting.",
         after(members, "settle_batch", _forget_failed),
-        oracles=("callbacks come [J20]", *MODEL, "store invariant"), case=cases.in_batches),
+        oracles=("callbacks come [J20]", *MODEL, "store invariant", "liveness"), case=cases.in_batches),
     bug("callbacks-come-again", "A batch that ends again after a retry starts its callbacks again.",
         after(joined, "recount", _release_again),
         oracles=(LAST, *MODEL), budget=60, case=cases.in_batches),

@@ -379,7 +379,7 @@ class Replica:
         """Take as many waiting commands as fit into one entry. If a group has too much work, its
         other commands stay first in the queue."""
         groups, size, room = self._groups, 0, self.config.entry_work_max
-        if self._groups_bytes <= entry_work.FEW_COMMANDS_BYTES and len(groups) == 1:
+        if self._groups_bytes <= entry_work.FEW_COMMANDS_BYTES and groups[0] is groups[-1]:
             self._groups_bytes = 0
             return [groups.pop()]
         batch: list[PendingGroup] = []

@@ -89,7 +89,7 @@ def test_large_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_h
         assert request(QueryRequest("history_status", {}))["last"] >= 2
         sweep(app)
         with monkeypatch.context() as patch:
-            patch.setattr(HistoryService, "gaps", ((1, 2),))
+            patch.setattr(HistoryService, "_first_gaps", lambda *_, **__: ((1, 2),))
             with pytest.raises(NotApplied, match="has gaps"):
                 sweep(app)
     assert len(files(folder)) == 4

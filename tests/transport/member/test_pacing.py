@@ -20,11 +20,11 @@ async def test_queries_that_arrive_together_take_little_more_than_a_slice_of_eac
     trio.lowlevel.add_instrument(turns)
 
     async def query():
-        await queries.wait()
+        await queries.wait({})
         now_ms[0] += 5
         spent_ms[turns.count] = spent_ms.get(turns.count, 0) + 5
 
-    await queries.wait()
+    await queries.wait({})
     async with trio.open_nursery() as nursery:
         for _ in range(200):
             nursery.start_soon(query)

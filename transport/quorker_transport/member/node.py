@@ -112,7 +112,7 @@ class Node:
         self._status_log = StatusLog(config.node_id)
         self._has_failed_check = False
         self._queue_rotation = QueueRotation()
-        self._query_turns = QueryTurns()
+        self.query_turns = QueryTurns()
         self._contradicted_ms = 0
 
     def wake(self) -> None:
@@ -154,12 +154,11 @@ class Node:
             await self.wait_linearizable()
         elif self.driver.follows:
             await self.driver.catch_up()
+        await self.query_turns.wait(args)
         return await self.query_with_history(name, args)
 
     async def query_with_history(self, name: str, args: dict[str, Decoded]) -> QueryResult:
         """Answer a query from this member's memory and, if necessary, from its history on disk."""
-        if "job_id" not in args:  # Reading one job is as cheap as taking a turn.
-            await self._query_turns.wait()
         value = await self.job_history.query(name, args, lambda: self.query_now(name, args))
         if isinstance(value, QueryResult):
             return value

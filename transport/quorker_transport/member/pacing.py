@@ -7,7 +7,7 @@ slow machine.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 from operator import attrgetter
 from typing import Final, Protocol
 
@@ -131,8 +131,9 @@ class QueryTurns:
         self._until_ms = 0
         self._line = trio.Lock()  # One waiter gets the lock in each turn of the loop.
 
-    async def wait(self) -> None:
-        """Return when a query may be answered."""
-        if monotonic_ms() >= self._until_ms:
+    async def wait(self, args: Container[str]) -> None:
+        """Return when a query with these arguments may be answered. Reading one job is as cheap as
+        taking a turn."""
+        if "job_id" not in args and monotonic_ms() >= self._until_ms:
             async with self._line:
                 self._until_ms = monotonic_ms() + SLICE_MS

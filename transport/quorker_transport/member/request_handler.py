@@ -268,9 +268,10 @@ class ConnectedClient:
                 await node.driver.catch_up()
             index = await self._index_to_wait_for(query.min_index)
             await node.driver.wait(Wait(index, is_linearizable=query.linearizable))
-            while self._link.is_behind:
+            await node.query_turns.wait(args := requests.unpack_arguments(query.args))
+            while self._link.is_behind:  # This comes last, so that the answer finds room.
                 await self._link.wait_sent()
-            answer = await node.query_with_history(query.name, requests.unpack_arguments(query.args))
+            answer = await node.query_with_history(query.name, args)
             age_ms = AGE_UNKNOWN if answer.age_ms == UNKNOWN else answer.age_ms
             return Answer(query.request, answer.applied_index, age_ms, pack(answer.value))
         if node.replica.raft.leader == NOBODY:

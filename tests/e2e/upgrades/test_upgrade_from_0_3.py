@@ -15,6 +15,7 @@ import trio
 from quorker import Rejected
 from quorker_core.errors import EXIT_OK
 from quorker_core.jobs.commands.catalogue import ConfigureHistory
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import finish
 from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll, wait_until
@@ -113,8 +114,8 @@ async def test_upgrade_steps_of_the_changelog_lose_no_job_under_load(tmp_path, p
             await poll(partial(archived_jobs, connection), "0.3.0 has a history", PROCESS_PATIENCE_SECONDS)
             for node in cluster.addresses:
                 await cluster.replace(node)
-            await connection.submit(finish(6))
-            await cluster.wait_level(6)
+            await connection.submit(finish(NEWEST))
+            await cluster.wait_level(NEWEST)
             is_over.set()
         for number, job in acknowledged.items():
             assert await job.aresult(PROCESS_PATIENCE_SECONDS) == number

@@ -70,6 +70,7 @@ ORACLES: Final[dict[str, str]] = {
     "honest refusal [C3]": "a refused job never appears",
     "replicas are equal [C5]": "outcomes, stores and snapshots are byte-equal on all members",
     "members agree on their state [C5]": "running members compare digests and find no difference",
+    "one identity": "from level 7 on, all members have the same cluster identity, which never changes",
     "entries make sense": "members write no malformed entry",
     "time goes on [T1]": "log time never goes back",
     "log time is slow enough [T1]": "log time runs at most as fast as the fastest clock",

@@ -27,7 +27,7 @@ log = logging.getLogger("quorker.sim")
 HASH_SEEDS: Final = ("1", "2")  # With two, at least one differs from the seed of this process.
 # A child adds this to its arguments. A module that runs a simulation when it is imported would
 # otherwise start children without end.
-IS_CHILD: Final = "--repeats-commands"
+IS_CHILD: Final = "repeats-commands"
 CHILD: Final = f"from {__name__} import answer_stdin; answer_stdin()"
 ADVICE: Final = "do not use hash(), id(), the process id or the order of a set"
 

@@ -239,6 +239,13 @@ async def say():
 """
 
 
+async def wait_for_prompt(screen, function):
+    shown = b""
+    with trio.fail_after(PATIENCE):
+        while b"(Pdb) " not in shown.partition(f"{function}()".encode())[2]:
+            shown += await screen.receive_some()
+
+
 @pytest.mark.trio
 @pytest.mark.slow
 async def test_breakpoint_prompts_in_the_terminal(tmp_path: Path) -> None:
@@ -253,9 +260,7 @@ async def test_breakpoint_prompts_in_the_terminal(tmp_path: Path) -> None:
         await dev.wait_line("Ctrl-C stops$")
         async with app.connect(*dev.addresses):
             for name, expected in (("say", "ASYNC"), ("say_elsewhere", "SYNC")):
-                job, shown = await app.tasks[name].aenqueue(), b""
-                with trio.fail_after(PATIENCE):
-                    while b"(Pdb) " not in shown.partition(f"{name}()".encode())[2]:
-                        shown += await screen.receive_some()
+                job = await app.tasks[name].aenqueue()
+                await wait_for_prompt(screen, name)
                 await screen.send_all(b"!word = word.upper()\ncontinue\n")
                 assert await job.aresult(timeout=PATIENCE) == expected

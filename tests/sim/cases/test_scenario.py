@@ -323,6 +323,6 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     """Those of other protocols are the assertions of their users. The rules for users' state
     machines are described in docs/state-machines.md, and `runs/test_machines.py` breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())
-    ours -= {ROOT / "sim/quorker_sim/oracles/machines.py"}
+    ours -= {ROOT / "sim/quorker_sim/oracles/machines.py", ROOT / "sim/quorker_sim/custom/other_process.py"}
     raised = {name for path in ours for name in oracles_in(path)}
     assert raised == set(ORACLES)

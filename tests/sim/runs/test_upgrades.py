@@ -116,6 +116,15 @@ def test_oracle_rejects_sending_an_entry_of_a_newer_format_level_to_an_older_ver
         members.on_read(1, OLD, NEW, "an entry")
 
 
+@pytest.mark.parametrize("identity", ["", "fedcba9876543210"])
+def test_members_with_another_identity_or_none_are_rejected(identity: str) -> None:
+    members, first, second = Levels(), JobStore(level=NEW), JobStore(level=NEW)
+    first.identity, second.identity = "0123456789abcdef", identity
+    members.on_state(1, first)
+    with pytest.raises(Violation, match="one identity"):
+        members.on_state(2, second)
+
+
 def test_members_at_different_levels_are_rejected() -> None:
     members, new, old = Levels(), JobStore(level=NEW), JobStore(level=OLD)
     new.identity = "0123456789abcdef"

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import re
 import shutil
 import time
 from collections import Counter, defaultdict
@@ -167,11 +168,16 @@ def _copy(source: Path, target: Path) -> None:
     shutil.copy(source / PAST, target)
 
 
+_TRACEBACK: Final = re.compile(r"Traceback \(most.*(?:\n[ |].*)*")
+_EXPECTED: Final = re.compile(r'raise ValueError\(f"there is no order|/released/\w+/lib/')
+
+
 def _tracebacks(directory: Path) -> dict[str, int]:
-    """Count the tracebacks in each log, apart from those of the task that is meant to fail."""
+    """Count the tracebacks in each log, apart from those of the task that is meant to fail, and
+    those in the code of the earlier release, which cannot be fixed."""
     texts = {path.name: path.read_text(errors="replace") for path in directory.glob("*.log")}
     counts = {
-        name: text.count("Traceback (most") - text.count('raise ValueError(f"there is no order')
+        name: sum(not _EXPECTED.search(each) for each in _TRACEBACK.findall(text))
         for name, text in texts.items()
         if name != "commands.log"
     }

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 # These classes are named by strings, because the playground loads all planted bugs and cannot
 # import `quorker_transport`.
 CLIENT: Final = "quorker_transport.client.client.Client"
+CONNECTED_CLIENT: Final = "quorker_transport.member.request_handler.ConnectedClient"
 ENQUEUES: Final = "quorker_transport.client.coalescing.Enqueues"
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
 SESSION: Final = "quorker_transport.client.session_driver.SessionDriver"
@@ -38,6 +39,10 @@ FORGOTTEN: Final = (
     "liveness",
     *STALE,
 )
+
+
+async def _trust_the_index(client: Argument, seen_index: int) -> int:
+    return seen_index
 
 
 def real(seed: int) -> Case:
@@ -89,7 +94,8 @@ REAL_STACK: Final = (
     bug("real-client-reads-locally", "The client does not ask for a linearizable read.",
         around(CLIENT, "query", _query_locally), oracles=STALE, budget=60, case=real),
     bug("real-client-ignores-a-restore", "After a restore, reads wait for a log index of the former cluster.",
-        instead(CLIENT, "_forget_former_cluster", always(None)), oracles=("liveness",), case=real),
+        instead(CLIENT, "_forget_former_cluster", always(None)), instead(CLIENT, "_on_identity", always(None)),
+        instead(CONNECTED_CLIENT, "_index_to_wait_for", _trust_the_index), oracles=("liveness",), case=real),
     bug("real-worker-outlives-its-lease", "A worker keeps running its jobs when its lease ends.",
         instead(WORKER, "on_cancel", always(None)), oracles=("no overlap [T3]",), budget=60, case=real),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",

@@ -209,7 +209,8 @@ def test_frozen_process_handles_no_messages_until_it_resumes() -> None:
 def test_responses_of_a_slow_node_are_caused_by_deliveries_and_writes() -> None:
     """A slow node is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
-    story, _ = told(suffering(*plan))
+    case = suffering(*plan)
+    story, _ = told(replace(case, sizes=replace(case.sizes, entry_work=0)))
     (fault,) = of_kind(story, EventKind.FAULT)
     (end,) = of_kind(story, EventKind.FAULT_END)
     slow = f"n{fault.details['node']}"

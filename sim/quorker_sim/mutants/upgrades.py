@@ -112,6 +112,14 @@ def _of_voters(upgrade: Upgrade) -> dict[int, int]:
     }
 
 
+def _forget_identity(store: JobStore, *_: object) -> None:
+    store.identity = ""
+
+
+def _forget_offset(store: JobStore, *_: object) -> None:
+    store.token_offset = 0
+
+
 def _close_late(replica: Replica) -> None:
     if replica.store.level > replica.level:
         replica.level = replica.store.level
@@ -138,10 +146,10 @@ UPGRADES: Final = (
         when_restored(lambda store: store.switch_to_level(FIRST_LEVEL)),
         oracles=("replicas are equal [C5]", "store invariant"), case=taken_back, known="scylladb/scylladb 20299"),
     bug("the-raise-draws-no-identity", "A cluster reaches the newest level without an identity.",
-        after(JobStore, "raise_level", lambda store, *_: setattr(store, "identity", "")),
+        after(JobStore, "raise_level", _forget_identity),
         oracles=("one identity",), case=dying_members),
     bug("new-clusters-count-from-one", "A new cluster repeats the job ids of the cluster that it replaces.",
-        after(JobStore, "raise_level", lambda store, *_: setattr(store, "token_offset", 0)),
+        after(JobStore, "raise_level", _forget_offset),
         oracles=("tokens grow [C6]",), case=dying_members),
     bug("dead-members-get-new-jobs", "The leader grants jobs to a member whose connection is gone.",
         instead(Absences, "on_member_gone", always(None)),

@@ -71,10 +71,16 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     source = collection_path.read_bytes()
     is_deselected = {
-        "slow": b"mark.slow" not in source,
+        "slow and not sim_self_test": b"mark.slow" not in source,
+        "sim_self_test": b"mark.sim_self_test" not in source,
         "not slow": b"\npytestmark = pytest.mark.slow\n" in source,
     }
     return is_deselected.get(config.option.markexpr) or None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if item.get_closest_marker("sim_self_test"):
+        item.add_marker(pytest.mark.slow)
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -99,6 +99,9 @@ async def bursts(client: Client, turns: Path) -> Round:
         [c.EnqueueJobs((PLAIN,) * 1000)] * 20 + [c.DeleteJobs(tuple(ids)) for ids in plain[48:68]]
     )
     await burst("enqueues, deletes and searches", mixed + [search] * 100)
+    await burst(
+        "enqueues with options, and searches", submits(map(keyed_jobs, range(20, 40))) + [search] * 100
+    )
     return found
 
 

@@ -3,7 +3,7 @@
 import pytest
 import trio
 
-from quorker_transport.member.pacing import SLICE_MS, QueryTurns
+from quorker_transport.member.pacing import QUERY_SLICE_MS, QueryTurns
 
 
 class Turns(trio.abc.Instrument):
@@ -21,12 +21,12 @@ async def test_queries_that_arrive_together_take_little_more_than_a_slice_of_eac
 
     async def query():
         await queries.wait({})
-        now_ms[0] += 5
-        spent_ms[turns.count] = spent_ms.get(turns.count, 0) + 5
+        now_ms[0] += 1
+        spent_ms[turns.count] = spent_ms.get(turns.count, 0) + 1
 
     await queries.wait({})
     async with trio.open_nursery() as nursery:
         for _ in range(200):
             nursery.start_soon(query)
-    assert sum(spent_ms.values()) == 1000
-    assert max(spent_ms.values()) == SLICE_MS
+    assert sum(spent_ms.values()) == 200
+    assert max(spent_ms.values()) == QUERY_SLICE_MS

@@ -25,7 +25,8 @@ DEFER_MS: Final = 25
 DEFERRED_BYTES: Final = 6_000  # limit of unapplied bytes; applying more at once would delay the next append
 EAGER_MS: Final = 250  # for this long after a call, its caller is likely to wait for another commit
 PAUSE_MS: Final = 5  # after this long without a reply to a client, no next command is expected
-SLICE_MS: Final = 20  # for this long, entries or queries may follow each other in one turn of the loop
+SLICE_MS: Final = 20  # for this long, entries may follow each other in one turn of the loop
+QUERY_SLICE_MS: Final = 5  # the same for queries, which share their turn with those entries
 _SESSION: Final = attrgetter("session")
 
 
@@ -136,4 +137,4 @@ class QueryTurns:
         taking a turn."""
         if "job_id" not in args and monotonic_ms() >= self._until_ms:
             async with self._line:
-                self._until_ms = monotonic_ms() + SLICE_MS
+                self._until_ms = monotonic_ms() + QUERY_SLICE_MS

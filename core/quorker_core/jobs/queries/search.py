@@ -24,7 +24,8 @@ from quorker_core.jobs.records.lifecycle import STATES, SUCCEEDED
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
-EXAMINED_MAX: Final = 5_000
+EXAMINED_MAX: Final = 2_000  # A search may share a turn of the event loop with the largest command.
+EXAMINE_ACCEPTED_MAX: Final = 5_000  # A call that asks for more than `EXAMINED_MAX` gets a cursor.
 ROWS_MAX: Final = 500
 NEEDLES_MAX: Final = 16
 NEEDLE_BYTES_MAX: Final = 1024
@@ -117,7 +118,7 @@ def _is_between(low: int | None, instant: int, high: int | None) -> bool:
 def search_jobs(
     tables: Tables,
     count: Annotated[int, bounds.whole("count", 1, ROWS_MAX)] = 20,
-    examine: Annotated[int, bounds.whole("examine", 1, EXAMINED_MAX)] = EXAMINED_MAX,
+    examine: Annotated[int, bounds.whole("examine", 1, EXAMINE_ACCEPTED_MAX)] = EXAMINED_MAX,
     after: Annotated[Cursor | None, bounds.maybe(_cursor)] = None,
     states: StateNames = (),
     task: AnyText = "",
@@ -146,7 +147,7 @@ def search_jobs(
     rows: list[JobSummaryRow] = []
     counted: list[Job] = []
     examined, is_past, job = 0, False, None
-    bytes_left = EXAMINED_BYTES_MAX
+    examine, bytes_left = min(examine, EXAMINED_MAX), EXAMINED_BYTES_MAX
     for position, job_id in islice(_newest_first(listings, number), examine):
         if bytes_left <= 0:
             break

@@ -24,7 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.queries.form import QueryError
-from quorker_core.jobs.queries.search import EXAMINED_MAX, is_like
+from quorker_core.jobs.queries.search import EXAMINE_ACCEPTED_MAX, EXAMINED_MAX, is_like
 from quorker_core.jobs.store import JobStore
 
 WT = 1_800_000_000_000
@@ -201,6 +201,14 @@ def test_rare_match_is_found_over_pages_of_bounded_cost(store: Store) -> None:
     assert store.found_in_pages(args_hold=[b"needle"], examine=30) == [rare]
 
 
+def test_search_that_asks_to_examine_more_than_the_bound_continues_on_the_next_page(store: Store) -> None:
+    (rare,) = store.enqueue(NewJob("a", b"needle"))
+    for _ in range(EXAMINED_MAX // 500):
+        store.enqueue(*[NewJob("a", b"hay")] * 500)
+    assert store.search(args_hold=[b"needle"], examine=5000)["examined"] == EXAMINED_MAX
+    assert store.found_in_pages(args_hold=[b"needle"], examine=5000) == [rare]
+
+
 def test_later_pages_of_a_search_use_the_same_index_as_the_first_page(store: Store) -> None:
     made = store.enqueue(*[NewJob("a") for _ in range(3)], *[NewJob("b") for _ in range(9)])
     page = store.search(task="a", states=["Enqueued"], count=1)
@@ -282,7 +290,7 @@ def test_pattern_with_many_stars_is_fast() -> None:
         ({"after": ["sideways", 3]}, "after"),
         ({"after": 7}, "after"),
         ({"count": 0}, "count"),
-        ({"examine": EXAMINED_MAX + 1}, "examine"),
+        ({"examine": EXAMINE_ACCEPTED_MAX + 1}, "examine"),
         ({"args_hold": [b"x" * 2000]}, "args_hold"),
     ],
 )

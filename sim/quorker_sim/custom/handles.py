@@ -17,7 +17,7 @@ from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
 from quorker_sim.cases.limits import check_fault
 from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.stories.story import NOTHING, RUN, EventKind, Story
+from quorker_sim.stories.story import NOTHING, RUN, Detail, EventKind, Story
 from quorker_sim.stories.words import value_words
 from quorker_sim.world.kernel import MS, SimKernel
 
@@ -199,7 +199,11 @@ class SimulatedCluster(ABC):
             return NOTHING
         request = _request_words(call)
         text = f"gets {_outcome_words(call)} for {request}" if began else f"{VERBS[call.verb]} {request}"
-        return self._story.begin(f"c{call.client}", EventKind.OPERATION, text, (began,), call=call.verb)
+        details: dict[str, Detail] = {"call": call.verb}
+        if began:
+            outcome = "ok" if call.ok else "failed" if call.failed else "unknown"
+            details |= {"began": began, "outcome": outcome, "result": _outcome_words(call)}
+        return self._story.begin(f"c{call.client}", EventKind.OPERATION, text, (began,), **details)
 
 
 class SimulatedClient:

@@ -256,6 +256,14 @@ class ForgetfulFileSystem:
             {path: None if file is None else bytes(file.content) for path, file in self._names.items()}
         )
 
+    def unsynced(self) -> dict[str, tuple[bytes, bytes]]:
+        """Return the durable and the visible contents of each file in which the two differ."""
+        return {
+            path: (file.durable, bytes(file.content))
+            for path, file in self._names.items()
+            if file is not None and file.content != file.durable
+        }
+
     def crash_images(self, limit: int, seed: int = 0) -> Iterator[dict[str, bytes | None]]:
         """Yield every state that a power cut may leave. If there are more than `limit`, yield the
         states with no and with all unsynced changes, and `limit` random samples."""

@@ -27,6 +27,7 @@ from quorker_sim.cases.case import DiskKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
+from quorker_sim.stories.facts import Facts
 from quorker_sim.world.kernel import MS, Callback, SimKernel
 from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.violation import Violation
@@ -114,6 +115,7 @@ class FileDisk(SimDisk):
         # These are the damaged files as they were before the first recovery read them.
         self._found_damaged: Mapping[str, bytes] | None = None
         self.happened: list[str] = []  # the rare situations that this disk has reached
+        self.facts: Facts | None = None  # records torn writes, if the run has a story
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
         self._name = f"n{node_id}"
         self._file_key = key(seed, "disk files", node_id)
@@ -236,6 +238,7 @@ class FileDisk(SimDisk):
     def _die(self) -> None:
         """Kill the process or cut the power of the whole machine, at random."""
         self.trouble.calls_left = None
+        unsynced = {} if self.facts is None else self.fs.unsynced()
         way = self._below(8)
         if way < 3:
             self.fs.kill()
@@ -245,6 +248,8 @@ class FileDisk(SimDisk):
             self.fs.power_cut(lambda choices: choices - 1)
         else:
             self.fs.power_cut(self._below)
+        if self.facts is not None:
+            self.facts.on_disk_crashed(self._node_id, self._opened[0], unsynced, self.fs.image())
 
     def _may_die(self, calls: int) -> int:
         """Return a random number below 16. If it is 0 and faults have not ended, the process will

@@ -1,0 +1,114 @@
+"""Records what the pictures of a run need beside its events: the members' logs, the results of the
+committed entries, and torn writes. These facts have no causes, and no explanation lists them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from quorker_core.disk.filesystem import SECTOR_BYTES
+from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.raft.core import Raft
+from quorker_core.raft.messages import Entry
+
+IN_SNAPSHOT: Final = 0  # stands for the term of an entry that a member got only as a snapshot
+
+
+@dataclass(frozen=True, slots=True)
+class LogChange:
+    """Says that a member keeps its first `kept` entries, and that entries of `terms` follow."""
+
+    at_ns: int
+    member: int
+    kept: int
+    terms: tuple[int, ...]
+    commit_index: int
+
+
+@dataclass(frozen=True, slots=True)
+class AppliedEntry:
+    """Holds a committed entry of the job store, and what applying it gave."""
+
+    at_ns: int
+    entry: Entry
+    outcome: ApplyResult
+
+
+@dataclass(frozen=True, slots=True)
+class TornWrite:
+    """Describes a file of the log, of whose unsynced sectors a power cut kept some and lost others.
+
+    `synced` is the file before the write, and `written` is the file as the member saw it.
+    """
+
+    at_ns: int
+    member: int
+    directory_id: bytes
+    path: str
+    synced: bytes
+    written: bytes
+    kept: tuple[int, ...]
+    lost: tuple[int, ...]
+
+
+class Facts:
+    """Collects the facts of one run. `now` returns the true time."""
+
+    def __init__(self, now: Callable[[], int]) -> None:
+        self.log_changes: list[LogChange] = []
+        self.applied: list[AppliedEntry] = []
+        self.torn_writes: list[TornWrite] = []
+        self._now = now
+        self._terms: dict[int, list[int]] = {}  # for each member, the term of each entry
+        self._commits: dict[int, int] = {}
+
+    def on_log(self, raft: Raft) -> None:
+        """Record how a member's log differs from the last call. Compacted entries stay known."""
+        log, known = raft.log, self._terms.setdefault(raft.node_id, [])
+        snapshot, kept = log.first_index - 1, min(len(known), raft.last_index)
+        while kept > snapshot and known[kept - 1] != log.term_at(kept):
+            kept -= 1
+        terms = tuple(entry.term for entry in log.entries(max(kept, snapshot) + 1, raft.last_index + 1))
+        if kept < snapshot or (kept and known[kept - 1] not in (IN_SNAPSHOT, log.term_at(kept))):
+            kept, terms = 0, snapshot * (IN_SNAPSHOT,) + terms
+        if terms or kept < len(known) or raft.commit_index != self._commits.get(raft.node_id):
+            known[kept:], self._commits[raft.node_id] = terms, raft.commit_index
+            self.log_changes.append(LogChange(self._now(), raft.node_id, kept, terms, raft.commit_index))
+
+    def log_at(self, member: int, at_ns: int) -> tuple[list[int], int]:
+        """Return the term of each entry that a member had at an instant, and its commit index."""
+        terms, commit_index = list[int](), 0
+        for change in self.log_changes:
+            if change.member == member and change.at_ns <= at_ns:
+                terms[change.kept :], commit_index = change.terms, change.commit_index
+        return terms, commit_index
+
+    def on_applied(self, entry: Entry, outcome: ApplyResult) -> None:
+        self.applied.append(AppliedEntry(self._now(), entry, outcome))
+
+    def on_disk_crashed(
+        self,
+        member: int,
+        directory_id: bytes,
+        unsynced: Mapping[str, tuple[bytes, bytes]],
+        left: Mapping[str, bytes | None],
+    ) -> None:
+        """Record the torn writes of a crash. `unsynced` has the synced and the written contents of
+        files before the crash, and `left` has the files after it."""
+        for path, (synced, written) in unsynced.items():
+            changed, missing = _differing(synced, written), _differing(left.get(path) or b"", written)
+            kept, lost = tuple(sorted(changed - missing)), tuple(sorted(changed & missing))
+            if path.endswith(".wal") and kept and lost:
+                torn = TornWrite(self._now(), member, directory_id, path, synced, written, kept, lost)
+                self.torn_writes.append(torn)
+
+
+def _differing(content: bytes, written: bytes) -> set[int]:
+    """Return the numbers of the sectors in which `content` differs from `written`."""
+    content = content.ljust(len(written), b"\0")
+    return {
+        start // SECTOR_BYTES
+        for start in range(0, len(written), SECTOR_BYTES)
+        if content[start : start + SECTOR_BYTES] != written[start : start + SECTOR_BYTES]
+    }

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from decimal import Decimal
 from typing import Final, TypeGuard
 
+from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
 from quorker_sim.world.naming import FILTERED
 from quorker_sim.world.randomness import MILLION
@@ -53,6 +54,19 @@ def is_list(value: object) -> TypeGuard[list[Decoded]]:
 def duration_ns(text: object) -> int:
     """Return the nanoseconds from "1.2s", "400ms", "250us" or "10m". Raises `BadValue`."""
     return _read_duration(text, 1)
+
+
+def instant_ns(instant: str | int) -> int:
+    """Return the nanoseconds of an instant that a user names by a duration or by nanoseconds.
+    Raises `InvalidInput`."""
+    if not isinstance(instant, int | float):
+        try:
+            instant = duration_ns(instant)
+        except BadValue as wrong:
+            raise InvalidInput(f"{instant!r} {wrong}") from None
+    if instant < 0:
+        raise InvalidInput(f"{duration_text(instant)} is before the start of the run")
+    return instant
 
 
 def duration_text(ns: int) -> str:

@@ -40,6 +40,7 @@ from quorker_sim.custom.other_process import repeat_elsewhere
 from quorker_sim.custom.parts import CustomFault, Workload
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
+from quorker_sim.pictures.methods import Pictures
 from quorker_sim.runs.cluster import report_of, report_of_real
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, explain, outline
@@ -274,7 +275,7 @@ class Search:
         return f"{self.runs} runs, {self.faults} faults, {self.calls.total()} calls ({outcomes}){undecided}"
 
 
-class SimulationRun:
+class SimulationRun(Pictures):
     """Holds one finished run of a `Simulation`."""
 
     history: list[ClientCall]
@@ -294,6 +295,10 @@ class SimulationRun:
     def __repr__(self) -> str:
         verdict = f"breaks {self.violation}" if self.violation else "keeps every guarantee"
         return f"<run of seed {self.case.seed}: {verdict}>"
+
+    @property
+    def title(self) -> str:
+        return f"seed {self.case.seed}"
 
     @property
     def case(self) -> Case:
@@ -352,7 +357,7 @@ class SimulationRun:
 
     def save_timeline(self, path: str | Path) -> None:
         """Write the run as a space-time diagram into an HTML file."""
-        page = page_of(self.story, f"seed {self.case.seed}", str(self.violation or "keeps every guarantee"))
+        page = page_of(self.story, self.title, str(self.violation or "keeps every guarantee"))
         Path(path).write_text(page, encoding="utf-8")
 
     def save_scenario(self, path: str | Path) -> None:

@@ -23,9 +23,10 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.cases.scenario import Scenario, judge, load
 from quorker_sim.cases.sizes import resized
-from quorker_sim.cases.units import BadValue, duration_ns, duration_text
+from quorker_sim.cases.units import duration_text, instant_ns
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.pictures.methods import Pictures
 from quorker_sim.runs.cluster import BUGS, build, collection_paused, run_case
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.stories.trace import Trace
@@ -53,7 +54,7 @@ def run(what: str | Path | Scenario | Case, seed: int | None = None) -> Run:
     return Run(scenario, run_case(case))
 
 
-class Run:
+class Run(Pictures):
     """Holds a finished simulation for inspection."""
 
     def __init__(self, scenario: Scenario, report: RunReport) -> None:
@@ -61,7 +62,11 @@ class Run:
         self.report = report
 
     def __repr__(self) -> str:
-        return f"<Run of {self.scenario.name}, seed {self.case.seed}: {judge(self.scenario, self.report) or 'as expected'}>"
+        return f"<Run of {self.title}: {judge(self.scenario, self.report) or 'as expected'}>"
+
+    @property
+    def title(self) -> str:
+        return f"{self.scenario.name}, seed {self.case.seed}"
 
     @property
     def case(self) -> Case:
@@ -91,7 +96,7 @@ class Run:
         wrong = judge(self.scenario, self.report)
         if not wrong:
             return self
-        error = self.violation or AssertionError(f"{self.scenario.name}, seed {self.case.seed}, {wrong}")
+        error = self.violation or AssertionError(f"{self.title}, {wrong}")
         note = f"repeat it: {self.replay}"
         if note not in getattr(error, "__notes__", []):
             error.add_note(note)
@@ -132,20 +137,9 @@ class Run:
     def at(self, instant: str | int) -> Moment:
         """Return the cluster's state after all events of `instant`, which is a text such as "13.4s"
         or a number of nanoseconds. An instant after the run gives the final state."""
-        at_ns = _instant_ns(instant)
+        at_ns = instant_ns(instant)
         self._warn_unless_repeated(self._repetition)
         return Moment(self.case, at_ns, self.violation)
-
-
-def _instant_ns(instant: str | int) -> int:
-    if isinstance(instant, str):
-        try:
-            instant = duration_ns(instant)
-        except BadValue as wrong:
-            raise InvalidInput(f"{instant!r} {wrong}") from None
-    if instant < 0:
-        raise InvalidInput(f"{duration_text(instant)} is before the start of the run")
-    return instant
 
 
 class Moment:

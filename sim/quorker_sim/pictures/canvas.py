@@ -1,0 +1,159 @@
+"""Provides what all pictures share: the figure, the colors, and text that is never read as
+markup."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from importlib import import_module
+from io import BytesIO
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.stories.spans import StorySpan
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.world.kernel import MS
+
+Drawing: TypeAlias = Any
+"""A figure or its axes. The annotations of matplotlib are incomplete."""
+
+WIDTH: Final = 9.0  # of the axes, in inches
+DPI: Final = 96
+FONT: Final = 9
+CHAR_INCHES: Final = 0.072  # the average width of a character
+LABEL_CHARS_MAX: Final = 110
+FORMATS: Final = (".png", ".svg", ".pdf")
+INK, GREY, PALE = "#22272e", "#6b7280", "#e5e7eb"
+RED, GREEN, BLUE, AMBER = "#c62828", "#2e7d32", "#2f62a8", "#b45309"
+TERM_COLORS: Final = ("#0f766e", "#6b7280", BLUE, "#d9730d", "#7c4dab", "#4d7c0f", "#b83280", "#8a5a2b")
+
+
+class Picture:
+    """Holds one picture of a run. A notebook shows it as the output of a cell."""
+
+    figure: Drawing
+    """The matplotlib `Figure`, which you can change before you show or save the picture."""
+
+    def __init__(self, title: str) -> None:
+        try:
+            self.figure = import_module("matplotlib.figure").Figure(dpi=DPI, facecolor="white")
+        except ImportError:
+            raise ImportError("pictures of a run need matplotlib: pip install matplotlib") from None
+        self._title = title
+
+    def __repr__(self) -> str:
+        return f"<picture: {printable(self._title)}>"
+
+    def save(self, path: str | Path) -> None:
+        """Write the picture to a file whose name ends with .png, .svg or .pdf."""
+        if Path(path).suffix.lower() not in FORMATS:
+            raise InvalidInput(
+                f"cannot save a picture as {str(path)!r}: end the name with {', '.join(FORMATS)}"
+            )
+        self.figure.savefig(path, dpi=DPI, bbox_inches="tight")
+
+    def png(self) -> bytes:
+        """Return the picture in the PNG format."""
+        file = BytesIO()
+        self.figure.savefig(file, format="png", dpi=DPI, bbox_inches="tight")
+        return file.getvalue()
+
+    _repr_png_ = png
+
+
+def axes_of(figure: Drawing, title: str, rows: float, row_inches: float) -> Drawing:
+    """Return bare axes that fill the figure, with y from 0 at the top to `rows` at the bottom."""
+    figure.set_size_inches(WIDTH, rows * row_inches)
+    axes = figure.add_axes((0, 0, 1, 1), facecolor="white")
+    axes.set(ylim=(rows, 0), xticks=[], yticks=[])
+    axes.spines[:].set_visible(False)
+    write(axes, 0, 0, title, (0, 8), xycoords=("axes fraction", "data"), va="bottom", size=11, weight="bold")
+    return axes
+
+
+def time_axis(axes: Drawing, begin_ns: int, end_ns: int) -> float:
+    """Make x the time in milliseconds, and return how many of them a character is wide."""
+    axes.set_xlim(begin_ns / MS, end_ns / MS)
+    axes.xaxis.set_major_locator(import_module("matplotlib.ticker").MaxNLocator(8, steps=(1, 2, 5, 10)))
+    axes.xaxis.set_major_formatter("{x:,.10g} ms")
+    axes.spines["bottom"].set(visible=True, color=GREY)
+    axes.tick_params(colors=GREY, labelsize=FONT)
+    return (end_ns - begin_ns) / MS / WIDTH * CHAR_INCHES
+
+
+def printable(text: str, chars_max: int = LABEL_CHARS_MAX) -> str:
+    """Return the text as one short line, with escapes for control characters."""
+    text = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text[: chars_max + 1])
+    return text if len(text) <= chars_max else f"{text[: chars_max - 1]}…"
+
+
+def write(
+    axes: Drawing, x: float, y: float, text: str, points: tuple[float, float] = (0, 0), **style: object
+) -> None:
+    """Write a text, moved by `points`. matplotlib would read "$" as the start of a formula."""
+    usual = {"color": INK, "size": FONT, "va": "center", "zorder": 9, "annotation_clip": False}
+    plain = {"parse_math": False, "usetex": False, "textcoords": "offset points"}
+    axes.annotate(printable(text), (x, y), points, **(usual | style | plain))
+
+
+def write_left(axes: Drawing, y: float, text: str, **style: object) -> None:
+    """Write the name of a row to the left of the axes."""
+    write(axes, 0, y, text, (-8, 0), xycoords=("axes fraction", "data"), ha="right", **style)
+
+
+def box(axes: Drawing, left: float, right: float, y: float, height: float, **style: object) -> None:
+    axes.broken_barh([(left, right - left)], (y - height / 2, height), **({"linewidth": 0} | style))
+
+
+def arrow(axes: Drawing, start: tuple[float, float], end: tuple[float, float], color: str) -> None:
+    style = {"arrowstyle": "-|>", "color": color, "shrinkA": 0, "shrinkB": 0, "mutation_scale": 11}
+    axes.annotate("", end, start, arrowprops=style, zorder=5)
+
+
+def legend(axes: Drawing, *, below_points: float = 22) -> None:
+    """List everything that was drawn with a `label`, below the axes."""
+    handles, labels = axes.get_legend_handles_labels()
+    unique = dict(zip(labels, handles, strict=True))
+    below = -below_points / 72 / axes.figure.get_figheight()
+    style = {"frameon": False, "fontsize": FONT, "labelcolor": INK, "borderpad": 0, "borderaxespad": 0}
+    if unique:
+        axes.legend(unique.values(), unique, loc="upper left", bbox_to_anchor=(0, below), ncols=6, **style)
+
+
+def term_color(term: int) -> str:
+    return TERM_COLORS[term % len(TERM_COLORS)]
+
+
+def tint(color: str, strength: float) -> tuple[float, ...]:
+    """Return the color mixed with white."""
+    return tuple(1 - strength * (1 - part / 255) for part in bytes.fromhex(color[1:]))
+
+
+def fitting(texts: Iterable[str], chars: float) -> str:
+    """Return the first text that fits into a width of `chars` characters, or ""."""
+    return next((text for text in texts if len(text) + 1 <= chars), "")
+
+
+def ms_text(at_ns: float) -> str:
+    return f"{round(at_ns / MS, 1):,.10g} ms"
+
+
+def violation_in(story: Story) -> StoryEvent | None:
+    return next((event for event in reversed(story.events) if event.kind is EventKind.VIOLATION), None)
+
+
+def fault_words(story: Story, span: StorySpan) -> str:
+    """Return a short name of a fault. The picture shows its duration."""
+    details = story[span.number].details
+    if details.get("fault") == "trap" or "for_ns" not in details:
+        return span.text
+    return f"{details['fault']} n{details['node']}" if details.get("node") else str(details["fault"])
+
+
+def members_in(story: Story) -> list[str]:
+    """Return the lanes of the members. Raises `InvalidInput` if there are none."""
+    lanes = {event.lane for event in story.events if event.kind is EventKind.START}
+    found = sorted(int(lane[1:]) for lane in lanes if lane[0] == "n" and lane[1:].isdigit())
+    if not found:
+        raise InvalidInput("this run has no members to draw: a run with [store] tests one job store alone")
+    return [f"n{number}" for number in found]

@@ -1,0 +1,104 @@
+"""Gives every kind of run the same methods for its pictures."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from functools import cached_property
+
+from quorker_sim.cases.units import instant_ns
+from quorker_sim.pictures.calls import draw_calls
+from quorker_sim.pictures.canvas import Picture
+from quorker_sim.pictures.explanation import draw_explanation
+from quorker_sim.pictures.lease import draw_lease
+from quorker_sim.pictures.logs import draw_logs
+from quorker_sim.pictures.members import draw_members
+from quorker_sim.pictures.torn_write import draw_torn_write
+from quorker_sim.stories.story import Story
+
+
+class Pictures(ABC):
+    """Draws a run. `Run` and `SimulationRun` have these methods, which need matplotlib.
+
+    An instant is a text such as "430ms", or a number of nanoseconds. Each method raises
+    `InvalidInput` if the run has nothing that the picture could show.
+    """
+
+    @cached_property
+    @abstractmethod
+    def story(self) -> Story:
+        """Return all events of the run."""
+
+    @property
+    @abstractmethod
+    def title(self) -> str:
+        """Return the name of the run in its pictures."""
+
+    def plot_members(
+        self, begin: str | int = 0, end: str | int | None = None, *, messages: bool = False
+    ) -> Picture:
+        """Draw the faults, and each member's role and term over time.
+
+        Args:
+            begin: The first instant.
+            end: The last instant. The default is the end of the run.
+            messages: Whether to draw an arrow for each message between members.
+        """
+        picture, end_ns = Picture(f"members of {self.title}"), None if end is None else instant_ns(end)
+        draw_members(picture.figure, self.story, self.title, instant_ns(begin), end_ns, messages=messages)
+        return picture
+
+    def plot_logs(self, *instants: str | int, first: int | None = None) -> Picture:
+        """Draw the members' logs side by side. A member that is down shows the log that it had in
+        memory when it crashed.
+
+        Args:
+            *instants: When to look. The default is before the first fault, at the end of that
+                fault, and at the end of the run.
+            first: The first index to draw. The default is shortly before the logs differ.
+        """
+        picture = Picture(f"logs of {self.title}")
+        draw_logs(picture.figure, self.story, self.title, [*map(instant_ns, instants)], first)
+        return picture
+
+    def plot_lease(self, job_id: str | None = None) -> Picture:
+        """Draw which workers held a job with which token, and which reports the store refused.
+
+        Args:
+            job_id: The job. The default is the first job that had a refused report, or else a lost
+                lease.
+        """
+        picture = Picture(f"leases of {self.title}")
+        draw_lease(picture.figure, self.story, self.title, job_id)
+        return picture
+
+    def plot_torn_write(self, number: int = 1) -> Picture:
+        """Draw a write to the log of which a power cut kept only some sectors.
+
+        Args:
+            number: Which torn write of the run, counted from 1.
+        """
+        picture = Picture(f"torn write of {self.title}")
+        draw_torn_write(picture.figure, self.story, self.title, number)
+        return picture
+
+    def plot_calls(self, begin: str | int = 0, end: str | int | None = None) -> Picture:
+        """Draw each call of the workloads with its result, each fault, and each line of
+        `cluster.log`.
+
+        Args:
+            begin: The first instant.
+            end: The last instant. The default is the end of the run.
+        """
+        picture, end_ns = Picture(f"calls of {self.title}"), None if end is None else instant_ns(end)
+        draw_calls(picture.figure, self.story, self.title, instant_ns(begin), end_ns)
+        return picture
+
+    def plot_explanation(self, limit: int = 40) -> Picture:
+        """Draw the events that led to the violation, as a sequence diagram.
+
+        Args:
+            limit: The highest number of events.
+        """
+        picture = Picture(f"explanation of {self.title}")
+        draw_explanation(picture.figure, self.story, self.title, limit)
+        return picture

@@ -87,6 +87,7 @@ ONLY_OTHERS = {ROOT / "docs/comparison.md", ROOT / "docs/contributing.md"}
 """Pages that name settings of other products, or of our own code."""
 
 
+@cache
 def texts_of(path):
     """Return the strings and docstrings of a Python file, with X for each inserted value, or the
     whole text of another file."""
@@ -157,9 +158,13 @@ def test_options_with_the_same_help_text_have_the_same_name():
     assert {text: found for text, found in names.items() if len(found) > 1} == {}
 
 
+@cache
+def known_options():
+    return set().union(*commands().values(), OF_OTHERS)
+
+
 def unknown_options(text):
-    known = set().union(*commands().values(), OF_OTHERS)
-    return [option for option in OPTION.findall(text) if option not in known]
+    return [option for option in OPTION.findall(text) if option not in known_options()]
 
 
 @cache

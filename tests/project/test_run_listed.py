@@ -60,6 +60,7 @@ def test_every_benchmark_is_listed():
 @pytest.mark.slow
 def test_make_targets_of_earlier_releases_still_run_a_listed_command():
     for target in RELEASED_TARGETS.split():
-        planned = subprocess.check_output(["make", "--dry-run", target], cwd=ROOT, text=True)
+        command = ["make", "--dry-run", target, f"PY={sys.executable}"]
+        planned = subprocess.check_output(command, cwd=ROOT, text=True)
         table, name = re.findall(r"run_listed\.py (\S+) (\S+)", planned)[-1]
         assert name in tomllib.loads((ROOT / table).read_text()), target

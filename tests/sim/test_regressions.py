@@ -150,7 +150,7 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
     assert [run_case(case).violation for case in scenario.cases()] == [None]
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", MISTAKES)
 def test_saved_regression_case_still_fails_with_its_planted_bug(name: str) -> None:
     """If this fails, members behave differently now: try another `seed` in the file."""

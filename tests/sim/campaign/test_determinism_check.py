@@ -27,13 +27,13 @@ def test_runs_are_identical_under_different_python_hash_seeds() -> None:
     assert check(CASES, places) == []
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.skipif(not ALSO_SUPPORTED, reason="no other interpreter from 3.11 on is installed")
 def test_runs_are_identical_on_all_supported_interpreters() -> None:
     assert check(CASES, [Interpreter(), *(Interpreter(python) for python in ALSO_SUPPORTED)]) == []
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_planted_randomness_is_found_at_its_first_event() -> None:
     (found,) = check(
         ONE, [Interpreter(hash_seed="1", setup=PLANTED), Interpreter(hash_seed="2", setup=PLANTED)]
@@ -44,7 +44,7 @@ def test_planted_randomness_is_found_at_its_first_event() -> None:
     assert "delivered" in str(found)
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_store_that_depends_on_hashes_is_found_at_its_first_event() -> None:
     """Such a byte changes no message or write for a long time, only the digest of the store."""
     salted = """
@@ -64,7 +64,7 @@ JobStore._apply_entry = apply_entry
     assert one != other
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_difference_late_in_a_run_is_found_although_earlier_checkpoints_are_equal() -> None:
     late = """
 from quorker_sim.network.links import Network

@@ -76,7 +76,7 @@ class Sent:
         return sorted(each.__name__ for each in wanted)
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_every_command_is_sent_by_at_least_one_simulated_run() -> None:
     sent = Sent()
     real = RealCluster(using("burst", *5 * ["read"], "recall", "schedule", "storage-api"), Trace())

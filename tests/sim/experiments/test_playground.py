@@ -59,7 +59,7 @@ def random_session(seed):
     return page
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("seed", range(3))
 def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed):
     page = random_session(seed)
@@ -177,7 +177,7 @@ def test_logs_of_the_members_are_displayed_aligned_by_index():
 # ---------------------------------------------------------------------- scenarios and links
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", ["figure-8", "job-kills-its-worker", "member-replaced"])
 def test_scenario_takes_the_same_course_as_in_the_simulator(name):
     page = PlaygroundPage()

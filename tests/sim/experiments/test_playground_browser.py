@@ -73,6 +73,7 @@ async def accessibility_faults(page):
     return [(each["id"], node["html"]) for each in found["violations"] for node in each["nodes"]]
 
 
+@pytest.mark.sim_self_test
 async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_screen(address, open_chromium):
     async with open_chromium(width=390) as page:
         await load(page, f"{address}#lesson=election")

@@ -1,6 +1,7 @@
 """An expected oracle finds each planted bug within its budget, and runs without it are clean.
 
-These tests cover the bugs that a few runs show; `make mutants` covers all.
+These tests cover the bugs that a few runs show, and CI hunts only the first of each area.
+`make mutants` covers all.
 """
 
 from __future__ import annotations
@@ -27,8 +28,8 @@ from quorker_sim.runs.cluster import run_case
 pytestmark = pytest.mark.slow
 
 FAST: Final = [mutant.name for mutant in fast()]
+FIRST_OF_AREA: Final = {MUTANTS[name].area: name for name in reversed(FAST)}
 EQUIVALENT: Final = [mutant.name for mutant in MUTANTS.values() if mutant.equivalent]
-OTHERS: Final = [python for python in interpreters() if python != sys.executable]
 CLEAN_RUNS: Final = {True: 1, False: 3}  # runs without a bug, with and without a job store
 CASES: Final = {MUTANTS[name].case.__name__: MUTANTS[name].case for name in FAST}
 EQUIVALENT_RUNS: Final = {True: 2, False: 8}
@@ -60,12 +61,19 @@ def test_planted_bug_is_described_and_finds_the_code_to_patch(name):
         assert mutant.changes
 
 
-@pytest.mark.parametrize("name", FAST)
+@pytest.mark.parametrize(
+    "name",
+    [
+        pytest.param(name, marks=() if name in FIRST_OF_AREA.values() else pytest.mark.sim_self_test)
+        for name in FAST
+    ],
+)
 def test_planted_bug_is_found(name):
     finding = found(name)
     assert finding.verdict is HuntResult.FOUND, finding.violation
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "section", "without"),
     [
@@ -83,6 +91,7 @@ def test_failing_run_passes_without_the_setting_that_reveals_its_bug(name, secti
         assert run_case(case).violation is None
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", EQUIVALENT)
 def test_bug_that_changes_no_behavior_is_never_reported(name):
     mutant = MUTANTS[name]
@@ -90,6 +99,7 @@ def test_bug_that_changes_no_behavior_is_never_reported(name):
     assert hunt(mutant, runs).verdict is HuntResult.SILENT
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", CASES)
 def test_runs_designed_for_planted_bugs_pass_without_them(name):
     make = CASES[name]
@@ -193,22 +203,27 @@ def wanted():
     return {name: left for name, (_, left) in failures().items()}
 
 
+@pytest.mark.sim_self_test
 def test_failing_seed_replays_bit_for_bit():
     assert len(failures()) > len(AREAS) // 2
     assert digests(seeds()) == wanted()
 
 
+@pytest.mark.sim_self_test
 def test_failing_seed_replays_with_other_hash_seeds():
     assert digests_in(Interpreter(hash_seed="4711"), seeds()) == wanted()
 
 
-@pytest.mark.skipif(not OTHERS, reason="no other interpreter from 3.11 on is installed")
+@pytest.mark.sim_self_test
 def test_failing_seed_replays_on_other_interpreters():
     """Runs there are slow without msgpack's C part."""
-    for python in OTHERS:
+    if not (others := [python for python in interpreters() if python != sys.executable]):
+        pytest.skip("no other interpreter from 3.11 on is installed")
+    for python in others:
         assert digests_in(Interpreter(python), seeds()) == wanted(), python
 
 
+@pytest.mark.sim_self_test
 def test_replay_with_a_different_digest_is_reported_with_its_bug_and_interpreter():
     name, place = FAST[0], Interpreter(hash_seed="1")
     row = measure(name)

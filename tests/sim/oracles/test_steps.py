@@ -24,7 +24,7 @@ def test_random_durable_jobs_keep_the_guarantees_under_faults():
     assert {name for report in reports for name in report.sometimes} >= set(WITH_STEPS)
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("bug", "oracle"),
     [

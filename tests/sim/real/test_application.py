@@ -117,7 +117,7 @@ def first_violation(bug, case, seeds=30):
         return next(report.violation.oracle for report in reports if report.violation)
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("bug", "actions", "oracle"),
     [

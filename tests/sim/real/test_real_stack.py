@@ -74,7 +74,7 @@ def test_run_is_the_same_beside_a_trio_loop_in_another_thread():
         other.result()
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     "name", ["real-driver-skips-fsync", "real-client-ignores-a-restore", "real-worker-subscribes-once"]
 )

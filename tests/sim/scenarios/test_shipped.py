@@ -47,6 +47,7 @@ def test_scenario_has_a_description_and_states_its_purpose(path: Path) -> None:
     assert parse(dump(scenario)) == scenario
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("path", WITH_BUG, ids=lambda path: path.stem)
 def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
     scenario = load(path)
@@ -71,6 +72,7 @@ def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
         mutant_named("moth", "here")
 
 
+@pytest.mark.sim_self_test
 def test_there_are_enough_scenarios_for_both_kinds_of_clusters() -> None:
     cases = [load(path).case for path in FILES]
     assert len(cases) >= 40

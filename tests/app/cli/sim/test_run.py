@@ -13,6 +13,7 @@ from quorker.cli import main
 from quorker.cli.sim.program import VERBS
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
+from quorker_sim.campaign.determinism import Interpreter
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.replay import replay_line
@@ -86,8 +87,9 @@ def test_json_output_tests_cover_every_sim_subcommand() -> None:
 
 @pytest.mark.parametrize("verb", DOCUMENTS)
 def test_subcommands_print_one_json_document_per_line(
-    verb: str, small: str, tmp_path: Path, capsys: Capture
+    verb: str, small: str, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("quorker.cli.sim.run.everywhere", lambda: [Interpreter(), Interpreter(hash_seed="1")])
     command = DOCUMENTS[verb].format(small=small, to=tmp_path / "out")
     assert main(["sim", *command.split(), "-o", "jsonl"]) in (EXIT_OK, EXIT_REFUSED)
     lines = capsys.readouterr().out.splitlines()
@@ -240,6 +242,7 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert document["mutants"] == {name: mutant.wrong for name, mutant in MUTANTS.items()}
 
 
+@pytest.mark.sim_self_test
 def test_error_for_an_unknown_bug_names_the_command_that_lists_all_bugs(capsys: Capture) -> None:
     assert main(["sim", "replay", "--seed", "3", "--mutant", "moth"]) == EXIT_USAGE
     found = re.search(r"there is no planted bug 'moth'; `quorker (.+)` lists them$", capsys.readouterr().err)

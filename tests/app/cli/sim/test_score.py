@@ -40,7 +40,7 @@ def test_bad_option_is_refused(capsys, options, text):
     assert text in capsys.readouterr().err
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_campaign_fails_if_a_function_never_ran_and_is_not_listed_as_exempt(capsys, tmp_path):
     options = ["--seeds", "1", "--jobs", "1", "--require-functions", "--failures", str(tmp_path)]
     assert main(["sim", "fuzz", *options]) == 1
@@ -55,7 +55,7 @@ def test_campaign_fails_if_a_function_never_ran_and_is_not_listed_as_exempt(caps
         assert not fnmatch.filter(missing, pattern)
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
     assert main(["sim", "lines", "--profile", "short", "--seeds", "1", "--jobs", "1", "-o", "json"]) == 1
@@ -63,7 +63,7 @@ def test_runs_without_a_job_store_miss_the_line_coverage_goals(capsys):
     assert 0 == shares["quorker.durable"] < shares["quorker_core"] < 90
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_sim_decisions_lists_the_conditions_that_one_run_leaves_undecided(capsys, monkeypatch):
     monkeypatch.setattr("quorker_sim.score.decisions.STORE_RUNS", 1)

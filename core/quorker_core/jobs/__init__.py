@@ -6,9 +6,8 @@ Nothing in this package reads a clock, draws a random number or does I/O. Each e
 times from the leader. Log time (`lt`) never goes back, and measures leases and retention. Wall time
 (`wt`) is what schedules and people use.
 
-Read `kernel/` first. It enqueues, leases and completes jobs, and knows none of the features. It
-builds on `commands/`, the format of the log, and on `records/`, the format of the state. Delays,
-timeouts and the removal of old jobs are driven by `maintenance.py`.
+Read `kernel/` first. It is a complete queue of leased jobs, and imports none of the features. It
+builds on `commands/`, the format of the log, and on `records/`, the format of the state.
 
 Each feature has one folder with its commands, tables, handlers and queries: `tenants`, `debounce`,
 `steps`, `history`, `batches`, `schedules`, `storage_api`, `locks`, `options`, `workers` and
@@ -17,8 +16,7 @@ only through these files, each of which lists them in a fixed order:
 
 * `store.py` fills in the kernel's hooks, such as "may this job start?".
 * `tables.py` adds the tables, in the order of a snapshot.
-* `maintenance.py` collects what is due. Time alone changes nothing: the leader asks `JobStore.due`
-  what has expired, and proposes commands for it.
+* `maintenance.py` adds the commands that the leader proposes for features as time passes.
 * `levels.py` lists the handlers, and `queries/catalogue.py` the queries, which change nothing.
 
 During an upgrade, members of different versions apply the same log. Any change to a reply, a

@@ -6,9 +6,10 @@ order, which is part of the replicated behaviour: changing the order needs a new
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 from quorker_core.jobs import capacity, maintenance
+from quorker_core.jobs.batches.handlers import evict_batches
 from quorker_core.jobs.batches.members import recount
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, UNTIL_START, Headers
 from quorker_core.jobs.commands.declaration import Command
@@ -18,24 +19,26 @@ from quorker_core.jobs.commands.wire_form import Wire
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.history.commands import RecallJobs
 from quorker_core.jobs.history.moving import MOVE_EVERY, move_surplus
-from quorker_core.jobs.kernel.clocks import set_back_ms
+from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS, set_back_ms
 from quorker_core.jobs.kernel.queue_table import Queue
-from quorker_core.jobs.kernel.snapshot import SnapshotView, load, take
+from quorker_core.jobs.kernel.snapshot import take
 from quorker_core.jobs.kernel.state import EPOCH_MAX, IDENTITY_BYTES, INDEX_MAX
 from quorker_core.jobs.levels import LEVELS, carry_over
-from quorker_core.jobs.locks.handlers import release_locks
+from quorker_core.jobs.locks.handlers import expire_locks, release_locks
 from quorker_core.jobs.operators.statistics import count_ended
 from quorker_core.jobs.options import continuations, deadlines, enqueue, unique_keys
 from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.records.jobs import Job, StateData
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, FAILED, SCHEDULED
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.jobs.records.retention import Expiry
 from quorker_core.jobs.records.sessions import Lease, LeaseKind, Session
 from quorker_core.jobs.schedules.clocks import replan
 from quorker_core.jobs.steps import lifecycle as steps
+from quorker_core.jobs.steps.waits import end_due_waits
 from quorker_core.jobs.storage_api import fetching
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants.handlers import check_limits, count_start
+from quorker_core.jobs.tenants.handlers import check_limits, count_start, sweep
 from quorker_core.jobs.workers import routing
 from quorker_core.jobs.workers.prefetch import serve_prefetches
 from quorker_core.packing import Decoded
@@ -171,6 +174,58 @@ class JobStore(Tables):
         if job.spec.batch_id:
             recount(self, job.spec.batch_id, before, after)
 
+    # --- hooks: the passing of time ---
+
+    def must_continue(self) -> bool:
+        return bool(self.unresolved or self.run_rules.sweeps)
+
+    def release_lts(self) -> tuple[int | None, ...]:
+        opening, wait = self.queues.limiters.due.head, self.steps.by_lt.head
+        return opening and opening[0], wait and wait[0] + CLOCK_ERROR_MS
+
+    def release_wts(self) -> tuple[int | None, ...]:
+        deadline, wait = self.start_by.timers.head, self.steps.by_wt.head
+        return deadline and deadline[0], wait and wait[0]
+
+    def before_release(self, limit: int) -> int:
+        sweep(self)
+        return deadlines.expire_late(self, limit)
+
+    def after_release(self, limit: int) -> int:
+        return end_due_waits(self, limit) + continuations.resolve(self, limit)
+
+    def reclaim_lt(self) -> int | None:
+        fetched = self.leases.fetched
+        return self.leases[next(iter(fetched))].since_lt + self.limits.invisibility_ms if fetched else None
+
+    def before_time_outs(self, invisibility_ms: int, limit: int) -> tuple[int, int, int]:
+        self.unique_keys.expire_due(self.lt, limit)
+        keys = self.collections.expire_due(self.lt, limit)
+        locks = expire_locks(self, limit)
+        return fetching.reclaim_fetched(self, invisibility_ms, limit), locks, keys
+
+    def evictable(self, expired: Sequence[Expiry], limit: int) -> Iterator[str]:
+        """Delete the continuations that still wait for an expired job first. They count against
+        `limit` as well."""
+        children = self.continuations.children
+        for expires_lt, _, job_id in expired:
+            if limit <= 0 or job_id in self.unresolved:
+                return  # The continuations of an ended job must be released before the job is evicted.
+            if self.jobs[job_id].expires_lt != expires_lt:
+                continue  # The job waited for an earlier job of this list, and was deleted just now.
+            if job_id in children:
+                limit -= continuations.delete_waiting(self, job_id, limit)
+                if job_id in children:
+                    return  # The next command continues with this job's continuations.
+            limit -= 1
+            yield job_id
+
+    def evict(self, job: Job) -> int:
+        return capacity.evict(self, job)
+
+    def after_expiry(self, limit: int) -> int:
+        return expire_locks(self, limit) + evict_batches(self, limit)
+
     # --- levels ---
 
     def switch_to_level(self, level: int) -> None:
@@ -228,10 +283,6 @@ class JobStore(Tables):
 
     # --- snapshots ---
 
-    def snapshot(self) -> SnapshotView:
-        """Return a copy that can be encoded in chunks while this store changes."""
-        return take(self)
-
     def digest(self) -> bytes:
         """Return the SHA-256 of the snapshot, which is equal on members that applied the same
         entries.
@@ -255,7 +306,7 @@ class JobStore(Tables):
         keep increasing.
         """
         store = cls(limits)
-        load(store, chunks, LEVELS)
+        store.load_snapshot(chunks, LEVELS)
         store.switch_to_level(store.level)
         if epoch is not None:
             assert store.epoch < epoch <= EPOCH_MAX

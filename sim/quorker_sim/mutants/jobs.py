@@ -17,7 +17,7 @@ from quorker_core.jobs.batches.table import MEMBER_COUNTS, JobBatch
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, done
-from quorker_core.jobs.kernel import dispatch, enqueue, leases, sessions, transitions
+from quorker_core.jobs.kernel import dispatch, due, enqueue, leases, sessions, transitions
 from quorker_core.jobs.kernel import store as job_store
 from quorker_core.jobs.kernel.queue_table import QueueTable
 from quorker_core.jobs.kernel.session_table import Leases
@@ -173,7 +173,7 @@ STORE: Final = (
         keeping(QueueTable, "add_new", "to_dispatch", lambda queues: dict(queues)),
         oracles=(*UNFINISHED, *MODEL), case=cases.busy),
     bug("scheduled-jobs-never-start", "The leader does not see that scheduled jobs are due.",
-        instead(maintenance, "next_start", always(None)),
+        instead(due, "next_start", always(None)),
         oracles=UNFINISHED, case=cases.busy, known="dkron 998: jobs stop after an election"),
     bug("scheduled-jobs-start-early", "Scheduled jobs start when the next maintenance comes, due or not.",
         keeping(COMMAND_HANDLERS, c.ReleaseDue.OP, "wt", always(1 << 52)),
@@ -200,7 +200,7 @@ STORE: Final = (
             store.jobs.update({job_id: replace(job, failures=0) for job_id, job in store.jobs.items()})),
         oracles=(*DIFFERENT, *MODEL), case=cases.busy_at_level_3),
     bug("snapshots-are-not-copies", "A snapshot is encoded while the store continues.",
-        around(JobStore, "snapshot", _view_later),
+        around(KernelStore, "snapshot", _view_later),
         oracles=DIFFERENT, case=cases.busy, known="etcd 13766: a state that is newer than its index"),
     bug("completed-jobs-run-again-unwatched", "Some completions count as releases, so the job runs again.",
         around(COMMAND_HANDLERS, c.CompleteJob.OP, _complete_or_release),
@@ -552,7 +552,7 @@ STARTS: Final = (
         oracles=LATE, case=cases.limited,
         known="Celery: expires is checked by the worker, after the job was taken"),
     bug("late-jobs-are-not-ended", "Late jobs that no worker takes wait for ever.",
-        instead(maintenance, "expire_late", always(0)), oracles=MODEL, case=cases.limited),
+        instead(deadlines, "expire_late", always(0)), oracles=MODEL, case=cases.limited),
     bug("retries-are-too-late", "A job that has started once can still be too late: its retry is discarded.",
         around(dispatch, "grant", _keep_start_deadlines),
         oracles=(*MODEL, "store invariant"), case=cases.limited,

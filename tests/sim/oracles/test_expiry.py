@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorker_core.jobs import maintenance
+from quorker_core.jobs.kernel import due
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.oracles import expiry
@@ -27,7 +27,7 @@ def test_no_job_or_session_remains_after_every_time_to_live_has_passed():
 
 
 def test_oracle_rejects_a_finished_job_whose_expiry_is_never_scheduled(monkeypatch):
-    monkeypatch.setattr(maintenance, "next_retention", lambda tables: None)
+    monkeypatch.setattr(due, "next_retention", lambda tables: None)
     with pytest.raises(Violation, match=r"every time to live ends.*will ever be due for job"):
         finished_run()
 

@@ -203,6 +203,18 @@ class ReleaseJob(Command):
     delay_ms: Duration = 0
 
 
+@declare(34)
+class Maintain(Command):
+    """Evict expired records, time out overdue jobs, reclaim fetched jobs that were not renewed for
+    `invisibility_ms`, and drop empty queues.
+
+    Return the numbers of evicted jobs, their queue entries, reclaimed leases, expired locks,
+    expired collection keys and dropped queues.
+    """
+
+    invisibility_ms: Duration
+
+
 @declare(79)
 class ReleaseDue(Command):
     """Enqueue scheduled jobs that are due, delete jobs that missed their start deadline, and

@@ -16,11 +16,13 @@ The modules follow the life of a job:
 * `dispatch` grants the job to the worker, under a lease with a new token.
 * `leases` ends the lease when the worker reports the job. The token fences the report: a worker
   that has lost the job cannot change it any more.
-* `expiry` takes the job back if the worker falls silent, and enqueues it when its retry is due.
+* `expiry` takes the job back if the worker falls silent or the job times out, enqueues it when its
+  delay or retry is due, and removes it when its retention is over. Time alone changes nothing: the
+  leader asks `due` what has expired, and proposes commands for it.
 * `transitions` makes every one of these changes of state.
 
 `state` holds the tables (`job_table`, `queue_table`, `session_table`), and `snapshot` saves them.
 
-The kernel imports no feature. It calls the methods of `hooks`, which do nothing here, and its
-tables have a few such methods, too. You can skip these calls at the first reading.
+The kernel imports no feature, and runs without any. `hooks` lists every point at which a feature
+changes it. You can skip the calls of hooks at the first reading.
 """

@@ -1,14 +1,15 @@
 """Handles what the passing of time does to jobs, leases and sessions.
 
-No member acts on its own clock. The leader sees that something is due and proposes a command, and
-every member checks again by the times of that entry. Each call handles at most `limit` records.
+No member acts on its own clock. The leader sees that something is due (`due.py`) and proposes a
+command, and every member checks again by the times of that entry. Each call handles at most `limit`
+records.
 """
 
 from __future__ import annotations
 
 from itertools import islice, takewhile
 
-from quorker_core.jobs.commands.basic import ExpireSessions
+from quorker_core.jobs.commands.basic import ExpireRecords, ExpireSessions, Maintain, ReleaseDue
 from quorker_core.jobs.commands.outcome import Reply, done
 from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
 from quorker_core.jobs.kernel.handlers import handles
@@ -16,7 +17,6 @@ from quorker_core.jobs.kernel.leases import fail, revoke
 from quorker_core.jobs.kernel.sessions import end_session
 from quorker_core.jobs.kernel.state import Kernel
 from quorker_core.jobs.kernel.transitions import requeue
-from quorker_core.jobs.records.retention import Expiry
 
 
 @handles(ExpireSessions)
@@ -30,6 +30,17 @@ def expire_sessions(kernel: Kernel, command: ExpireSessions) -> Reply:
             end_session(kernel, session, "expired", lost=True)
             ended += 1
     return done(ended)
+
+
+@handles(Maintain)
+def maintain(kernel: Kernel, command: Maintain) -> Reply:
+    """Time out the overdue jobs, and remove old jobs and unused queues. `Maintain` describes the
+    reply."""
+    limit = kernel.limits.piece
+    evicted, entries = evict_jobs(kernel, limit)
+    reclaimed, locks, keys = kernel.before_time_outs(command.invisibility_ms, limit)
+    reclaimed += time_out_overdue(kernel, limit)
+    return done((evicted, entries, reclaimed, locks, keys, kernel.queues.drop_unused()))
 
 
 def time_out_overdue(kernel: Kernel, limit: int) -> int:
@@ -51,6 +62,13 @@ def time_out(kernel: Kernel, token: int) -> None:
     fail(kernel, kernel.jobs[job.id], failure, message, final=False)
 
 
+@handles(ReleaseDue)
+def release_due(kernel: Kernel, command: ReleaseDue) -> Reply:
+    """Enqueue the delayed jobs and the retries that are due. Reply with how many jobs changed."""
+    limit = kernel.limits.piece
+    return done(kernel.before_release(limit) + enqueue_due(kernel, limit) + kernel.after_release(limit))
+
+
 def enqueue_due(kernel: Kernel, limit: int) -> int:
     """Enqueue the scheduled jobs that are due by wall time or by log time, and return how many."""
     rows = kernel.index.schedule.page(0, limit)
@@ -63,6 +81,21 @@ def enqueue_due(kernel: Kernel, limit: int) -> int:
     return len(due)
 
 
-def expired_jobs(kernel: Kernel, limit: int) -> list[Expiry]:
-    """Return the ended jobs whose retention is over, the earliest first."""
-    return [*islice(takewhile(lambda expiry: expiry[0] <= kernel.lt, kernel.index.expiring()), limit)]
+@handles(ExpireRecords)
+def expire_records(kernel: Kernel, command: ExpireRecords) -> Reply:
+    """Remove the expired records of all tables, and reply with how many were removed."""
+    limit = kernel.limits.piece
+    removed = sum(evict_jobs(kernel, limit))
+    removed += sum(table.expire_due(kernel.lt, limit) for table in kernel.all_tables)
+    removed += kernel.after_expiry(limit)
+    if kernel.at_level.makes_room:
+        kernel.queues.drop_unused()
+    return done(removed)
+
+
+def evict_jobs(kernel: Kernel, limit: int) -> tuple[int, int]:
+    """Remove the jobs whose retention is over, the earliest first. Return the numbers of jobs and
+    of their queue entries."""
+    expired = [*islice(takewhile(lambda expiry: expiry[0] <= kernel.lt, kernel.index.expiring()), limit)]
+    entries = [kernel.evict(kernel.jobs[job_id]) for job_id in kernel.evictable(expired, limit)]
+    return len(entries), sum(entries)

@@ -1,21 +1,50 @@
-"""Lists the points at which features join the kernel.
+"""Lists every point at which a feature changes the kernel. A test keeps the lists complete.
 
-The kernel calls these methods, and knows nothing else about features. Here they do nothing, which
-leaves a plain job queue. `JobStore` overrides each with a few calls into the features' folders.
+**Hooks.** The kernel calls the methods of `Hooks`. Here they do nothing, which leaves a plain job
+queue. `JobStore` overrides each with a few calls into the features' folders. A hook that is named
+`divert_*` may take over from the kernel, and says whether it did. Hooks on the path of every job
+are skipped for the jobs that cannot need them, as their docstrings say.
 
-A hook that is named `divert_*` may take over from the kernel, and says whether it did. Hooks on the
-path of every job are skipped for the jobs that cannot need them, as their docstrings say.
+**Overridden methods.** Features also extend the kernel's classes. These methods decide which job
+runs next, and `tenants/` overrides them for limits, rates, ordered keys and tenants:
+
+* `QueueTable.divert_entry` stores an entry outside the priority levels, under its limit or tenant.
+* `Queue.has_next` is false while all entries wait for a limit.
+* `QueueTable.pop_next` chooses between those entries and the priority levels.
+* `QueueTable.remove_job` and `QueueTable._remove` find those entries, too.
+* `QueueTable.size`, `QueueTable.freeze`, `QueueTable.readers` and `QueueTable.finish_restore`
+  count, save and load those entries.
+
+These methods keep the tables of features up to date (`tables.py`, `listings.py`):
+
+* `Kernel.create_tables` adds the tables, and `Kernel.begin` resets their caches for a log entry.
+* `Jobs.follow`, `Leases.follow` and `JobIndex.update` index the jobs and leases that have changed.
+* `JobIndex.is_pinned` and `JobIndex._change_pinned` keep a job while another job may read it.
+* `Kernel.evict` also removes a job's unique key, log and steps, and its place in its batch.
+* `Jobs.problems`, `Leases.problems` and `QueueTable.problems` check more invariants in tests.
+
+These methods change how the store is driven (`store.py`, `tables.py`):
+
+* `KernelStore.handle` defers a command until its job has been read back from the history on disk.
+* `KernelStore.due` and `KernelStore.next_due` add recurring jobs and the leader's limits.
+* `KernelStore.sizes` adds the number of locks to the running digest.
+* `KernelStore.perform` passes commands to a user's state machine (`member/machine_store.py`).
+
+**Fields.** The kernel reads a few fields that only features set, mostly to decide whether to call a
+hook: `watched`, `Queue.limited`, `Session.locks` and `Session.waits`. It also obeys the pauses that
+operators set (`Queue.paused`, `Kernel.paused_workers`), and saves `Kernel.ages` for `capacity.py`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Sequence
+from collections.abc import Container, Iterable, Sequence
 
 from quorker_core.jobs.commands.bounds import Headers
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.records.jobs import Job, StateData
+from quorker_core.jobs.records.retention import Expiry
 from quorker_core.jobs.records.sessions import Lease, Session
 
 
@@ -100,3 +129,44 @@ class Hooks:
     def on_state_change(self, job: Job, before: str, after: str) -> None:
         """Update the features' tables after a job has changed its state. This is called only if the
         job has ended, has been restarted, or has start options."""
+
+    # --- the passing of time ---
+
+    def must_continue(self) -> bool:
+        """Return whether the last entry has left work that the next `ReleaseDue` continues."""
+        return False
+
+    def release_lts(self) -> tuple[int | None, ...]:
+        """Return more log times at which `ReleaseDue` is due. None stands for never."""
+        return ()
+
+    def release_wts(self) -> tuple[int | None, ...]:
+        """Return more wall times at which `ReleaseDue` is due. None stands for never."""
+        return ()
+
+    def before_release(self, limit: int) -> int:
+        """End the jobs that are too late to start, and return how many."""
+        return 0
+
+    def after_release(self, limit: int) -> int:
+        """Release the jobs that have waited for something else than a delay, and return how
+        many."""
+        return 0
+
+    def reclaim_lt(self) -> int | None:
+        """Return the log time at which `before_time_outs` has a lease to reclaim, or None."""
+        return None
+
+    def before_time_outs(self, invisibility_ms: int, limit: int) -> tuple[int, int, int]:
+        """Do the features' part of `Maintain`. Return the numbers of reclaimed leases, expired
+        locks and expired collection keys."""
+        return 0, 0, 0
+
+    def evictable(self, expired: Sequence[Expiry], limit: int) -> Iterable[str]:
+        """Yield the ids of the expired jobs that may be removed now. The kernel removes each job
+        before it asks for the next."""
+        return (job_id for _, _, job_id in expired)
+
+    def after_expiry(self, limit: int) -> int:
+        """Remove the expired records that affect other tables, and return how many."""
+        return 0

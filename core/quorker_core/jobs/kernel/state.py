@@ -167,7 +167,7 @@ class Kernel(Hooks):
     def new_job_id(self) -> str:
         return self.new_job_ids(1)[0]
 
-    # --- queue entries ---
+    # --- jobs and their queue entries ---
 
     def append_to_queue(self, name: str, priority: int, job_id: str) -> None:
         self.queues.add(QueueEntry(name, priority, self.next_order()), job_id, self.jobs.get(job_id))
@@ -175,3 +175,9 @@ class Kernel(Hooks):
     def return_to_queue(self, name: str, priority: int, job_id: str) -> None:
         """Put a job id into a queue, ahead of the other jobs with its priority."""
         self.queues.add(QueueEntry(name, priority, -self.next_order()), job_id, self.jobs.get(job_id))
+
+    def evict(self, job: Job) -> int:
+        """Remove a job from the store, and return how many queue entries it had."""
+        entries = self.queues.remove_job(job)
+        self.jobs.remove(job)
+        return entries

@@ -6,7 +6,7 @@ affects other commands. A command is refused before it changes anything, or carr
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from hashlib import blake2b
 from operator import itemgetter
 from typing import Final
@@ -23,10 +23,14 @@ from quorker_core.jobs.commands.batch import (
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.declaration import Command
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply, rejected
+from quorker_core.jobs.commands.wire_form import Wire
 from quorker_core.jobs.kernel.clocks import set_back_ms
 from quorker_core.jobs.kernel.dispatch import settle
+from quorker_core.jobs.kernel.due import due_commands, next_due
 from quorker_core.jobs.kernel.sessions import end_session, resume
+from quorker_core.jobs.kernel.snapshot import SnapshotView, load, take
 from quorker_core.jobs.kernel.state import INDEX_MAX, ORDINALS_FOR_COMMANDS, Kernel
+from quorker_core.jobs.records.level import Level
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.packing import Decoded
 
@@ -171,6 +175,25 @@ class KernelStore(Kernel):
     def sizes(self) -> tuple[int, ...]:
         """Return the size and the counts that go into the running digest (`chain`)."""
         return self.state_bytes, self.jobs.count, len(self.leases), len(self.sessions)
+
+    def due(self, lt_now: int, wt_now: int) -> list[Wire]:
+        """Return the commands that the leader should propose now, because time has passed."""
+        return due_commands(self, lt_now, self.at_level.wall_time(self.wt, wt_now))
+
+    def next_due(self) -> tuple[int | None, int | None]:
+        """Return the earliest (log time, wall time) at which `due` may return a command. A time is
+        None if nothing waits for that clock."""
+        return next_due(self)
+
+    def snapshot(self) -> SnapshotView:
+        """Return a copy that can be encoded in chunks while this store changes."""
+        return take(self)
+
+    def load_snapshot(self, chunks: Iterable[bytes], levels: Mapping[int, Level]) -> None:
+        """Fill this empty store from the chunks of a snapshot, and continue at its format level.
+        After `BadSnapshot`, discard the store."""
+        load(self, chunks, levels)
+        self.use_level(levels[self.level])
 
 
 def _forget_replies(session: Session, acked_below: int) -> None:

@@ -99,7 +99,7 @@ class Table:
 
     def expire_due(self, lt: int, limit: int) -> int:
         """Remove up to `limit` expired records and return how many. If an expiry affects other
-        tables, `maintenance.py` removes the record instead."""
+        tables, the hook `after_expiry` removes the record instead."""
         return 0
 
     def problems(self) -> Iterable[str]:

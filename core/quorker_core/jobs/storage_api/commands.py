@@ -1,5 +1,5 @@
-"""Declares the calls of Hangfire's storage API, numbers 1 to 34, and the preconditions of a
-transaction.
+"""Declares the calls of Hangfire's storage API, numbers 1 to 33, and the preconditions of a
+transaction. The API's last call, `Maintain`, belongs to the kernel.
 
 Units: `*_ms` is a duration in milliseconds of log time, counted from the moment of the call.
 """
@@ -281,18 +281,6 @@ class Unlock(StorageCall):
 
     resource: Key
     owner: Name
-
-
-@declare(34)
-class Maintain(Command):
-    """Evict expired records, reclaim fetched jobs that were not renewed for `invisibility_ms`, and
-    drop empty queues.
-
-    Return the numbers of evicted jobs, their queue entries, reclaimed leases, expired locks,
-    expired collection keys and dropped queues.
-    """
-
-    invisibility_ms: Duration
 
 
 @record

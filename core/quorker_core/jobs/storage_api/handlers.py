@@ -30,7 +30,6 @@ from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.leases import revoke
 from quorker_core.jobs.kernel.transitions import add_record, create, expiry_of, with_state
 from quorker_core.jobs.locks.handlers import try_lock, unlock
-from quorker_core.jobs.maintenance import maintain
 from quorker_core.jobs.records.jobs import Job, StateRecord
 from quorker_core.jobs.records.lifecycle import AWAITING, ENDED, PROCESSING
 from quorker_core.jobs.storage_api import commands as calls
@@ -261,7 +260,6 @@ HANDLERS: Final[dict[int, CallHandler]] = {
     calls.RenewFetched.OP: renew_fetched,
     calls.TryLock.OP: try_lock,
     calls.Unlock.OP: unlock,
-    calls.Maintain.OP: maintain,
     calls.IncrementCounter.OP: _increment,
     calls.AddToSet.OP: lambda t, call: t.collections.sets.add(call.key, call.value, call.score),
     calls.AddRangeToSet.OP: lambda t, call: t.collections.sets.add_range(call.key, call.values),

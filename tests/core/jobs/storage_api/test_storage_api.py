@@ -436,4 +436,4 @@ def test_dispatched_job_cannot_be_acknowledged_by_the_storage_api(lone: LoneStor
 
 
 def test_every_storage_api_call_has_a_handler() -> None:
-    assert sorted(HANDLERS) == [*range(1, 35)]
+    assert sorted(HANDLERS) == [*range(1, 34)]  # Number 34, `Maintain`, is handled by the kernel.

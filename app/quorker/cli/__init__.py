@@ -33,7 +33,7 @@ def main(arguments: Sequence[str] | None = None, *, is_program: bool = False) ->
 
     words, code = sys.argv[1:] if arguments is None else arguments, EXIT_REFUSED
     try:
-        code = run(words)
+        code = run(words, is_first=arguments is None and "quorker.application" not in sys.modules)
     finally:
         if (is_program or arguments is None) and words and words[0] in _RUNNING_TASKS:
             from quorker.runtime.exiting import exit_despite_threads  # Other commands start sooner.

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import gc
 import logging
 import os
 import sys
 from collections.abc import Callable, Sequence
+from importlib import import_module
 from typing import TYPE_CHECKING, Final, Literal, cast
 
 from cyclopts import App as Program
@@ -163,8 +165,9 @@ def completion(shell: Literal["bash", "zsh", "fish"]) -> None:
     print(program.generate_completion(shell=shell).replace("_cyclopts_quorker", "_quorker"))
 
 
-def run(arguments: Sequence[str]) -> int:
-    """Run one command line and return its exit code. Raises only for bugs."""
+def run(arguments: Sequence[str], *, is_first: bool = False) -> int:
+    """Run one command line and return its exit code. Raises only for bugs. `is_first` says that the
+    process was started for this command, and has not loaded an app."""
     if arguments and arguments[0] not in (*program.help_flags, *program.version_flags):
         from quorker.telemetry.task_logging import FORMAT
 
@@ -172,7 +175,27 @@ def run(arguments: Sequence[str]) -> int:
     if reconfigure := getattr(sys.stdout, "reconfigure", None):
         reconfigure(errors="backslashreplace")  # An ASCII locale must not end a command.
     arguments = [each.encode(errors="surrogateescape").decode(errors="surrogateescape") for each in arguments]
-    return exit_code_of(lambda: program(arguments, exit_on_error=False, print_error=False, backend="trio"))
+
+    def act() -> object:
+        if is_first and arguments and arguments[0] in PARTS and gc.isenabled():
+            _import_and_freeze(PARTS[arguments[0]][0])
+        return program(arguments, exit_on_error=False, print_error=False, backend="trio")
+
+    return exit_code_of(act)
+
+
+def _import_and_freeze(module: str) -> None:
+    """Import a command's module, and hide all that is loaded from the garbage collector.
+
+    Otherwise a short command spends a fifth of its time in collections, mostly at exit. The user's
+    app must be loaded later, because frozen objects are not finalized at exit.
+    """
+    gc.disable()
+    try:
+        import_module(module)
+        gc.freeze()
+    finally:
+        gc.enable()
 
 
 def exit_code_of(act: Callable[[], object]) -> int:

@@ -74,6 +74,7 @@ def _slot(cls: type, each: Field[object], kind: TypeHint, form: bool) -> FieldSp
     return FieldSpec(each.name, key, kind, unit, default, words, numbers)
 
 
+@cache
 def slots_of_op(kind: OpKind, form: bool = READABLE) -> tuple[FieldSpec, ...]:
     """Return the optional fields that operations of this kind have."""
     return tuple(slot for slot in slots_of(Op, form) if slot.attribute in parts_of(kind))

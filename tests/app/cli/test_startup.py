@@ -53,6 +53,15 @@ def test_python_dash_m_quorker_runs_the_command_line():
     assert (done.returncode, "write `quorker dashboard`" in done.stderr) == (2, True)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("app_first", [False, True])
+def test_command_hides_its_modules_from_the_garbage_collector_but_never_an_app(app_first):
+    before = "from quorker import App; app = App('shop')" if app_first else "pass"
+    is_seen = "any(each is vars(sys.modules['quorker.application']) for each in gc.get_objects())"
+    code = f"import gc, sys; {before}; from quorker.cli import main; main(); print(gc.isenabled(), {is_seen})"
+    assert python("-c", code, "worker", "--unknown").stdout == f"True {app_first}\n"
+
+
 def test_lazily_imported_package_exposes_its_public_names_and_submodules():
     done = python("-c", "import quorker; print(quorker.errors.JobFailed is quorker.JobFailed)")
     assert done.stdout == "True\n"

@@ -17,7 +17,6 @@ PLANTED: Final = """
 from quorker_sim.network import links as network
 network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 """
-ALSO_SUPPORTED: Final = [python for python in interpreters() if python != sys.executable]
 
 
 @pytest.mark.slow
@@ -28,9 +27,10 @@ def test_runs_are_identical_under_different_python_hash_seeds() -> None:
 
 
 @pytest.mark.sim_self_test
-@pytest.mark.skipif(not ALSO_SUPPORTED, reason="no other interpreter from 3.11 on is installed")
 def test_runs_are_identical_on_all_supported_interpreters() -> None:
-    assert check(CASES, [Interpreter(), *(Interpreter(python) for python in ALSO_SUPPORTED)]) == []
+    if len(pythons := interpreters()) == 1:
+        pytest.skip("no other interpreter from 3.11 on is installed")
+    assert check(CASES, [*map(Interpreter, pythons)]) == []
 
 
 @pytest.mark.sim_self_test

@@ -53,11 +53,14 @@ settings.load_profile(os.environ.get("QUORKER_HYPOTHESIS", "change"))
 
 TESTS: Final = Path(__file__).parent
 LONGEST: Final = (
+    "released/test_released.py",
     "jepsen_like/test_rehearsal.py",
     "sim/mutants/test_catalogue.py",
     "sim/scenarios/test_shipped.py",
     "project/test_command_guide.py",
-    "released/test_released.py",
+    "project/test_simulation_guides.py",
+    "project/test_guide.py",
+    "project/test_installed.py",
     "app/dashboard/test_browser_pages.py",
     "project/test_notebooks.py",
     "sim/campaign/test_campaign.py",
@@ -71,6 +74,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     source = collection_path.read_bytes()
     is_deselected = {
+        "slow": b"mark.slow" not in source and b"mark.sim_self_test" not in source,
         "slow and not sim_self_test": b"mark.slow" not in source,
         "sim_self_test": b"mark.sim_self_test" not in source,
         "not slow": b"\npytestmark = pytest.mark.slow\n" in source,

@@ -1,0 +1,113 @@
+"""`make test-changed`: runs the slow tests that belong to the changed files.
+
+    python tests/changed.py [BASE] [ARGUMENTS OF PYTEST]
+
+A file has changed if it differs from the commit at which this branch left BASE, or is untracked.
+These tests belong to it:
+
+1. A test file belongs to itself.
+2. The tests in the matching folder: `tests/core/raft/` for `core/quorker_core/raft/log.py` or for
+   `tests/core/raft/conftest.py`. Subfolders are not included.
+3. The tests that import the file, or have its name in their text.
+4. The tests that `ALSO` lists for it.
+
+The rule does not follow imports further, so only CI runs every test that a change can break.
+"""
+
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from fnmatch import fnmatch
+from pathlib import Path
+
+ROOT = Path(__file__).absolute().parents[1]
+SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
+ALSO = {
+    "*.py": ["project/test_tidy.py", "project/test_names.py"],
+    "*.md": ["project/test_names.py"],
+    "docs/recipes/*": ["project/test_guide.py"],
+    "notebooks/*": ["project/test_notebooks.py"],
+    "deploy/*": ["deploy/*"],
+    "examples/*": ["e2e/examples/*"],
+    "core/*": ["sim/mutants/*", "sim/test_regressions.py"],
+    "core/quorker_core/jobs/*": ["e2e/upgrades/test_same_log.py", "sim/store/*"],
+    "tests/released/*": ["released/test_released.py"],
+}
+"""Patterns of changed files, and patterns of tests that use these files without naming them."""
+
+
+def changed_files(root: Path, base: str) -> list[str]:
+    def git(*words: str) -> str:
+        done = subprocess.run(["git", *words], cwd=root, capture_output=True, text=True, check=False)
+        if done.returncode:
+            sys.exit(f"cannot compare with {base!r}; set BASE to a commit or branch. {done.stderr.strip()}")
+        return done.stdout
+
+    fork = git("merge-base", base, "HEAD").strip()
+    names = git("diff", "-z", "--name-only", "--no-renames", fork)
+    names += git("ls-files", "-z", "--others", "--exclude-standard")
+    return sorted(filter(None, names.split("\0")))
+
+
+def slow_files(root: Path) -> dict[str, str]:
+    """Return the text of each file that has slow tests."""
+    texts = {str(path.relative_to(root)): path.read_text() for path in root.glob("tests/**/test_*.py")}
+    return {name: text for name, text in texts.items() if re.search(r"mark\.(slow|sim_self_test)", text)}
+
+
+def matching_folder(root: Path, changed: Path) -> Path | None:
+    """Return the nearest folder of `tests/` that mirrors the folder of this file."""
+    top, *below = changed.parts
+    if top not in (*SOURCE_ROOTS, "tests"):
+        return None
+    mirrored = changed if top == "tests" else Path("tests", top, *below[1:-1], changed.name)
+    return next(folder for folder in mirrored.parents if (root / folder).is_dir())
+
+
+def mention_of(changed: Path) -> re.Pattern[str]:
+    """Return a pattern for the imports of a module, and for the name of any other file."""
+    if changed.suffix != ".py" or changed.parts[0] not in (*SOURCE_ROOTS, "tests"):
+        return re.compile(rf'["/]{re.escape(changed.name if changed.suffix else str(changed))}"')
+    parts = changed.with_suffix("").parts[changed.parts[0] != "tests" :]
+    *package, name = parts[:-1] if changed.stem == "__init__" else parts
+    dotted, parent = r"\.".join([*package, name]), r"\.".join(package)
+    return re.compile(rf"(from|import) {dotted}\s|from {parent} import (\([^)]*|.*)\b{name}\b")
+
+
+def tests_of(root: Path, changed: Path, slow: dict[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the test files that belong to a changed file, each with the reason."""
+    folder = None if changed.match("test_*.py") else matching_folder(root, changed)
+    also = [each for pattern, tests in ALSO.items() if fnmatch(str(changed), pattern) for each in tests]
+    mention = mention_of(changed)
+    for test, text in slow.items():
+        if Path(test) == changed:
+            yield test, "has changed"
+        elif Path(test).parent == folder:
+            yield test, f"is in the folder for {changed}"
+        elif mention.search(text):
+            yield test, f"names {changed}"
+        elif any(fnmatch(test, f"tests/{each}") for each in also):
+            yield test, f"is listed for {changed}"
+
+
+def choose(root: Path, base: str) -> dict[str, list[str]]:
+    """Return the test files that belong to the change, with their reasons."""
+    slow, chosen = slow_files(root), {}
+    for changed in changed_files(root, base):
+        for test, reason in tests_of(root, Path(changed), slow):
+            chosen.setdefault(test, []).append(reason)
+    return dict(sorted(chosen.items()))
+
+
+def main(base: str = "main", *options: str, root: Path = ROOT) -> int:
+    if not (chosen := choose(root, base)):
+        print(f"No slow test belongs to the changes since {base}. BASE=COMMIT compares with another commit.")
+        return 0
+    for test, (reason, *more) in chosen.items():
+        print(f"{test} {reason}" + (f" (+{len(more)})" if more else ""), flush=True)
+    return subprocess.call([sys.executable, "-m", "pytest", "-m", "slow", *options, *chosen], cwd=root)
+
+
+if __name__ == "__main__":
+    sys.exit(main(*sys.argv[1:]))

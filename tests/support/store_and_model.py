@@ -16,6 +16,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import check_store
+from quorker_sim.world.violation import plain_name
 
 RETRY = c.RetryPolicy(attempts=1, delays_ms=(20,))
 
@@ -97,7 +98,7 @@ def pair():
 
 
 def rejects(act, about="", promise="witness [C1]"):
-    with pytest.raises(Violation, match=f"^{re.escape(f'{promise}: {about}')}"):
+    with pytest.raises(Violation, match=f"^{re.escape(f'{plain_name(promise)}: {about}')}"):
         act()
 
 

@@ -1,4 +1,7 @@
-"""Lists the names of all oracles, with what each promises. Brackets name the guarantee.
+"""Lists the names of all oracles, with what each promises, and what its violation would cost.
+
+Programs and released scenario files know some oracles by a name with a code in brackets. People
+read the name without the code.
 
 `tests/oracles.toml` names the test that makes each oracle report a violation.
 """
@@ -6,6 +9,8 @@
 from __future__ import annotations
 
 from typing import Final
+
+from quorker_sim.world.violation import plain_name
 
 ORACLES: Final[dict[str, str]] = {
     # Raft
@@ -15,11 +20,11 @@ ORACLES: Final[dict[str, str]] = {
     "leader is a voter": "a leader is a voter of its own configuration",
     "elected by majorities [R10]": "a leader has the votes of a majority of each voter set of its configuration",
     "one change at a time [R10]": "a configuration change is proposed only when the one before it is committed",
-    "leader completeness": "a leader holds every entry committed in an earlier term",
+    "leader completeness": "a new leader has every committed entry",
     "log matching": "an index and a term name one entry with one history, on every disk",
     "state-machine safety": "no two members commit or apply different entries at one index",
     "only leaders commit": "nothing is committed before a leader committed it",
-    "own-term commit": "a leader counts copies only of entries of its own term",
+    "own-term commit": "a leader commits an entry of an older term only together with one of its own term",
     "commit on durable majority": "what is committed is on the disks of a majority of each voter set",
     "commit within log": "a commit index never passes the end of the log",
     "log has no gaps": "a leader has every entry that it commits",
@@ -51,19 +56,19 @@ ORACLES: Final[dict[str, str]] = {
     "acknowledged is not lost [J1]": "an acknowledged job is in the store",
     "acknowledged is not lost [D1]": "the disks of a majority return everything committed",
     "no job from nowhere [J2]": "a client requested every job",
-    "one holder [J3]": "a job has one live token",
+    "one holder [J3]": "only one worker holds the lease of a job",
     "one holder [J10]": "a lock has one holder",
     "completed once [J7]": "one completion of a job is accepted",
-    "fenced [T4]": "a report by an old token is refused",
+    "fenced [T4]": "the store refuses the report of a worker whose lease has ended",
     "no job for who is gone [T5]": "a leader that knows that a member is gone grants it no job",
     "no overlap [T3]": "a holder that stops at its deadline never overlaps with the next one",
     "tokens grow [C6]": "tokens of jobs and of each lock only grow",
-    "applied once [C2]": "a command applies once and is answered alike each time",
-    "witness [C1]": "every answer equals that of the reference model",
+    "applied once [C2]": "a repeated command takes effect once, and gets the same answer each time",
+    "witness [C1]": "the store accepts and refuses commands exactly as its rules say",
     "answers have a place [C1]": "every answered command was applied",
     "reports are true": "a real worker reports a success only for a task that has returned",
     "real time [C1]": "a command takes effect after everything answered before it was sent",
-    "linearizable read [C4]": "it sees everything answered before it was sent",
+    "linearizable read [C4]": "a read sees everything that was answered before the read was sent",
     "reads never go back [C4]": "a session never reads an older state than it has seen",
     "as new as it says [C4]": "an answer contains everything known before its age began",
     "answers in order": "each command of an entry has its answer",
@@ -83,7 +88,7 @@ ORACLES: Final[dict[str, str]] = {
     "no slot before it is due [J13]": "a slot fires when the leader's wall clock has reached it",
     "missed slots as declared [J13]": "missed slots become one job, one each, or none, as declared",
     "not before its time [T2]": "a session expires only after it was silent for its time to live",
-    "leases last [T2]": "a session lives its time after its last acknowledged command was sent",
+    "leases last [T2]": "a lease never ends before its time to live has passed since its last renewal",
     "a member and its address are one": "the address table contains exactly the members",
     "told ends are true": "no member or client calls a session ended before the log ended it",
     "one job per key": "a unique key stands for one job until it ends, or starts if requested",
@@ -92,7 +97,7 @@ ORACLES: Final[dict[str, str]] = {
     "callbacks come last [J20]": "a callback runs once, after the members ended as required",
     "callbacks come [J20]": "no callback waits after its members ended as required",
     "only ended jobs make room [J24]": "a full store evicts only ended jobs that nothing needs, before it refuses",
-    "within its limit [J21]": "no more jobs of a key run than its limit allows",
+    "within its limit [J21]": "no more jobs of a key run at once than its concurrency limit allows",
     "within its rate [J22]": "no more jobs of a key start in any period than its rate and burst allow",
     "not too late [J23]": "no job starts for the first time after its latest start",
     "tenants take turns [F1]": "a tenant that runs nothing is passed no more often than the weights allow",
@@ -145,3 +150,86 @@ ORACLES: Final[dict[str, str]] = {
     "invariant": "the core's own invariants hold after every step",
     "exception": "the core raises nothing for any input",
 }
+_BY_LOSS: Final = {
+    "Two leaders could accept different writes, and the acknowledged writes of one would be lost.": (
+        "election safety", "one vote", "no say", "leader is a voter", "elected by majorities",
+        "one change at a time", "the mark survives", "incarnations grow", "monotonic term",
+    ),
+    "A write that was acknowledged, such as an enqueued job, could be lost.": (
+        "leader completeness", "only leaders commit", "own-term commit", "commit on durable majority",
+        "commit within log", "log has no gaps", "monotonic commit", "apply only committed",
+        "apply only durable", "durable before sent", "persist lane", "snapshot bytes", "durability",
+        "acknowledged writes survive", "acknowledged is not lost", "acknowledged calls are accounted for",
+        "only ended jobs make room", "batches are whole", "answers have a place", "reports are true",
+    ),
+    "Members could hold different data, so the same question would get different answers.": (
+        "log matching", "state-machine safety", "monotonic apply", "apply in order", "replicas are equal",
+        "members agree on their state", "one identity", "wire", "corruption is never served",
+        "entries make sense", "a loaded store continues identically", "store invariant", "invariant",
+    ),
+    "A read could miss a write that was already acknowledged.": (
+        "linearizable read", "real time", "reads never go back", "as new as it says",
+    ),
+    "A call that was reported as refused could take effect, and again when it is retried.": (
+        "honest refusal",
+    ),
+    "A member could lose its copy of the data without need, or refuse to start.": (
+        "intact disks are read", "redundant copies are used", "damage is left as it is",
+        "undamaged disks lose nothing", "disk lane", "raised when all support it",
+        "builds apply what they get",
+    ),
+    "A job could run that nobody asked for, or with wrong arguments.": (
+        "no job from nowhere", "tasks get what was sent", "newest arguments run", "only slots of its schedule",
+    ),
+    "Two workers could run one job, or hold one lock, at the same time.": (
+        "one holder", "no overlap", "started once",
+    ),
+    "A worker that has lost its lease could overwrite the work of the next worker.": (
+        "fenced", "tokens grow", "completed once",
+    ),
+    "A call or a job could take effect twice, such as a second payment.": (
+        "applied once", "one job per key", "a slot fires once", "recorded steps stay",
+        "commands of a body apply once",
+    ),
+    "A caller could get a wrong answer, or a job could be handled against the documented rules.": (
+        "witness", "answers in order", "readers get what was stored", "queries match the records",
+        "jobs on disk get the same answers", "jobs end as declared", "rules hold at once",
+        "missed slots as declared", "finished jobs are kept", "no step after a mismatch",
+    ),
+    "A healthy worker could lose its jobs and locks too early, so that its work is repeated.": (
+        "time goes on", "log time is slow enough", "not before its time", "leases last", "told ends are true",
+    ),
+    "A job could start too early, too late or out of its order.": (
+        "not before it is due", "no slot before it is due", "callbacks come last", "not too late",
+        "in the order of its key", "calls keep their order",
+    ),
+    "Jobs could wait longer than they should, or for ever.": (
+        "no job for who is gone", "log time is fast enough", "leases end in time", "due jobs do not wait",
+        "callbacks come", "tenants take turns", "no slot idles for fairness", "no wake-up is lost",
+    ),
+    "More jobs could run than a limit allows, and overload what the limit protects.": (
+        "within its limit", "within its rate", "workers keep their bounds",
+    ),
+    "A workflow could miss a signal, continue after its cancellation, or skip an undo.": (
+        "signals are received once", "cancelled jobs stop", "undone before the end",
+    ),
+    "The cluster could have other members than its operator believes.": (
+        "a member and its address are one", "members change as asked",
+    ),
+    "A member could run out of memory or disk space, or stall under load.": (
+        "bounded memory", "bounded work per entry", "bounded work between snapshots",
+        "every time to live ends", "a drained store holds nothing",
+    ),
+    "Calls could be slow, or fail for a while, although a majority is healthy.": (
+        "elections only when needed", "replication keeps pace", "requests are served",
+        "members answer at once", "clients retry on time", "stable leader", "stalled leader hands over",
+        "full leader hands over", "stopped leader hands over", "succession",
+    ),
+    "The cluster could stop serving calls and running jobs.": (
+        "liveness", "event budget", "fatal", "exception",
+    ),
+}  # fmt: skip
+LOSSES: Final = {
+    oracle: loss for loss, names in _BY_LOSS.items() for oracle in ORACLES if plain_name(oracle) in names
+}
+"""Says for each oracle what a user would have lost if its violation had happened in production."""

@@ -229,7 +229,7 @@ class SimClient(SessionClient, EnqueuingClient):
     def _execute(self, grant: JobGrant) -> None:
         self._beliefs.hold(grant.job_id, grant.token, self)
         self._executing[grant.token] = grant
-        self._narrate(f"starts {grant.job_id} by {grant.token}")
+        self._narrate(f"starts {grant.job_id} with token {grant.token}")
         word = RELIABLE if self._knobs.reliable else mix(self._work_key ^ grant.token)
         work_ns = MS if self.calm else self._knobs.work_ms * MS * (word & 1023) >> 8
         if grant.timeout_ms:  # The job stops in time, even with a wrong clock.

@@ -19,6 +19,7 @@ from quorker_sim.members.node import SimNode
 from quorker_sim.members.world import SimWorld
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
+from quorker_sim.stories.words import change_words
 from quorker_sim.world.randomness import Stream
 
 MARK: Final = b"op"  # every payload begins with this, and no configuration entry does
@@ -87,7 +88,7 @@ class RaftWorkload:
         self._contexts += 1
         self._note(op.kind, op.node, op.replaces)
         change = CHANGES[op.kind](op)
-        self._narrate(leader.id, f"is asked for {change}")
+        self._narrate(leader.id, f"is asked to {change_words(change)}")
         leader.propose_config(change, self._contexts)
 
     def _payload(self) -> bytes:

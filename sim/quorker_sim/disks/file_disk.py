@@ -28,7 +28,9 @@ from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
 from quorker_sim.stories.facts import Facts
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.kernel import MS, Callback, SimKernel
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.violation import Violation
 
@@ -129,6 +131,7 @@ class FileDisk(SimDisk):
         self._doubtful: list[tuple[Persist, SnapshotState]] = []  # records interrupted by a crash
         self._doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
         self._healed = False
+        self._unsynced: list[str] = []  # the files that had unsynced data at the last crash
         self.trust = Trust(others_help=len(durable.snapshot.conf_state.voters) > 2)
         self._format()
 
@@ -238,7 +241,8 @@ class FileDisk(SimDisk):
     def _die(self) -> None:
         """Kill the process or cut the power of the whole machine, at random."""
         self.trouble.calls_left = None
-        unsynced = {} if self.facts is None else self.fs.unsynced()
+        unsynced = self.fs.unsynced()
+        self._unsynced = sorted(unsynced)
         way = self._below(8)
         if way < 3:
             self.fs.kill()
@@ -278,7 +282,10 @@ class FileDisk(SimDisk):
         """Check the recovered storage against the acknowledged writes, and then continue from the
         recovered state."""
         if storage.notes and not self.damaged:
-            raise Violation("intact disks are read", f"{self._name} says {'; '.join(storage.notes)}")
+            raise Violation(
+                "intact disks are read",
+                f"{self._name} reports {'; '.join(storage.notes)}{self._last_crash()}",
+            )
         found, promised = held_by(storage), storage.hard_state
         ledger = next((ledger for ledger in self._candidates() if self._explains(ledger, found)), None)
         if ledger is None and self._begins_anew(found, promised.forgotten):
@@ -361,16 +368,20 @@ class FileDisk(SimDisk):
         known = list(self._candidates())
         for entry in found.entries:
             if all(ledger.entries.get(entry.index) != entry for ledger in known):
-                return Violation(SERVED, f"{self._name} reads {entry}, which was never written")
+                return Violation(SERVED, f"{self._name} reads an entry {entry.index} that was never written")
         states = [ledger.snapshots.get(found.snapshot) for ledger in known]
         if found.snapshot != NO_SNAPSHOT and found.state not in states:
             return Violation(SERVED, f"{self._name} reads a snapshot that was never written")
         last, acknowledged = found.snapshot.index + len(found.entries), self._acknowledged
         return Violation(
             "acknowledged writes survive",
-            f"{self._name} comes back in term {found.term}, vote {found.voted_for}, at {last}; it had acknowledged "
-            f"{acknowledged.hard_state} and {acknowledged.last_index}, snapshot {acknowledged.newest.index}",
+            f"{self._name} comes back in term {found.term} with vote {found.voted_for} and a log to {last}, but had "
+            f"acknowledged {record_words(acknowledged.hard_state)}, a log to entry {acknowledged.last_index} "
+            f"and a snapshot to {acknowledged.newest.index}{self._last_crash()}",
         )
+
+    def _last_crash(self) -> str:
+        return f"; its last crash found unsynced writes in {listed(self._unsynced)}" if self._unsynced else ""
 
     def _refuse(self, why: str, before: Image) -> None:
         """Handle a disk that cannot be opened. A simulated operator reads the error, and makes the
@@ -378,7 +389,9 @@ class FileDisk(SimDisk):
         self.fs.kill()
         self.trouble.calls_left = None
         if not self.damaged:
-            raise Violation("intact disks are read", f"{self._name} does not start: {why}")
+            raise Violation(
+                "intact disks are read", f"{self._name} does not start: {why}{self._last_crash()}"
+            )
         can_rejoin = self.trust.others_help and self.damaged_files and IDENT not in self.damaged_files
         if can_rejoin or self._has_substitute():
             raise Violation(REDUNDANT, f"{self._name} does not start after {self.damaged}: {why}")
@@ -519,9 +532,11 @@ class FileDisk(SimDisk):
         """Check that the last two snapshots are kept, and that the storage leaks no open files."""
         missing = sorted({*map(snapshot_path, self._acknowledged.last_two)} - self.fs.image().keys())
         if missing and not self.damaged:
-            raise Violation(REDUNDANT, f"{self._name} has removed {missing}")
+            raise Violation(REDUNDANT, f"{self._name} has removed {record_words(missing)}")
         if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
-            raise Violation("bounded memory [L6]", f"{self._name} keeps {self.fs.open_paths} open")
+            raise Violation(
+                "bounded memory [L6]", f"{self._name} keeps {record_words(self.fs.open_paths)} open"
+            )
 
     def _attempt(self, act: Callable[[], object]) -> bool:
         """Call `act`, and return whether it succeeded. Any storage failure other than a full disk

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from simpy.events import ProcessGenerator
@@ -10,8 +10,9 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.fault_words import fault_words
 from quorker_sim.faults.damage import FileFaults, LogDamage
-from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed
+from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed, peer_of
 from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.world import SimWorld
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
@@ -38,10 +39,15 @@ class Nemesis:
     chaos phase of the run ends."""
 
     def __init__(
-        self, world: SimWorld, nodes: Mapping[NodeId, MemberHost], others: Mapping[FaultKind, Strike]
+        self,
+        world: SimWorld,
+        nodes: Mapping[NodeId, MemberHost],
+        others: Mapping[FaultKind, Strike],
+        client_of: Callable[[Fault], str],
     ) -> None:
         """Prepare the faults. `others` has the functions for faults whose target is not a
-        member."""
+        member, and `client_of` names the client that such a fault strikes."""
+        self._client_of = client_of
         self._world = world
         self._nodes = nodes
         damage = FileFaults if world.case.disk.files else LogDamage
@@ -95,19 +101,18 @@ class Nemesis:
         trace.record(self._world.kernel.now, What.FAULT, node.id, len(fault.kind), fault.for_ns)
         if trace.story is None:
             return NOTHING
-        amount = f", amount {fault.amount}" if fault.amount else ""
-        whom = "" if fault.kind in OF_NO_MEMBER else f" on n{node.id}"
-        text = f"{fault.kind}{whom} for {fault.for_ns / 1e6:.3f} ms{amount}"
-        target = node.id if whom else 0
-        return trace.story.enter(
-            NEMESIS, EventKind.FAULT, text, fault=str(fault.kind), node=target, for_ns=fault.for_ns
-        )
+        target, nodes = 0 if fault.kind in OF_NO_MEMBER else node.id, list(self._nodes)
+        who = f"n{target}" if target else self._client_of(fault)
+        text, details = fault_words(fault, who, peer_of(fault, len(nodes)), nodes)
+        return trace.story.enter(NEMESIS, EventKind.FAULT, text, node=target, **details)
 
     def _strike(self, fault: Fault, node: MemberHost) -> End | None:
         """Begin the fault, and return the function that ends it, if it needs one."""
         strike = self._strikes.get(fault.kind)
         end = strike(node, fault) if strike is not None else missed
         if end is missed:
+            if self._world.trace.story is not None:
+                self._world.trace.story.events[-1].details["missed"] = 1
             return None
         if fault.kind not in STRIKE_LATE:
             self._world.note(f"fault {fault.kind}")

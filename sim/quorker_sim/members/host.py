@@ -58,7 +58,7 @@ class MemberHost(ABC):
         self.apply_ns = world.case.machine.apply_ns  # the time that applying one batch takes
         self.on_read: Callable[[NodeId, int], None] = ignore
         self.now_ms = 0  # the time that was last passed to the core
-        self.inbox = inbox_for(world.trace.story)  # what arrived while the process was frozen
+        self.inbox = inbox_for(world.trace.story, is_batch=True)  # what arrived during a freeze
         # A snapshot from the leader is first received, then written to disk, and then loaded.
         self._received: dict[SnapshotMeta, SnapshotState] = {}  # not written yet
         self.loadable: dict[SnapshotMeta, SnapshotState] = {}  # written, but not loaded yet

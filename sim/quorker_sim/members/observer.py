@@ -13,6 +13,7 @@ from quorker_core.raft import invariants
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import DataLoss, Message, NodeId
 from quorker_sim.disks.disk import SimDisk
+from quorker_sim.disks.file_disk import FileDisk
 from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.stories.story import EventKind
@@ -23,6 +24,10 @@ from quorker_sim.world.violation import Violation
 
 FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
+FORGOTTEN: Final = {
+    DataLoss.NOTHING: "has caught up, and votes again",
+    DataLoss.HARD_STATE: "may have forgotten its votes and entries, so it does not vote for now",
+}
 AT_ONCE_NS: Final = 5 * MS  # No other member notices a restart that is this fast.
 
 
@@ -39,6 +44,8 @@ class Observer:
         # This maps the context of each open read to the commit index at which the read began.
         self._read_floors: dict[int, int] = {}
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
+        if self._story is not None and isinstance(disk, FileDisk):
+            disk.facts = self._story.facts
 
     def tell(self, kind: EventKind, text: str) -> None:
         """Add a rare event to the story, which is the run's list of events."""
@@ -53,6 +60,7 @@ class Observer:
         if self._story is not None:
             text = f"starts in term {raft.term} with a log to {raft.last_index}"
             self._story.recovered(self._id, text, raft.term, raft.commit_index)
+            self._story.facts.on_log(raft)
 
     def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None) -> None:
         self._view = None
@@ -84,6 +92,8 @@ class Observer:
 
     def on_step(self, raft: Raft) -> None:
         """Check the core after an input, if its commit index, term or configuration has changed."""
+        if self._story is not None:
+            self._story.facts.on_log(raft)
         seen = self._seen
         if (
             raft.commit_index != seen.commit_index
@@ -122,7 +132,9 @@ class Observer:
 
     def on_config_changed(self, effect: e.ConfigChanged, raft: Raft) -> None:
         if raft.role is e.Role.LEADER and self._id not in raft.configuration.voters:
-            raise Violation("leader is a voter", f"n{self._id} still leads {raft.conf_state}")
+            raise Violation(
+                "leader is a voter", f"n{self._id} still leads with {conf_words(raft.conf_state)}"
+            )
         self._world.elections.on_config(self._id, effect.conf_state)
         self.tell(EventKind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
 
@@ -133,12 +145,15 @@ class Observer:
                 f"n{self._id} ends at {effect.found}, said to have held {effect.remembered}",
             )
         self._world.note("disk went back")
-        went = f"went back from {effect.remembered} to {effect.found}"
+        went = f"went back from entry {effect.remembered} to entry {effect.found}"
         self.tell(EventKind.NOTE, f"sees that the disk of n{effect.node} {went}")
 
     def on_rejoin_changed(self, effect: e.RejoinChanged) -> None:
         self._world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
-        self.tell(EventKind.NOTE, f"may have forgotten: {effect.forgotten.name.lower()}")
+        self.tell(
+            EventKind.NOTE,
+            FORGOTTEN.get(effect.forgotten, "may have lost entries, so it does not vote for now"),
+        )
 
     def on_fatal(self, effect: e.Fatal) -> None:
         raise Violation("fatal", f"n{self._id} {effect.invariant}: {effect.detail}")
@@ -169,9 +184,16 @@ class Observer:
         if record.entries:
             self._oracles.on_persist(self._id, record, raft.log.term_at(record.entries[0].index - 1))
         if record.snapshot is not None and snapshot_state is None:
-            raise Violation("snapshot bytes", f"n{self._id} persists {record.snapshot}, which never arrived")
+            raise Violation("snapshot bytes", f"n{self._id} saves a snapshot that never arrived")
         if self._story is not None:
-            self._story.persist(self._id, record.seq, persist_words(record))
+            self._story.persist(
+                self._id,
+                record.seq,
+                persist_words(record),
+                cut=record.truncate_from or 0,
+                first=record.entries[0].index if record.entries else 0,
+                last=record.entries[-1].index if record.entries else 0,
+            )
 
     def on_durable(self, record: e.Persist, problem: str) -> None:
         """Check a durable write, and the messages that have waited for it."""

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, Point, Trap
+from quorker_sim.cases.fault_words import POINTS
 from quorker_sim.network.links import Network
 from quorker_sim.oracles.checks import Oracles
 from quorker_sim.oracles.elections import Elections
@@ -37,7 +38,7 @@ class Traps:
             return None
         waiting.remove(trap)
         if self._story is not None:
-            text = f"n{node} dies at {point}"
+            text = f"{point}: n{node} is killed {POINTS[point]}"
             self._story.begin(NEMESIS, EventKind.FAULT, text, fault="trap", node=node, for_ns=trap.for_ns)
         return trap
 
@@ -72,6 +73,8 @@ class SimWorld:
     def note(self, what: str) -> None:
         """Records a rare situation, for coverage."""
         self.sometimes[what] = self.sometimes.get(what, 0) + 1
+        if self.trace.story is not None:
+            self.trace.story.mark(what)
 
     def note_installed(self) -> None:
         """Record that a member installed its leader's snapshot."""

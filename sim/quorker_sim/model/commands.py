@@ -51,6 +51,8 @@ from quorker_sim.model.recurring import ModelRecurring
 from quorker_sim.model.state import ModelBatch, ModelJob, ModelLock, ModelSession, ModelState
 from quorker_sim.model.storage_api import STORAGE_CALLS, perform_call
 from quorker_sim.model.strange import MALFORMED
+from quorker_sim.stories.story import LOG
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.violation import Violation
 
 ANY_ANSWER: Final = "witness [C1]"
@@ -206,7 +208,8 @@ class ModelCommands:
             self.promise = "one holder [J10]"
 
     def differ(self, what: str, actual: object, expected: object, promise: str = ANY_ANSWER) -> Violation:
-        return Violation(promise, f"{what} at {self.state.index} is {actual}, must be {expected}")
+        found = f"the store has {record_words(actual)}, but the rules give {record_words(expected)}"
+        return Violation(promise, f"{what} in entry {self.state.index}: {found}", blames=LOG)
 
     def take_token(self, kind: str, token: int) -> int:
         """Record and return a new token. Raise a violation unless it exceeds all earlier tokens of
@@ -350,10 +353,12 @@ class ModelCommands:
         actual = (grant.attempt, grant.deliveries, grant.batch_id, grant.parent_id)
         expected = (job.failures + 1, job.deliveries, job.spec.batch_id, job.parent)
         if actual != expected:
-            raise self.differ(f"grant of {grant.job_id}", actual, expected)
+            raise self.differ(
+                f"grant of {grant.job_id} (attempt, deliveries, batch, parent)", actual, expected
+            )
         if tenants.is_debounced(job.spec) and grant.args != job.spec.args:
             detail = f"job {job.id} starts with {grant.args!r}, not with {job.spec.args!r}"
-            raise Violation("newest arguments run [F4]", detail)
+            raise Violation("newest arguments run [F4]", detail, blames=LOG)
         job.token = self.take_token("jobs", grant.token)
 
     def _is_full(self, jobs: int, needed: Collection[str]) -> bool:

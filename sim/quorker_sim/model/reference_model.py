@@ -34,6 +34,8 @@ from quorker_sim.model.eviction import begin_evicting, check_no_more_evicted, se
 from quorker_sim.model.limits import holders_of, open_keys
 from quorker_sim.model.recurring import actual_rows
 from quorker_sim.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
+from quorker_sim.stories.story import LOG
+from quorker_sim.stories.words import command_words, record_words
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.violation import Violation
 
@@ -79,9 +81,9 @@ class ReferenceModel(ModelCommands):
                 actual = next(replies)[2]
                 reply = self.answer(group.session, seq, wire, actual)
                 if brief(actual) != brief(reply):
-                    what = f"reply to {seq} of session {group.session}"
+                    what = f"reply to {command_words(seq, wire)} of session {group.session}"
                     raise self._explain(outcome) or self.differ(
-                        what, brief(actual), brief(reply), self.promise
+                        what, _reply_words(actual), _reply_words(reply), self.promise
                     )
         check_no_more_evicted(state)
         set_minimum_retention(
@@ -171,8 +173,11 @@ class ReferenceModel(ModelCommands):
             promise = "callbacks come [J20]"
         elif grant is None and expected and state.start_options_of(expected[1]).tenant:
             promise = "no slot idles for fairness [F2]"
-        actual = None if grant is None else (to, grant.job_id)
-        return self.differ("grants", actual, expected, promise or ANY_ANSWER)
+        actual = "no grant" if grant is None else f"job {grant.job_id} for session {to}"
+        right = "no grant" if expected is None else f"job {expected[1]} for session {expected[0]}"
+        if grant is not None and promise:
+            right = "no start of that job now"
+        return self.differ("grants", actual, right, promise or ANY_ANSWER)
 
     def _agree(self, what: str, actual: object, expected: object) -> None:
         if actual != expected:
@@ -199,8 +204,8 @@ class ReferenceModel(ModelCommands):
             expected = (self._data_at(about, index) or ("",))[0]
             value = "" if value is None else value["name"]
         if value != expected:
-            actual = f"{name} of {about} at {index} is read as {value!r}, must be {expected!r}"
-            raise Violation(ANY_ANSWER, actual)
+            actual = f"{name} of {about} at {index} is read as {record_words(value)}, must be {record_words(expected)}"
+            raise Violation(ANY_ANSWER, actual, blames=LOG)
 
     def _data_at(self, job_id: str, index: int) -> JobData:
         past = [data for at, data in self._past.get(job_id, []) if at <= index]
@@ -329,6 +334,12 @@ class ReferenceModel(ModelCommands):
         ):
             lines.setdefault(state.start_options_of(job_id).key, []).append(job_id)
         self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
+
+
+def _reply_words(reply: Decoded) -> str:
+    if reply[0]:
+        return f"the refusal {reply[1]}"
+    return "a success" if reply[1] is None else f"a success with {record_words(reply[1])}"
 
 
 def brief(reply: Decoded) -> Decoded:

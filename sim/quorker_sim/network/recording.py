@@ -127,27 +127,30 @@ class RecordingNetwork(Network):
 
 
 class RecordingInbox(list[Callable[[], None]]):
-    """Holds what arrives at a frozen process. All of it becomes the cause of what the process does
-    next."""
+    """Holds what arrives at a frozen process. If the process handles it as one batch, all of it
+    becomes the cause of what the process does next."""
 
-    def __init__(self, story: Story) -> None:
+    def __init__(self, story: Story, *, is_batch: bool) -> None:
         super().__init__()
-        self._story = story
+        self._story, self._is_batch = story, is_batch
 
     def append(self, arrived: Callable[[], None], /) -> None:
         story, cause, take = self._story, self._story.cause, self._story.within(arrived)
 
         def take_in() -> None:
+            before = len(story.events)
             take()
-            story.taken = (*story.taken, cause)
+            # A client's message is delivered only now, so `cause` is still its sending.
+            delivered = (each.number for each in story.events[before:] if each.kind is EventKind.DELIVER)
+            story.taken = (*story.taken, next(delivered, cause))
 
-        super().append(take_in)
+        super().append(take_in if self._is_batch else take)
 
 
-def inbox_for(story: Story | None) -> list[Callable[[], None]]:
+def inbox_for(story: Story | None, *, is_batch: bool = False) -> list[Callable[[], None]]:
     """Return an empty list for the inputs that arrive while a process is frozen. If a story is
     recorded, the list also remembers the event that caused each input."""
-    return [] if story is None else RecordingInbox(story)
+    return [] if story is None else RecordingInbox(story, is_batch=is_batch)
 
 
 def across(

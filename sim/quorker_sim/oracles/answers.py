@@ -42,7 +42,7 @@ class RealTime:
         if index <= floor:
             raise Violation(
                 "real time [C1]",
-                f"{seq} of session {session} took effect at {index}, an earlier answer at {floor}",
+                f"{seq} of session {session} took effect in entry {index}, after an answer about entry {floor}",
             )
         self.newest = max(self.newest, index)
         return index
@@ -52,7 +52,7 @@ class RealTime:
         self.reads += 1
         if index < floor:
             what = "linearizable read [C4]" if linearizable else "reads never go back [C4]"
-            raise Violation(what, f"answered as of {index}, but {floor} was known")
+            raise Violation(what, f"a read shows the state after entry {index}, but entry {floor} was known")
         if linearizable:
             self.linearizable_reads += 1
             self.newest = max(self.newest, index)

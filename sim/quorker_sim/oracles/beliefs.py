@@ -61,7 +61,7 @@ class Beliefs:
         if token in self._revoked:
             return
         if token in self._begun:
-            raise Violation("started once", f"c{holder.id} begins {what} by {token} again")
+            raise Violation("started once", f"c{holder.id} begins {what} with token {token} again")
         self._begun.add(token)
         others = self._held.setdefault(what, {})
         for other in others.values():
@@ -70,13 +70,15 @@ class Beliefs:
             elif other.token != token:
                 raise Violation(
                     "no overlap [T3]",
-                    f"c{holder.id} holds {what} by {token}, c{other.holder.id} has held it by {other.token} "
-                    f"since {other.since_ns} ns",
+                    f"c{holder.id} holds {what} with token {token}, but c{other.holder.id} has held it with token {other.token} "
+                    f"since {other.since_ns / 1e6:.3f} ms",
                 )
         others[token] = Belief(holder, token, self._world.now_ns())
         story = self._world.trace.story
         if story is not None:
-            story.add(f"c{holder.id}", EventKind.HOLD, f"holds {what} by {token}", what=what, token=token)
+            story.add(
+                f"c{holder.id}", EventKind.HOLD, f"holds {what} with token {token}", what=what, token=token
+            )
 
     def let_go(self, what: str, token: int) -> None:
         belief = self._held.get(what, {}).pop(token, None)
@@ -93,4 +95,6 @@ class Beliefs:
         story, token = self._world.trace.story, belief.token
         if story is not None:
             lane = f"c{belief.holder.id}"
-            story.add(lane, EventKind.LET_GO, f"no longer holds {what} by {token}", what=what, token=token)
+            story.add(
+                lane, EventKind.LET_GO, f"no longer holds {what} with token {token}", what=what, token=token
+            )

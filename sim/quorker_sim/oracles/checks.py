@@ -33,6 +33,8 @@ from quorker_core.raft.messages import (
     VoteResponse,
 )
 from quorker_sim.disks.disk import DurableLog
+from quorker_sim.stories.words import conf_words, message_words
+from quorker_sim.world.phrases import members_words
 from quorker_sim.world.violation import Violation as Violation  # noqa: PLC0414  # every oracle imports it from here
 
 FIRST: Final = 1  # the index of the snapshot that every member starts from
@@ -116,7 +118,10 @@ class Oracles:
         seen = self.seen[node_id]
         knows_its_vote = self.disks[node_id].hard_state.forgotten is not DataLoss.HARD_STATE
         if knows_its_vote and seen.granted and raft.term < max(seen.granted):
-            raise Violation("durability", f"n{node_id} restarted in term {raft.term}, but had voted later")
+            raise Violation(
+                "durability",
+                f"n{node_id} restarts in term {raft.term}, but has voted in term {max(seen.granted)}",
+            )
         seen.term, seen.commit_index = raft.term, raft.commit_index
         seen.applied_index, seen.conf_state = applied_index, raft.conf_state
 
@@ -124,9 +129,11 @@ class Oracles:
         """Check election safety (§5.2) and leader completeness (§5.4)."""
         other = self.leaders.setdefault(term, node_id)
         if other != node_id:
-            raise Violation("election safety", f"n{other} and n{node_id} both lead term {term}")
+            raise Violation("election safety", f"n{node_id} and n{other} both lead term {term}")
         if not any(node_id in voters for voters in majorities_of(raft.conf_state)):
-            raise Violation("leader is a voter", f"n{node_id} leads term {term} of {raft.conf_state}")
+            raise Violation(
+                "leader is a voter", f"n{node_id} leads term {term} with {conf_words(raft.conf_state)}"
+            )
         self._must_be_elected(node_id, term, raft.conf_state)
         self.leading[term] = raft
         self.highest_term = max(self.highest_term, term)
@@ -143,17 +150,20 @@ class Oracles:
             if 2 * len(by) <= len(voters):
                 raise Violation(
                     "elected by majorities [R10]",
-                    f"n{node_id} has the votes of {by} of {voters}",
+                    f"n{node_id} leads term {term} with {conf_words(conf_state)}, but of "
+                    f"{members_words(voters)} it has the votes of {members_words(by)}",
                 )
 
     def _must_hold(self, node_id: NodeId, term: int, raft: RaftView, index: int) -> None:
         if index <= FIRST or index < raft.log.first_index:
             return
         wanted, found = self.committed[index - FIRST - 1].term, raft.log.term_at(index)
-        if found is None:
-            raise Violation("leader completeness", f"n{node_id} lacks the committed entry at index {index}")
         if found != wanted:
-            raise Violation("leader completeness", f"n{node_id} has term {found} at {index}, not {wanted}")
+            instead = "its log ends earlier" if found is None else f"it has one of term {found} there"
+            raise Violation(
+                "leader completeness",
+                f"n{node_id} leads term {term} without the committed entry {index} of term {wanted}: {instead}",
+            )
 
     # ------------------------------------------------------------------ after every step
 
@@ -161,7 +171,9 @@ class Oracles:
         seen = self.seen[node_id]
         if raft.term != seen.term:
             if raft.term < seen.term:
-                raise Violation("monotonic term", f"n{node_id} went from {seen.term} to {raft.term}")
+                raise Violation(
+                    "monotonic term", f"n{node_id} goes back from term {seen.term} to term {raft.term}"
+                )
             seen.term = raft.term
         commit_index = raft.commit_index
         if commit_index != seen.commit_index:
@@ -171,9 +183,15 @@ class Oracles:
 
     def _on_commit(self, node_id: NodeId, seen: Seen, raft: RaftView, commit_index: int, leads: bool) -> None:
         if commit_index < seen.commit_index:
-            raise Violation("monotonic commit", f"n{node_id} went from {seen.commit_index} to {commit_index}")
+            raise Violation(
+                "monotonic commit",
+                f"n{node_id} had committed entry {seen.commit_index}, and now only {commit_index}",
+            )
         if commit_index > raft.last_index:
-            raise Violation("commit within log", f"n{node_id}: {commit_index} > {raft.last_index}")
+            raise Violation(
+                "commit within log",
+                f"n{node_id} commits entry {commit_index}, but its log ends at {raft.last_index}",
+            )
         seen.commit_index = commit_index
         term = raft.log.term_at(commit_index)
         if commit_index > self.commit_index:
@@ -181,7 +199,7 @@ class Oracles:
         elif commit_index > FIRST and term not in (None, self.committed[commit_index - FIRST - 1].term):
             raise Violation(
                 "state-machine safety",
-                f"n{node_id} commits term {term} at {commit_index}, others term "
+                f"n{node_id} commits entry {commit_index} of term {term}, but others have committed one of term "
                 f"{self.committed[commit_index - FIRST - 1].term}",
             )
 
@@ -189,10 +207,16 @@ class Oracles:
         """Check the first commit of an entry: the member must lead, and a majority must hold the
         entry durably."""
         if not leads:
-            raise Violation("only leaders commit", f"n{node_id} commits {commit_index} and does not lead")
+            raise Violation(
+                "only leaders commit", f"n{node_id} commits entry {commit_index} and does not lead"
+            )
         term = raft.log.term_at(commit_index)
         if term != raft.term:
-            raise Violation("own-term commit", f"n{node_id} leads {raft.term} and commits term {term}")
+            raise Violation(
+                "own-term commit",
+                f"n{node_id} leads term {raft.term} and commits entry {commit_index}, which is of the older "
+                f"term {term}; a later leader may still replace that entry",
+            )
         # `held` also counts an entry that damage has destroyed after its member acknowledged it.
         if not any(
             self._is_on_majorities(conf_state, lambda disk: disk.held(commit_index, term or 0))
@@ -200,15 +224,17 @@ class Oracles:
         ):
             raise Violation(
                 "commit on durable majority",
-                f"n{node_id} commits {commit_index} in term {raft.term}; it is durable on "
-                f"{self._holders(commit_index, raft.term)} of {raft.conf_state}",
+                f"n{node_id} commits entry {commit_index} with {conf_words(raft.conf_state)}, but it is "
+                f"durable only on {members_words(self._holders(commit_index, raft.term))}",
             )
         if raft.log.term_at(self.commit_index + 1) != raft.term:
             self.note("older entry committed by a newer term")
         for entry in raft.log.entries(self.commit_index + 1, commit_index + 1):
             self._append_committed(node_id, entry, raft.term)
         if commit_index != self.commit_index:
-            raise Violation("log has no gaps", f"n{node_id} committed {commit_index} without its entries")
+            raise Violation(
+                "log has no gaps", f"n{node_id} commits up to entry {commit_index} without having all entries"
+            )
         for later in range(raft.term + 1, self.highest_term + 1):
             if later in self.leading:
                 self._must_hold(self.leaders[later], later, self.leading[later], commit_index)
@@ -216,7 +242,7 @@ class Oracles:
     def _append_committed(self, node_id: NodeId, entry: Entry, term: int) -> None:
         why = self.refused.get(entry.data[:8]) if entry.data else None
         if why is not None:
-            raise Violation("honest refusal", f"n{node_id} commits index {entry.index}, {why}")
+            raise Violation("honest refusal", f"n{node_id} commits entry {entry.index}, {why}")
         self.committed.append(entry)
         self.committed_in.append(term)
         self.states.append(next_state(self.states[-1], entry))
@@ -241,7 +267,11 @@ class Oracles:
                 if entry.kind is not NORMAL and entry.kind is not LEVEL:
                     self._must_be_the_only_change(node_id, entry, previous_term)
             elif (known[0] is not entry and known[0] != entry) or _differ(known[1], previous_term):
-                raise Violation("log matching", f"n{node_id} writes {name} after {previous_term}")
+                raise Violation(
+                    "log matching",
+                    f"n{node_id} writes entry {entry.index} of term {entry.term} after one of term "
+                    f"{previous_term}, but that entry has other data or another predecessor elsewhere",
+                )
             previous_term = entry.term
 
     def _must_be_the_only_change(self, node_id: NodeId, change: Entry, previous_term: int | None) -> None:
@@ -253,7 +283,7 @@ class Oracles:
             if earlier.kind is not NORMAL and earlier.kind is not LEVEL:
                 raise Violation(
                     "one change at a time [R10]",
-                    f"n{node_id} proposes the change {change.index} over {index}, which is not committed",
+                    f"n{node_id} changes the members in entry {change.index}, but the change in entry {index} is not committed",
                 )
             index, term = index - 1, before
 
@@ -265,10 +295,15 @@ class Oracles:
         """Check that everything that a message promises is already durable."""
         disk = self.disks[node_id]
         if disk.hard_state.forgotten is not NOTHING and _has_a_say(message):
-            raise Violation("no say", f"n{node_id} may have forgotten something, and sends {message}")
+            raise Violation(
+                "no say", f"n{node_id} may have forgotten something, and sends {message_words(message)}"
+            )
         promise = PROMISES.get(type(message))
         if promise is not None and (missing := promise(message, disk)):
-            raise Violation("durable before sent", f"n{node_id} sends {message} but {missing}")
+            raise Violation(
+                "durable before sent",
+                f"n{node_id} sends to n{message.to} {message_words(message)}, but {missing}",
+            )
         if type(message) is VoteResponse:
             self._on_vote(node_id, message)
 
@@ -278,7 +313,10 @@ class Oracles:
         elif message.granted and not message.pre_vote:
             voted_for = self.seen[node_id].granted.setdefault(message.term, message.to)
             if voted_for != message.to:
-                raise Violation("one vote", f"n{node_id} votes for {voted_for} and {message.to}")
+                raise Violation(
+                    "one vote",
+                    f"n{node_id} votes for n{voted_for} and then for n{message.to} in term {message.term}",
+                )
 
     # ------------------------------------------------------------------ the state machine
 
@@ -288,34 +326,55 @@ class Oracles:
         for entry in entries:
             index += 1
             if entry.index != index:
-                raise Violation("apply in order", f"n{node_id} applies {entry.index} after {index - 1}")
+                raise Violation(
+                    "apply in order", f"n{node_id} applies entry {entry.index} after entry {index - 1}"
+                )
             if index > self.commit_index:
-                raise Violation("apply only committed", f"n{node_id} applies {index} > {self.commit_index}")
+                raise Violation(
+                    "apply only committed",
+                    f"n{node_id} applies entry {index}, but only {self.commit_index} are committed",
+                )
             known = self.committed[index - FIRST - 1]
             if known is not entry and known != entry:
-                raise Violation("state-machine safety", f"n{node_id} applies {entry}, others {known}")
+                raise Violation(
+                    "state-machine safety",
+                    f"n{node_id} applies entry {index} of term {entry.term}, but others apply another, of term {known.term}",
+                )
             if not disk.holds(index, entry.term):
-                raise Violation("apply only durable", f"n{node_id} applies {index}, which its disk lacks")
+                raise Violation(
+                    "apply only durable", f"n{node_id} applies entry {index}, which its disk lacks"
+                )
         seen.applied_index = index
 
     def on_state(self, node_id: NodeId, index: int, state: int) -> None:
         """Check that the state machine at `index` is the same on all members."""
         if state != self.states[index - FIRST]:
-            raise Violation("replicas are equal", f"n{node_id} has {state:x} at {index}")
+            raise Violation(
+                "replicas are equal", f"n{node_id} has another state than the others after entry {index}"
+            )
 
     def on_install(self, node_id: NodeId, snapshot: SnapshotMeta) -> None:
         seen = self.seen[node_id]
         if snapshot.index <= seen.applied_index:
-            raise Violation("monotonic apply", f"n{node_id}: {snapshot.index} after {seen.applied_index}")
+            raise Violation(
+                "monotonic apply",
+                f"n{node_id} installs a snapshot to entry {snapshot.index}, but has applied {seen.applied_index}",
+            )
         if snapshot.index > self.commit_index:
-            raise Violation("apply only committed", f"n{node_id} installs {snapshot.index}")
+            raise Violation(
+                "apply only committed",
+                f"n{node_id} installs a snapshot to the uncommitted entry {snapshot.index}",
+            )
         seen.applied_index = snapshot.index
 
     def on_read(self, node_id: NodeId, index: int, floor: int) -> None:
         """Check that a read's index is at least `floor`, the commit index when the read was
         requested (§6.4)."""
         if index < floor:
-            raise Violation("linearizable read", f"n{node_id} reads at {index}, {floor} was committed before")
+            raise Violation(
+                "linearizable read",
+                f"n{node_id} answers a read as of index {index}, but entry {floor} was committed before the read began",
+            )
 
     # ------------------------------------------------------------------ the end
 
@@ -327,7 +386,9 @@ class Oracles:
         conf_state = self.leading[self.highest_term].conf_state  # Late votes can elect for an older term.
         term = self.committed[-1].term
         if not self._is_on_majorities(conf_state, lambda disk: disk.holds(index, term)):
-            raise Violation("durability", f"index {index} is not on a majority of the disks of {conf_state}")
+            raise Violation(
+                "durability", f"the committed entry {index} is not on a majority of {conf_words(conf_state)}"
+            )
         for node_id, disk in self.disks.items():
             self._scan_disk(node_id, disk)
 
@@ -335,7 +396,9 @@ class Oracles:
         commit_index = min(disk.hard_state.commit_index, disk.last)
         for entry in disk.entries[: max(0, commit_index - disk.snapshot.index)]:
             if entry != self.committed[entry.index - FIRST - 1]:
-                raise Violation("durability", f"n{node_id} holds {entry} as committed")
+                raise Violation(
+                    "durability", f"n{node_id} holds another entry {entry.index} as committed than the others"
+                )
 
     def scan_states(self) -> None:
         """Check that each snapshot holds the state of its index."""
@@ -372,7 +435,7 @@ def _is_bound(disk: DurableLog, term: int, vote: NodeId) -> bool:
 def _vote_promise(message: VoteResponse, disk: DurableLog) -> str:
     if not message.granted or message.pre_vote or _is_bound(disk, message.term, message.to):
         return ""
-    return f"its durable vote of that term is {disk.votes.get(message.term)}"
+    return "this vote is not durable"
 
 
 def _candidate_promise(message: RequestVote, disk: DurableLog) -> str:

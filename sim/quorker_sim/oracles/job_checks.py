@@ -38,6 +38,7 @@ from quorker_sim.oracles.lease_times import NOT_APPLIED, UPKEEP, AbsentSessions,
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
+from quorker_sim.stories.words import fields_words, record_words, reply_words
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
 
@@ -183,7 +184,10 @@ class JobOracles:
             self._outcomes[index] = outcome
             self._judge(self._raft.committed[index - FIRST - 1], outcome)
         elif known != outcome:
-            raise Violation("replicas are equal [C5]", f"n{node_id} at {index}: {outcome}, not {known}")
+            raise Violation(
+                "replicas are equal [C5]",
+                f"n{node_id} gets {record_words(outcome)} from entry {index}, and others {record_words(known)}",
+            )
 
     def on_state(self, node_id: NodeId, index: int, store: JobStore) -> None:
         digest = store.digest()
@@ -217,11 +221,14 @@ class JobOracles:
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
         self.on_first_applied(entry, outcome)
         if outcome.faults:
-            raise Violation("entries make sense", f"index {entry.index}: {outcome.faults}")
+            raise Violation("entries make sense", f"entry {entry.index}: {record_words(outcome.faults)}")
         self._pass_raises(entry.index)
         batch = decode_entry(batch_in(entry))
         self._judge_time(entry, batch.lt, batch.wt)
         self._judge_commands(batch, outcome, entry.term)
+        for session, _, reason in outcome.notices:
+            if isinstance(reason, str):  # told before the model may object to it
+                self.on_event(f"session {session} ends: {reason}")
         if self.model is not None:
             self.model.on_entry(entry.index, batch, outcome, entry.term)
         for notice in outcome.notices:
@@ -293,13 +300,16 @@ class JobOracles:
                 *answered, reply = next(replies)
                 if answered != [group.session, seq]:
                     raise Violation(
-                        "answers in order", f"{seq} of session {group.session} is answered as {answered}"
+                        "answers in order",
+                        f"{seq} of session {group.session} is answered as {record_words(answered)}",
                     )
                 if not group.session and wire[0] in UPKEEP and self.late_ends is not None:
                     self.late_ends.on_maintenance(self._last[3])
                 is_applied = not reply[0] or reply[1] not in NOT_APPLIED
                 if is_applied and self.real_time.on_effect(group.session, seq, self._last[0]):
                     self._on_effect(group.session, seq, c.decode(wire), reply, term)
+                elif is_applied:
+                    self.on_event(f"gets command {seq} of session {group.session} again")
 
     def _on_effect(self, session: int, seq: int, command: c.Command, reply: Reply, term: int) -> None:
         value: Decoded = None if reply[0] else reply[1]
@@ -314,15 +324,21 @@ class JobOracles:
                 self._on_enqueued(command.jobs + command.callbacks, value[1] + value[2])
             case c.RequeueJob() | c.RescheduleJob() | c.DeleteJob() | c.RestoreJob() if value:
                 self._ended.discard(command.job_id)
+            case c.OpenSession() if value:
+                self.on_event(
+                    f"session {value} opens for {command.name}, and lives {command.ttl_ms} ms unless renewed"
+                )
             case c.SetRetention():
                 self._has_retention_rule = True
             case c.FetchJobs() if value:
                 for wire in value:
                     self._on_granted(session, c.grant_from_wire(wire), term)
             case c.AcquireLock(resource) if value and value[0] == "granted":
-                self.on_event(f"{resource} is granted to session {session} as {value[1]}")
+                self.on_event(f"{resource} is granted to session {session} with token {value[1]}")
             case c.ReleaseLock():
-                self.on_event(f"{command.resource} is let go by {command.token}: {reply}")
+                self.on_event(
+                    f"{command.resource} is released with token {command.token}: {reply_words(reply)}"
+                )
             case _:
                 self.schedules.on_command(command, reply, self.wt, term)
 
@@ -330,8 +346,10 @@ class JobOracles:
         for job, job_id in zip(jobs, ids, strict=False):  # the model compares the lengths
             order = self.orders.get(name_in(job.args))
             if order is None:
-                raise Violation("no job from nowhere [J2]", f"{job}")
+                raise Violation("no job from nowhere [J2]", f"nobody has enqueued {record_words(job)}")
             order.ids.append(job_id)
+            if self.on_event is not ignore:
+                self.on_event(f"{job_id} is created with {fields_words(job._replace(args=b'', retry=None))}")
             self.latest_due_wt = max(self.latest_due_wt, self.wt + job.delay_ms)
 
     # ------------------------------------------------------------------ notices to sessions
@@ -341,16 +359,16 @@ class JobOracles:
             case c.JobGrant():
                 self._on_granted(notice.session, notice.payload, term)
             case Cancellation(token, job_id, reason):
-                self.on_event(f"{job_id} is taken from {token}: {reason}")
+                self.on_event(f"{job_id} is taken from token {token}: {reason}")
                 if reason != TIMED_OUT:
                     self.on_revoked(job_id, token)
             case LockGrant(resource, token):
-                self.on_event(f"{resource} is granted to session {notice.session} as {token}")
+                self.on_event(f"{resource} is granted to session {notice.session} with token {token}")
             case _:
                 self._on_session_closed(notice.session, str(notice.payload))
 
     def _on_granted(self, session: int, grant: c.JobGrant, term: int) -> None:
-        self.on_event(f"{grant.job_id} is granted to session {session} as {grant.token}")
+        self.on_event(f"{grant.job_id} is granted to session {session} with token {grant.token}")
         self.schedules.on_granted(grant)
         order = self.orders.get(name_in(grant.args))
         if order is not None and order.batch and grant.job_id not in order.ids:
@@ -360,7 +378,6 @@ class JobOracles:
             self._raft.note(combination)
 
     def _on_session_closed(self, session_id: int, reason: str) -> None:
-        self.on_event(f"session {session_id} ends: {reason}")
         self.reported_ends.on_ended(session_id, self._last[0])
         session = self.model.state.closed[session_id] if self.model is not None else None
         if session is not None and reason == "expired":
@@ -379,16 +396,26 @@ class JobOracles:
         for payload, order in self.orders.items():
             ids = found.get(payload, [])
             if len(ids) > 1:
-                raise Violation("applied once [C2]", f"{payload!r} became {ids}")
+                raise Violation(
+                    "applied once [C2]", f"the call {record_words(payload)} became {record_words(ids)}"
+                )
             evicted = (order.brief or self._has_retention_rule) and self._ended.issuperset(order.ids)
             evicted = evicted or not self._gone.isdisjoint(order.ids)
             evicted = evicted or not self._foreign.keys().isdisjoint(order.ids)
             if order.fate == "acknowledged" and not ids and not order.shared and not evicted:
-                raise Violation("acknowledged is not lost [J1]", f"{payload!r} is not in the store")
+                raise Violation(
+                    "acknowledged is not lost [J1]",
+                    f"the acknowledged job {record_words(order.ids)} is not in the store",
+                )
             if order.fate == "refused" and ids:
-                raise Violation("honest refusal [C3]", f"{payload!r} became {ids}")
+                raise Violation(
+                    "honest refusal [C3]", f"the call {record_words(payload)} became {record_words(ids)}"
+                )
             if ids and not all(other.ids for other in order.batch):
-                raise Violation(WHOLE, f"{payload!r} became {ids}, without its whole batch")
+                raise Violation(
+                    WHOLE,
+                    f"the call {record_words(payload)} became {record_words(ids)}, without its whole batch",
+                )
 
     def compare(self, store: JobStore) -> None:
         """Check that the store equals the model."""

@@ -12,12 +12,13 @@ from typing import Final
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.fault_words import fault_words
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Link, Process
-from quorker_sim.stories.story import NEMESIS, EventKind
+from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind, end_words
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
@@ -50,14 +51,14 @@ class Strike:
             return
         self._process = self._deployment.processes[name]
         node = 0 if fault.kind in OF_NO_MEMBER else int(name[1:])
-        text = f"{fault.kind} on {name}" if node or fault.kind in OF_CLIENTS else str(fault.kind)
-        lasting = f"{text} for {fault.for_ns / MS:.3f} ms"
-        began = site.tell(
-            NEMESIS, EventKind.FAULT, lasting, fault=str(fault.kind), node=node, for_ns=fault.for_ns
-        )
+        nodes = site.case.nodes
+        text, details = fault_words(fault, name, peer_of(fault, len(nodes)), nodes)
+        began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, node=node, **details)
         site.note(f"fault {fault.kind}")
         with self._undo, trio.move_on_after(fault.for_ns / SECOND):
-            self._undo.callback(site.tell, NEMESIS, EventKind.FAULT_END, f"{text} ends", began, began=began)
+            self._undo.callback(
+                site.tell, NEMESIS, EventKind.FAULT_END, end_words(details), began, began=began
+            )
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
 

@@ -70,8 +70,10 @@ class CommittedLog:
 
     def _check(self, replica: Replica) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store
+        if self._site.trace.story is not None:
+            self._site.trace.story.facts.on_log(raft)
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
-            raise Violation("election safety", f"n{other} and n{node} both lead term {raft.term}")
+            raise Violation("election safety", f"n{node} and n{other} both lead term {raft.term}")
         if self._chains.setdefault(store.applied_index, store.chain) != store.chain:
             raise Violation(
                 "replicas are equal [C5]", f"the store of n{node} differs at {store.applied_index}"
@@ -85,7 +87,9 @@ class CommittedLog:
             if entry.index == self.commit_index + 1:
                 self._on_committed(node, entry)
             elif entry != self.entries[entry.index - self._first - 1]:
-                raise Violation("state-machine safety", f"n{node} commits another entry at {entry.index}")
+                raise Violation(
+                    "state-machine safety", f"n{node} commits another entry {entry.index} than the others"
+                )
 
     def _on_committed(self, node: int, entry: Entry) -> None:
         self.entries.append(entry)
@@ -100,4 +104,6 @@ class CommittedLog:
                 raise Violation("entries make sense", f"index {entry.index}: {outcome.faults}")
         if outcome is not None:
             self._chains.setdefault(entry.index, self.store.chain)
+            if self._site.trace.story is not None:
+                self._site.trace.story.facts.on_applied(entry, outcome)
         self._on_entry(node, entry, outcome)

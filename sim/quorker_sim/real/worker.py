@@ -119,7 +119,9 @@ class Holder:
     def _check_lease(self, act: str) -> None:
         late = -self._connection.lease_seconds
         if late > NOTICE_SECONDS and not self.waking:
-            raise Violation("no overlap [T3]", f"c{self.id} {act}, {late:.3f} s after its local deadline")
+            raise Violation(
+                "no overlap [T3]", f"c{self.id} {act}, {late:.3f} s after its lease may have ended"
+            )
 
     async def lock(self, op: Op) -> None:
         """Take a lock, and hold it for a while or until it is reported as lost."""

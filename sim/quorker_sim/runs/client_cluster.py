@@ -105,6 +105,9 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
     def _wall_jump(self, node: MemberHost, fault: Fault) -> None:
         self._jump(node.clock, fault.amount)
 
+    def client_of(self, fault: Fault) -> str:
+        return f"c{self._client(fault).id}"
+
     def _client(self, fault: Fault) -> ClientT:
         """Return the client that a fault targets, preferring one that has its own process."""
         clients = list(self.clients.values())

@@ -20,6 +20,7 @@ from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.disks.disk import SimDisk
@@ -31,9 +32,9 @@ from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases, Phases, Recovery
 from quorker_sim.store.run import StoreRun
-from quorker_sim.stories.story import Story
+from quorker_sim.stories.story import RUN, Story
 from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import lanes_named
+from quorker_sim.stories.words import lanes_named, subject_of
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS
 
@@ -138,8 +139,25 @@ def _violation_in(run: Callable[[], None], story: Story | None) -> Violation | N
             violation = Violation("exception", f"{type(error).__name__}: {error}")
             violation.__cause__ = error
     if violation is not None and story is not None:
-        story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
+        end_story(story, violation)
     return violation
+
+
+def end_story(story: Story, violation: Violation) -> None:
+    """Record a violation, with its guarantee and with what a user would have lost."""
+    oracle, detail = violation.oracle, violation.detail
+    # The process that acts when a check fails is often not the one at fault. It is only if its own
+    # code has raised.
+    is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
+    blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
+    story.violation(
+        oracle,
+        detail,
+        lanes_named(detail),
+        blames,
+        guarantee=ORACLES.get(oracle, ""),
+        loss=LOSSES.get(oracle, ""),
+    )
 
 
 def report_of(cluster: AnyPhases) -> RunReport:
@@ -180,7 +198,7 @@ def report_of_real(cluster: RealCluster) -> RunReport:
     site, committed = cluster.site, cluster.deployment.committed
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
-        trace.story.violation(violation.oracle, violation.detail, lanes_named(violation.detail))
+        end_story(trace.story, violation)
     return RunReport(
         case=case,
         digest=trace.digest(),
@@ -217,6 +235,12 @@ class MemberProbe:
     read_answered: bool = False
     age: int = 0
 
+    @property
+    def lack(self) -> str:
+        if not self.read_answered:
+            return ", and answers no read"
+        return "" if self.committed else ", and gets no proposal committed"
+
 
 class RaftRecovery:
     """Watches the recovery phase until each participating member in `core` has recovered. `core`
@@ -242,9 +266,9 @@ class RaftRecovery:
 
     def verdict(self) -> Violation:
         """Return the violation that says why the cluster has not recovered in time."""
-        shown = ", ".join(
-            f"n{node.id} {node.raft.role.value if node.raft else 'down'} term {node.raft.term if node.raft else 0} "
-            f"applied {node.applied_index} probe {self._probes[node.id]}"
+        shown = "; ".join(
+            f"n{node.id} is {f'{node.raft.role.value} in term {node.raft.term}' if node.raft else 'down'} "
+            f"with {node.applied_index} entries applied{self._probes[node.id].lack}"
             for node in self._nodes.values()
         )
         return Violation("liveness", f"no recovery after all faults ended: {shown}")

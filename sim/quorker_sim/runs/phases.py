@@ -15,7 +15,7 @@ import simpy
 from simpy.events import ProcessGenerator
 
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
-from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, FaultKind, NetworkKnobs
+from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, Fault, FaultKind, NetworkKnobs
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.sizes import resized
 from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
@@ -76,7 +76,7 @@ class Phases(ABC, Generic[HostT]):
         self.nodes: dict[NodeId, HostT] = {
             node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes
         }
-        self.nemesis = Nemesis(self.world, self.nodes, self.strikes())
+        self.nemesis = Nemesis(self.world, self.nodes, self.strikes(), self.client_of)
 
     # ------------------------------------------------------------------ for subclasses
 
@@ -90,6 +90,10 @@ class Phases(ABC, Generic[HostT]):
         """Return the functions that inject faults into targets other than members, by kind of
         fault."""
         return {}
+
+    def client_of(self, fault: Fault) -> str:
+        """Return the name of the client that a fault of clients strikes."""
+        return "the client"
 
     @abstractmethod
     def begin(self) -> None:

@@ -16,11 +16,11 @@ from quorker_core.packing import Decoded
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import subjects_of
+from quorker_sim.stories.subjects import events_about
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
-SHOWN_ELSEWHERE: Final = ("to", "sent", "message", "lost")  # details with their own column
+SHOWN_ELSEWHERE: Final = ("to", "sent", "message", "lost", "ends")  # in a column or in a text
 _NUMBERED: Final = re.compile(r"([a-z])(\d+)$")
 
 
@@ -89,10 +89,10 @@ def _outline(story: Story) -> list[int]:
 
 
 def _about_violation(story: Story) -> list[int]:
-    """Return the events that name the same job, lock or value as the violation."""
+    """Return the events that name the same job, lock, value, entry or term as the violation."""
     violations = [event for event in story.events if event.kind is EventKind.VIOLATION]
-    subjects = subjects_of(violations[-1].text) if violations else None
-    return [event.number for event in story.events if subjects and subjects.search(event.text)]
+    about = events_about(story, violations[-1].number) if violations else []
+    return [*about, violations[-1].number] if about else []
 
 
 def _columns(

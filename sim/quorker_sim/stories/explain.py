@@ -1,22 +1,26 @@
 """Explains an event by its causal past, reduced to what a person can read.
 
 The past of an event is its causes and what its process did before, back to the last restart. Of a
-long past, these are shown: the life of the job, lock or command that the event names, the nearest
-direct causes, what became of the things that they name, and troubles of processes and links. The
-others are counted.
+long past, the key events come first: the life of the job, command, log entry or election that the
+event names. Then follow the nearest direct causes, faults and leaders, what became of related
+things, and the last steps of the blamed member. Spare lines show the latest calls and
+decisions, or the messages of a user's protocol.
 """
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
+from math import ceil
+from string import digits
 from typing import Final
 
-from quorker_sim.stories.story import NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import subjects_of
+from quorker_sim.stories.logs import log_table
+from quorker_sim.stories.story import LOG, NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
+from quorker_sim.stories.subjects import ENTRY, IDENTIFIER, events_about, subjects_of
 
-EVENTS_MAX: Final = 100
+EVENTS_MAX: Final = 40
 RARE: Final = frozenset(
     {
         EventKind.VIOLATION,
@@ -40,16 +44,23 @@ OF_THINGS: Final = frozenset(
 ROUTINE: Final = frozenset(
     {EventKind.SEND, EventKind.DELIVER, EventKind.PERSIST, EventKind.DURABLE, EventKind.TIMER}
 )
-"""These kinds of events are shown only if they are direct causes."""
+"""These kinds of events are most of a run."""
+HEARTBEATS: Final = ("Heartbeat", "HeartbeatResponse", "AppendEntries (empty)")
+REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
+CULPRITS: Final = {LOG: "the job store", RUN: "the run"}
+LANES: Final = {
+    "n": "is a member",
+    "d": "is a member's disk",
+    "c": "is a client",
+    LOG: "is the replicated state",
+    NEMESIS: "injects faults",
+}
+LONG_NUMBER: Final = re.compile(r"\b((?:token|session) )\d{10,}(\d{7})\b")
 OUTLINED: Final = (RARE | OF_THINGS) - {EventKind.CONFIG, EventKind.SNAPSHOT}
 OUTLINE_MAX: Final = 60
 PROBE: Final = re.compile(r"c\d{3}")  # matches the clients that only test the recovery
-# matches an id or a token, but not the name of a lane
-NAME: Final = re.compile(r"(?<![\w.])(?![nc]\d+\b)(?=\w*\d)\w{2,}")
 NAMING: Final = 3  # how many direct causes are searched for names of jobs and sessions
 COMMON: Final = 40  # names that occur in more events than this are ignored
-DIRECT_PART: Final = 2  # direct causes take up to half of an explanation's lines
-OTHER_PART: Final = 4  # each other group of events takes up to a quarter of the lines
 
 
 class NothingToExplain(ValueError):
@@ -79,7 +90,7 @@ def previous_events(story: Story) -> list[int]:
 
 def causal_past(story: Story, number: int) -> list[int]:
     """Return the numbers of the event and of all events that may have influenced it, in order."""
-    if story[number].kind is EventKind.VIOLATION and story[number].lane in (NEMESIS, RUN):
+    if story[number].kind is EventKind.VIOLATION and story[number].lane in (NEMESIS, RUN, LOG):
         # Any event may have caused a violation that concerns the whole cluster.
         return list(range(1, number + 1))
     before = previous_events(story)
@@ -103,45 +114,103 @@ def _reached(number: int, back: Callable[[int], Iterable[int]]) -> set[int]:
 
 
 def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
-    """Return at most `limit` events of the causal past, in order, and how many there are in all."""
-    past = causal_past(story, number)
+    """Return at most `limit` events that led to event `number`, in order, and how many there are in
+    all."""
+    about = _key_events(story, number, limit)
+    troubles = _troubles(story.events[: number - 1])
+    is_violation = story[number].kind is EventKind.VIOLATION  # A silent peer is no cause, but matters.
+    past = sorted({*causal_past(story, number), *about, *(troubles if is_violation else ())})
     if len(past) <= limit:
         return past, len(past)
+    news = _without_background(story, past)
     direct = [each for each in direct_past(story, number) if story[each].kind is not EventKind.TIMER]
-    trouble = [each for each in past if story[each].kind in RARE]
-    others = [each for each in past if story[each].kind not in ROUTINE]
+    things = [each for each in news if story[each].kind in OF_THINGS | {EventKind.NOTE}]
+    blamed = {story[number].lane, story[number].lane.replace("n", "d", 1)}
+    has_raft = any("term" in story[each].details for each in past)
     kept = {number}
-    for group, part in (
-        (_life_of_subject(story, number, past, limit // OTHER_PART), OTHER_PART),
-        (direct, DIRECT_PART),
-        (_same_things(story, direct, others), OTHER_PART),
-        (trouble, OTHER_PART),
-        (others, 1),
+    for group, share in (
+        (about, 1),
+        (direct, 1 / 8),
+        (sorted({*troubles} & {*past}), 1 / 3),
+        (_same_things(story, [*about, *direct[-NAMING:]], things), 1 / 4),
+        (_causes_of(story, about), 1 / 4),
+        ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
+        ([each for each in things if story[each].lane == LOG or "call" in story[each].details], 1),
+        ([each for each in things if story[each].kind is EventKind.OPERATION], 1 / 8),
+        ([] if has_raft and is_violation else news, 1),  # Raft's other messages would only distract.
     ):
         nearest = [each for each in reversed(group) if each not in kept]
-        kept.update(nearest[: min(limit // part, limit - len(kept))])
+        kept.update(nearest[: min(ceil(limit * share), limit - len(kept))])
     return sorted(kept), len(past)
 
 
-def _life_of_subject(story: Story, number: int, past: Sequence[int], limit: int) -> list[int]:
-    """Return the first and the last events of `past` that mention the same job, lock or command as
-    event `number`."""
-    subjects = subjects_of(story[number].text)
-    life = [each for each in past[:-1] if subjects and subjects.search(story[each].text)]
-    if len(life) > limit:  # Leave out the replication and the disk writes.
-        life = [
-            each for each in life if story[each].kind not in ROUTINE or story[each].lane[0] == "c"
-        ] or life
-    first = limit // 2
-    return life if len(life) <= limit else life[:first] + life[len(life) - limit + first :]
+def _key_events(story: Story, number: int, limit: int) -> list[int]:
+    """Return the first and the last events that concern the same things as event `number`. They
+    take up to half of `limit`."""
+    life, most = events_about(story, number), limit // 2
+    if len(life) > most:  # Leave out the replication and the disk writes.
+        life = [each for each in life if not _is_replication(story[each])] or life
+    first = most // 3
+    return life if len(life) <= most else life[:first] + life[len(life) - most + first :]
 
 
-def _same_things(story: Story, direct: Sequence[int], others: Iterable[int]) -> list[int]:
-    """Return the events of `others` that name the same jobs, tokens or log entries as the direct
-    causes."""
-    naming = [each for each in direct if story[each].kind in OF_THINGS][-NAMING:]
-    names = {name for each in naming for name in NAME.findall(story[each].text)}
-    named = {each: names.intersection(NAME.findall(story[each].text)) for each in others}
+def _is_replication(event: StoryEvent) -> bool:
+    return event.kind in ROUTINE and event.lane[0] != "c" and "votes_for" not in event.details
+
+
+def _troubles(events: Iterable[StoryEvent]) -> list[int]:
+    """Return the faults, crashes, restarts and new leaders. A real member repeats its role."""
+    firsts: dict[object, int] = {}
+    for event in filter(_is_trouble, events):
+        firsts.setdefault(
+            (event.lane, event.text) if event.kind is EventKind.ROLE else event.number, event.number
+        )
+    return sorted(firsts.values())
+
+
+def _is_trouble(event: StoryEvent) -> bool:
+    if event.kind is EventKind.NOTE:  # Members have notes for damage, and the real stack for more.
+        return event.lane[0] == "n" and not event.text.startswith(("logs:", "commits"))
+    return event.kind in RARE - {EventKind.SNAPSHOT} and _is_news(event)
+
+
+def _is_news(event: StoryEvent) -> bool:
+    """Return False for the first start of a process, and for roles other than the leader's."""
+    if event.kind is EventKind.ROLE:
+        return event.details.get("role") == "leader"
+    return event.kind is not EventKind.START or (event.at_ns > 0 and not PROBE.fullmatch(event.lane))
+
+
+def _without_background(story: Story, numbers: Sequence[int]) -> list[int]:
+    """Leave out heartbeats, messages that are repeated again and again, the timers that only send
+    those, and the steady progress of the log."""
+    messages = [story[each] for each in numbers if story[each].kind in (EventKind.SEND, EventKind.DELIVER)]
+    counts = Counter((event.lane, event.text) for event in messages)
+    background = {
+        event.number
+        for event in messages
+        if counts[event.lane, event.text] > REPEATS_MAX or event.details.get("message") in HEARTBEATS
+    }
+    background.update(each for each in numbers if story[each].kind in (EventKind.COMMIT, EventKind.APPLY))
+    timers = {each for each in numbers if story[each].kind is EventKind.TIMER}
+    news = [each for each in numbers if each not in background and each not in timers]
+    return sorted({*news, *(cause for each in news for cause in story[each].causes if cause in timers)})
+
+
+def _causes_of(story: Story, numbers: Iterable[int]) -> list[int]:
+    """Return the messages and writes that led directly to these events."""
+    causes = {cause for each in numbers for cause in story[each].causes}
+    for _ in range(2):  # A vote follows a durable write, which follows the write and the request.
+        writes = [each for each in causes if story[each].lane[0] == "d"]
+        causes.update(cause for each in writes for cause in story[each].causes)
+    return sorted(each for each in causes if story[each].kind in (EventKind.DELIVER, EventKind.PERSIST))
+
+
+def _same_things(story: Story, naming: Iterable[int], others: Iterable[int]) -> list[int]:
+    """Return the events of `others` that name the same jobs, tokens or sessions as `naming`."""
+    texts = [story[each].text for each in naming if story[each].kind in OF_THINGS]
+    names = {name for text in texts for name in IDENTIFIER.findall(text)}
+    named = {each: names.intersection(IDENTIFIER.findall(story[each].text)) for each in others}
     common = Counter(name for found in named.values() for name in found)
     return [each for each, found in named.items() if any(common[name] <= COMMON for name in found)]
 
@@ -154,22 +223,48 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
         raise NothingToExplain(f"there is no event {number}: this run has events 1 to {len(story.events)}")
     event = violation_of(story) if number is None else story[number]
     shown, whole = chosen(story, event.number, limit)
-    yield f"{event.lane} {event.text}"
-    yield f"{len(shown)} of the {whole} events that led to it, of {len(story.events)} in the run:"
+    keys = set(_key_events(story, event.number, limit))
+    yield f"{CULPRITS.get(event.lane, event.lane)} {_short(event.text)}"
+    yield from consequences(str(event.details.get("guarantee", "")), str(event.details.get("loss", "")))
     yield ""
-    width = len(str(event.number))
-    positions = {each: position for position, each in enumerate(causal_past(story, event.number))}
-    previous = -1
+    yield f"{len(shown)} of the {whole} events that led to it, of {len(story.events)} in the run."
+    yield _legend(story[each].lane for each in shown) + (". * marks the key events." if keys else ".")
+    yield ""
     for each in shown:
-        left_out, previous = positions[each] - previous - 1, positions[each]
-        if left_out:
-            yield f"{'':{width + 1}}  … {left_out} more"
-        yield _line(story[each], width)
+        yield _line(story[each], len(str(event.number)), "*" if each in keys else " ", shown)
+    yield from _logs(story, event)
 
 
-def _line(event: StoryEvent, width: int) -> str:
-    why = f"   (after {', '.join(f'#{cause}' for cause in event.causes)})" if event.causes else ""
-    return f"#{event.number:<{width}}  {event.at_ns / 1e6:12.6f} ms  {event.lane:<7} {event.text}{why}"
+def consequences(guarantee: str, loss: str) -> list[str]:
+    """Return the sentences that follow a violation. A user's own oracles have none."""
+    return [f"The guarantee: {guarantee}.", f"In production: {loss[0].lower()}{loss[1:]}"] if loss else []
+
+
+def _legend(lanes: Iterable[str]) -> str:
+    """Say what the first lane of each sort stands for."""
+    firsts = {lane.rstrip(digits): lane for lane in sorted(lanes, reverse=True)}
+    return ", ".join(f"{firsts[sort]} {meaning}" for sort, meaning in LANES.items() if sort in firsts)
+
+
+def _line(event: StoryEvent, width: int, mark: str, shown: Container[int]) -> str:
+    causes = [f"#{cause}" for cause in event.causes if cause in shown]
+    why = f"   (after {', '.join(causes)})" if causes else ""
+    text = f"breaks {event.details['oracle']}" if "oracle" in event.details else _short(event.text)
+    return f"#{event.number:<{width}} {mark}{event.at_ns / 1e6:10.3f} ms  {event.lane:<7} {text}{why}"
+
+
+def _short(text: str) -> str:
+    """Keep only the last digits of tokens and sessions, which may have 19."""
+    return LONG_NUMBER.sub(r"\1…\2", text)
+
+
+def _logs(story: Story, event: StoryEvent) -> Iterator[str]:
+    """Yield the members' logs, if the event is about a log entry and not about its commands."""
+    entry = ENTRY.search(event.text)
+    if entry and story.facts.log_changes and not subjects_of(event.text) and event.lane != LOG:
+        yield ""
+        yield "The logs at that moment, with the term of each entry:"
+        yield from log_table(story.facts, event.at_ns, int(entry[1]))
 
 
 def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
@@ -191,7 +286,4 @@ def outlined(story: Story) -> list[StoryEvent]:
 
 
 def _is_outlined(event: StoryEvent) -> bool:
-    if event.kind is EventKind.ROLE:
-        return event.details.get("role") == "leader"
-    is_restart = event.at_ns > 0 and not PROBE.fullmatch(event.lane)
-    return event.kind in OUTLINED and (event.kind is not EventKind.START or is_restart)
+    return event.kind in OUTLINED and _is_news(event)

@@ -7,11 +7,14 @@ real members become stories too.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import wraps
 from typing import Final, ParamSpec, TypeAlias, TypeVar
+
+from quorker_sim.stories.facts import Facts
+from quorker_sim.world.violation import plain_name
 
 Detail: TypeAlias = int | str | list[str]
 P = ParamSpec("P")
@@ -79,6 +82,11 @@ def line_of(event: StoryEvent) -> str:
     return f"{event.at_ns / 1e6:12.6f} ms  {event.lane} {event.text}"
 
 
+def end_words(fault: Mapping[str, Detail]) -> str:
+    """Return the text for the end of a fault, given the details of its start."""
+    return f"{fault['fault']} ends: {fault.get('ends', '')}".removesuffix(": ")
+
+
 class Story:
     """Records the events of a run in order, and passes each event to `sink` as a line.
 
@@ -88,11 +96,13 @@ class Story:
 
     def __init__(self) -> None:
         self.events: list[StoryEvent] = []
+        self.marks: list[StoryEvent] = []  # rare situations; each has the number of the event before it
         self.cause = NOTHING
         self.also: tuple[int, ...] = ()
         self.taken: tuple[int, ...] = ()
         self.now: Callable[[], int] = lambda: 0
         self.sink: Callable[[str], None] | None = None
+        self.facts = Facts(lambda: self.now())  # the simulator replaces `now`
         self._pending: tuple[str, str] | None = None
         self._commits: dict[str, int] = {}
         self._terms: dict[str, int] = {}
@@ -132,6 +142,10 @@ class Story:
         named = tuple(dict.fromkeys(cause for cause in (self.cause, *self.also, *causes, known) if cause))
         self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details))
         return number
+
+    def mark(self, situation: str) -> None:
+        """Record when the run reaches a situation that it counts for coverage."""
+        self.marks.append(StoryEvent(len(self.events), self.now(), RUN, EventKind.NOTE, situation))
 
     def acts_on_what_it_took(self) -> None:
         """Make the inputs collected in `taken` the causes of the next events."""
@@ -242,8 +256,8 @@ class Story:
 
     # ------------------------------------------------------------------ disks
 
-    def persist(self, node_id: int, seq: int, text: str) -> None:
-        self._issued[node_id, seq] = self.add(f"d{node_id}", EventKind.PERSIST, text, seq=seq)
+    def persist(self, node_id: int, seq: int, text: str, **details: Detail) -> None:
+        self._issued[node_id, seq] = self.add(f"d{node_id}", EventKind.PERSIST, text, (), seq=seq, **details)
 
     def durable(self, node_id: int, seq: int) -> None:
         """Record that a write is durable, as the cause of what was waiting for it."""
@@ -262,17 +276,28 @@ class Story:
     def fault_ends(self, fault: int) -> None:
         """Record the end of the fault that began with event `fault`. The new event causes the
         events that follow."""
-        text = self[fault].text.partition(" for ")[0]
-        self.begin(NEMESIS, EventKind.FAULT_END, f"{text} ends", (fault,), began=fault)
+        self.begin(NEMESIS, EventKind.FAULT_END, end_words(self[fault].details), (fault,), began=fault)
 
-    def violation(self, oracle: str, detail: str, lanes: Iterable[str]) -> int:
-        """Record a violation. Its causes are the current event and the last event of each lane."""
-        named = list(lanes)
-        last = [number for lane in named if (number := self.last_of(lane))]
-        lane = self[self.cause].lane if self.cause else RUN
+    def violation(
+        self, oracle: str, detail: str, lanes: Iterable[str], blames: str = "", **details: Detail
+    ) -> int:
+        """Record a violation of the lane `blames`, by default of the process that is acting. Its
+        causes are the current event and the last event of each of `lanes`."""
+        last = [number for lane in lanes if (number := self.last_of(lane))]
+        lane = blames or (self[self.cause].lane if self.cause else RUN)
         if lane[0] == "d":
             lane = f"n{lane[1:]}"  # the member acts on the finished write
-        return self.begin(lane, EventKind.VIOLATION, f"breaks {oracle}: {detail}", last, oracle=oracle)
+        text = f"breaks {plain_name(oracle)}: {detail}"
+        return self.begin(lane, EventKind.VIOLATION, text, last, oracle=plain_name(oracle), **details)
+
+    def is_member_acting(self) -> bool:
+        """Return whether a member is handling a message or a timer."""
+        acting = self[self.cause] if self.cause else None
+        return (
+            acting is not None
+            and acting.lane[0] == "n"
+            and acting.kind in (EventKind.DELIVER, EventKind.TIMER)
+        )
 
     def last_of(self, lane: str) -> int:
         """Return the last event of a lane. For a client of a user's workload, that is its last call

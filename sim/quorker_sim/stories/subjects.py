@@ -1,26 +1,78 @@
-"""Finds the jobs, locks and commands that a violation names, in the texts of other events."""
+"""Finds the events that a violation is about.
+
+Oracles name things in a few fixed ways: a job, token or session by its id, a command as "7 of
+session S", a log entry as "entry 7" and an election as "term 7". A user's oracle quotes values.
+"""
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator, Sequence
 from typing import Final
 
-IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?! [mn]s\b)")
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
+
+IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
 """Matches the id of a job, a token or a session. Terms and log indexes are shorter."""
 LOCK: Final = re.compile(r"\b(?:(?:resource|leased) \d+|owned)\b")
 """Matches the names that the clients give their locks."""
-COMMAND: Final = re.compile(r"\b(\d+) of session (\d+)\b")
+COMMAND: Final = re.compile(r"\b(\d+)((?: (?:for|with) \w+ \w+(?: \d+)?)*) of session (\d+)\b")
+SESSION: Final = re.compile(r"\bsession \d+")
+QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
+ENTRY: Final = re.compile(r"\bentry (\d+)\b")
+TERM: Final = re.compile(r"\bterm (\d+)\b")
 
 
 def subjects_of(text: str) -> re.Pattern[str] | None:
-    """Return a pattern that matches texts about the same jobs, locks or commands as `text`, or None
-    if `text` names none.
+    """Return a pattern that matches texts about the same jobs, locks, commands or values as `text`,
+    or None if `text` names none.
 
-    If `text` names a command, the pattern does not match its whole session, because the session's
-    other commands would hide that command.
+    The pattern matches a whole session only if `text` names nothing else, because the session's
+    other commands would hide the rest.
     """
-    rest = COMMAND.sub("", text)
-    patterns = [*IDENTIFIER.findall(rest), *LOCK.findall(rest)]
-    for seq, session in COMMAND.findall(text):
-        patterns += [f"{seq} of session {session}", rf"session {session}: (?:\w+ \d+, )*\w+ {seq}"]
+    rest = COMMAND.sub(r"\2", text)
+    patterns = [*IDENTIFIER.findall(SESSION.sub("", rest)), *LOCK.findall(rest), *QUOTED.findall(rest)]
+    patterns = patterns or IDENTIFIER.findall(rest)
+    for seq, _, session in COMMAND.findall(text):
+        patterns += [f"{seq} of session {session}", rf"session {session}: (?:[\w ]+, )*\w+ {seq}"]
     return re.compile(rf"\b(?:{'|'.join(patterns)})\b") if patterns else None
+
+
+def events_about(story: Story, number: int) -> list[int]:
+    """Return the earlier events that concern the same things as event `number`, in order."""
+    text, earlier = story[number].text, story.events[: number - 1]
+    if subjects := subjects_of(text):
+        return [event.number for event in earlier if subjects.search(event.text)]
+    found = {each for index in ENTRY.findall(text) for each in _life_of_entry(earlier, int(index))}
+    terms = {int(term) for term in TERM.findall(text)[:1]}
+    found |= {event.number for event in earlier if event.details.get("term") in terms and _elects(event)}
+    return sorted(found)
+
+
+def _elects(event: StoryEvent) -> bool:
+    if event.kind is EventKind.SEND:
+        return "votes_for" in event.details
+    return event.kind is EventKind.ROLE and event.details["role"] in ("candidate", "leader")
+
+
+def _life_of_entry(events: Sequence[StoryEvent], index: int) -> Iterator[int]:
+    """Yield the events in which members write, acknowledge or drop the entry at `index`, and the
+    one in which it is committed."""
+    unconfirmed: set[str] = set()
+    is_committed = False
+    for event in events:
+        first, last, cut, holds = (_number(event, name) for name in ("first", "last", "cut", "holds"))
+        if event.kind is EventKind.PERSIST and (first <= index <= last or 0 < cut <= index):
+            unconfirmed.add(event.lane[1:])
+            yield event.number
+        elif event.kind is EventKind.SEND and holds >= index and event.lane[1:] in unconfirmed:
+            unconfirmed.remove(event.lane[1:])
+            yield event.number
+        elif event.kind is EventKind.COMMIT and last >= index and not is_committed:
+            is_committed = True
+            yield event.number
+
+
+def _number(event: StoryEvent, name: str) -> int:
+    value = event.details.get(name)
+    return value if isinstance(value, int) else 0

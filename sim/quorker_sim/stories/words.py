@@ -5,23 +5,34 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any, Final, TypeAlias
+from dataclasses import dataclass, fields, is_dataclass
+from enum import Enum
+from typing import Any, Final, TypeAlias, cast
 
 from quorker_core import packing
-from quorker_core.jobs.commands.catalogue import COMMANDS
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.catalogue import COMMANDS, decode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.member.state_machine import MachineCommand, unpack_value
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.raft import messages as m
+from quorker_core.raft.confchange import ChangeKind, ConfigChange
 from quorker_core.raft.effects import Persist
+from quorker_sim.world.phrases import listed
 
 COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
 VALUE_CHARS_MAX: Final = 120
 _ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+")
 _LANE: Final = re.compile(r"\b[nc]\d+\b")
+_SUBJECT: Final = re.compile(r"(?:the \w+ of )?([nc]\d+)\b")
+_CHANGES: Final = {
+    ChangeKind.ADD_VOTER: "add n{} as a voter",
+    ChangeKind.REMOVE: "remove n{}",
+    ChangeKind.UPDATE: "update n{}",
+    ChangeKind.ADD_LEARNER: "add n{} as a learner",
+}
 _COMMANDS: Final[dict[int, str]] = {number: each.__name__ for number, each in COMMANDS.items()}
 
 
@@ -45,8 +56,54 @@ def lanes_named(text: str) -> list[str]:
     return list(dict.fromkeys(_LANE.findall(text)))
 
 
+def subject_of(text: str) -> str:
+    """Return the member or client that is the subject of a sentence, or ""."""
+    found = _SUBJECT.match(text)
+    return found[1] if found else ""
+
+
 def span(first: int, last: int) -> str:
     return str(first) if first == last else f"{first}..{last}"
+
+
+def record_words(value: object) -> str:
+    """Describe one of quorker's own records or sequences, without Python's notation. Fields that
+    are empty or have their default value are left out."""
+    if isinstance(value, Enum):
+        return value.name.lower()
+    if _is_record(value):
+        return f"{value.__class__.__name__} with {fields_words(value)}"
+    if isinstance(value, dict):
+        pairs = cast("dict[object, object]", value).items()
+        return listed([f"{key} {record_words(each)}" for key, each in pairs])
+    if isinstance(value, tuple | list):
+        items = [record_words(each) for each in cast("Sequence[object]", value)]
+        return listed(items) if items else "an empty list"
+    if isinstance(value, bytes):
+        return repr(value[:VALUE_CHARS_MAX])[1:]
+    return "nothing" if value is None or value == "" else str(value)
+
+
+def fields_words(record: Any) -> str:
+    """Describe the fields of a record, and in parentheses those of the records in it."""
+    if is_dataclass(record):
+        defaults = {each.name: each.default for each in fields(record)}
+    else:
+        defaults = {name: record._field_defaults.get(name) for name in record._fields}
+    given = [
+        (name, value)
+        for name, usual in defaults.items()
+        if (value := getattr(record, name)) not in (usual, ())
+    ]
+    words = [
+        f"{name} ({fields_words(each)})" if _is_record(each) else f"{name} {record_words(each)}"
+        for name, each in given
+    ]
+    return ", ".join(words) or "no options"
+
+
+def _is_record(value: object) -> bool:
+    return is_dataclass(value) or hasattr(value, "_fields")
 
 
 def value_words(value: object) -> str:
@@ -63,6 +120,11 @@ def conf_words(conf_state: m.ConfState) -> str:
         ("learners to be", conf_state.learners_next),
     )
     return ", ".join(f"{name} {' '.join(map(str, members))}" for name, members in parts if members)
+
+
+def change_words(change: ConfigChange) -> str:
+    steps = [_CHANGES[step.kind].format(step.node_id) for step in change.changes]
+    return listed(steps) if steps else "leave the joint configuration"
 
 
 def entries_words(entries: Sequence[m.Entry]) -> str:
@@ -150,25 +212,43 @@ def message_details(message: object) -> dict[str, Any]:
     name = type(message).__name__
     if isinstance(message, m.AppendEntries) and not message.entries:
         name = "AppendEntries (empty)"
-    term: int | None = getattr(message, "term", None)
-    return {"message": name} if term is None else {"message": name, "term": term}
+    details: dict[str, Any] = {"message": name}
+    if (term := getattr(message, "term", None)) is not None:
+        details["term"] = term
+    if isinstance(message, m.VoteResponse) and message.granted and not message.pre_vote:
+        details["votes_for"] = message.to
+    if isinstance(message, m.AppendResponse) and not message.rejected:
+        details["holds"] = message.index
+    return details
 
 
 def group_words(group: bytes) -> str:
     """Describe a group by its session and commands."""
     try:
         session, _, commands = unpackb(group, strict_map_key=False)
-        named = [_command_words(seq, wire) for seq, wire in commands]
+        named = [command_words(seq, wire) for seq, wire in commands]
     except (*packing.ERRORS, IndexError):
         return f"{len(group)} bytes"  # a malformed group
     whose = f"session {session}" if session else _of_no_session(commands)
     return f"{whose}: {shortened(named)}"
 
 
-def _command_words(seq: int, wire: Sequence[Decoded]) -> str:
+def command_words(seq: int, wire: Sequence[Decoded]) -> str:
     if wire[0] == MachineCommand.OP:
         return f"command {seq} {value_words(unpack_value(wire[1]))}"
-    return f"{_COMMANDS.get(wire[0], 'command')} {seq}"
+    return f"{_COMMANDS.get(wire[0], 'command')} {seq}{_object_words(wire)}"
+
+
+def _object_words(wire: Decoded) -> str:
+    """Return words such as " for job J with token T", or "" if the command names neither."""
+    try:
+        command = decode(wire)
+    except BadCommand:
+        return ""
+    names = {"job_id": " for job", "resource": " for lock", "token": " with token"}
+    return "".join(
+        f"{words} {value}" for name, words in names.items() if (value := getattr(command, name, ""))
+    )
 
 
 def _of_no_session(commands: Sequence[tuple[int, Decoded]]) -> str:
@@ -252,11 +332,11 @@ def notice_words(notice: Notice) -> str:
     """Describe a notice that a member pushes to a client."""
     match notice.payload:
         case JobGrant() as grant:
-            return f"job {grant.job_id} is yours by {grant.token}"
+            return f"job {grant.job_id} is yours with token {grant.token}"
         case LockGrant(resource, token, _):
-            return f"lock {resource} is yours by {token}"
+            return f"lock {resource} is yours with token {token}"
         case Cancellation(token, job_id, reason):
-            return f"job {job_id} by {token} is cancelled: {reason}"
+            return f"job {job_id} with token {token} is cancelled: {reason}"
         case str() as reason:
             return f"the session ends: {reason}"
 

@@ -2,15 +2,30 @@
 
 from __future__ import annotations
 
+import re
+from typing import Final
+
+_CODE: Final = re.compile(r" \[[A-Z]\d+\]$")
+
+
+def plain_name(oracle: str) -> str:
+    """Return the name that people read. Programs know some oracles by a name with a code, such as
+    "fenced [T4]"."""
+    return _CODE.sub("", oracle)
+
 
 class Violation(Exception):
-    """Raised when a run breaks a guarantee. `oracle` is the guarantee's name, and `detail` says
-    what was observed."""
+    """Raised when a run breaks a guarantee. `oracle` identifies the guarantee, and `detail` says
+    what was observed.
 
-    def __init__(self, oracle: str, detail: str) -> None:
+    A story blames the member or client with whose name `detail` begins, or the lane `blames`.
+    """
+
+    def __init__(self, oracle: str, detail: str, *, blames: str = "") -> None:
         super().__init__(oracle, detail)
         self.oracle = oracle
         self.detail = detail
+        self.blames = blames
 
     def __str__(self) -> str:
-        return f"{self.oracle}: {self.detail}"
+        return f"{plain_name(self.oracle)}: {self.detail}"

@@ -9,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.mutants.catalogue import MUTANTS
 
 ROOT: Final = Path(__file__).parents[3]
@@ -44,6 +44,11 @@ def test_every_oracle_is_used_in_the_source_and_has_a_test(oracle):
 def test_every_oracle_has_a_planted_bug_or_a_reason_for_having_none(oracle):
     bugs = [mutant.name for mutant in MUTANTS.values() if oracle in mutant.oracles]
     assert bool(bugs) != (oracle in WITHOUT_A_BUG), bugs
+
+
+def test_every_oracle_says_what_a_user_would_lose():
+    """If this fails, add the new oracle's name to a row of `_BY_LOSS`."""
+    assert set(LOSSES) == set(ORACLES)
 
 
 def test_few_oracles_have_no_planted_bug():

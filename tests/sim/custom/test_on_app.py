@@ -103,7 +103,7 @@ def test_recorded_events_show_the_contents_of_messages():
         r"<- c\d request: session \d+: EnqueueJobs? \d+",
         r"<- n\d opened: session \d+",
         r"<- n\d reply: done to \d+ of session \d+",
-        r"<- n\d notice: job \w+ is yours by \d+",
+        r"<- n\d notice: job \w+ is yours with token \d+",
     ):
         assert re.search(expected, told), expected
     assert not re.search("unreadable|in a frame of kind|differs from the first run", told)

@@ -64,7 +64,7 @@ def test_model_rejects_a_grant_that_ignores_the_queue_weights_of_the_worker(pair
         assert shares is not None
         shares.weights.update(default=3, other=1)
     opening = (c.SetQueuePaused("default", paused=False), c.SetQueuePaused("other", paused=False))
-    rejects(lambda: pair.do(*opening), "grants at ")
+    rejects(lambda: pair.do(*opening), "grants in entry ")
 
 
 def test_paused_worker_gets_jobs_again_when_it_is_resumed(pair):

@@ -51,7 +51,7 @@ def test_oracle_rejects_granting_a_job_to_a_session_whose_member_has_disconnecte
     for _ in range(ON_THE_WAY + waiting):
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
         absent.on_entry(GONE_NS + 1, TERM, (0,), (session,))  # maintenance goes first
-    with pytest.raises(Violation, match=r"^no job for who is gone \[T5\]: "):
+    with pytest.raises(Violation, match=r"^no job for who is gone: "):
         absent.on_entry(GONE_NS + 1, TERM, (other,), (session,))
 
 

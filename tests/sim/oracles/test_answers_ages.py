@@ -14,7 +14,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
-TOO_NEW = re.escape("as new as it says [C4]")
+TOO_NEW = re.escape("as new as it says")
 
 
 @pytest.fixture

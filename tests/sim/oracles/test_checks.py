@@ -26,6 +26,7 @@ from quorker_core.raft.messages import (
 )
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.oracles.checks import Oracles, Violation, next_state
+from quorker_sim.world.violation import plain_name
 
 THREE = ConfState((1, 2, 3))
 BASE = SnapshotMeta(1, 1, THREE)
@@ -98,7 +99,7 @@ def trial() -> Trial:
 
 
 def rejects(oracle: str, act: Callable[[], object]) -> None:
-    with pytest.raises(Violation, match=f"^{re.escape(oracle)}: "):
+    with pytest.raises(Violation, match=f"^{re.escape(plain_name(oracle))}: "):
         act()
 
 

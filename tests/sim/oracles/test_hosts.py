@@ -21,13 +21,14 @@ from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.violation import plain_name
 
 CASE = Case(seed=1, chaos_ns=200 * MS)
 BASE = SnapshotMeta(1, 1, ConfState((1, 2, 3)))
 
 
 def rejects(oracle: str, act: Callable[[], object]) -> None:
-    with pytest.raises(Violation, match=f"^{re.escape(oracle)}: "):
+    with pytest.raises(Violation, match=f"^{re.escape(plain_name(oracle))}: "):
         act()
 
 

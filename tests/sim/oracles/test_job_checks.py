@@ -26,6 +26,7 @@ from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.violation import plain_name
 
 
 class Log:
@@ -64,7 +65,7 @@ def log():
 
 
 def rejects(oracle, act):
-    with pytest.raises(Violation, match=f"^{re.escape(oracle)}: "):
+    with pytest.raises(Violation, match=f"^{re.escape(plain_name(oracle))}: "):
         act()
 
 

@@ -53,7 +53,7 @@ def throne() -> Throne:
 
 
 def rejects(why: str, act: Callable[[], object]) -> None:
-    with pytest.raises(Violation, match=rf"^leases end in time \[T5\]: session 7 .*{why}"):
+    with pytest.raises(Violation, match=rf"^leases end in time: session 7 .*{why}"):
         act()
 
 
@@ -69,7 +69,7 @@ def test_log_time_slower_than_the_slowest_clock_is_rejected(term: int) -> None:
     throne.late.on_batch(term, 100 + least_ms, 1_100 * MS)
     slower = Throne()
     slower.late.on_takeover(TERM + 1, 600 * MS)
-    with pytest.raises(Violation, match=r"^log time is fast enough \[T5\]"):
+    with pytest.raises(Violation, match=r"^log time is fast enough"):
         slower.late.on_batch(term, 100 + least_ms - 1, 1_100 * MS)
 
 

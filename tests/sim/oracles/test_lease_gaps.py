@@ -28,7 +28,7 @@ def gaps() -> LeaseGaps:
 
 
 def too_soon(gaps: LeaseGaps, at_ms: int) -> None:
-    with pytest.raises(Violation, match=r"^leases last \[T2\]: session 9"):
+    with pytest.raises(Violation, match=r"^leases last: session 9"):
         gaps.on_expired(9, TTL_MS, at_ms * MS)
 
 
@@ -60,7 +60,7 @@ def test_unacknowledged_command_guarantees_no_renewal(gaps: LeaseGaps, reply: Re
 
 def test_acknowledgement_that_arrives_after_the_expiry_still_counts_as_a_renewal(gaps: LeaseGaps) -> None:
     gaps.on_expired(9, TTL_MS, (100 + SHORTEST_MS) * MS)
-    with pytest.raises(Violation, match=r"^leases last \[T2\]: session 9"):
+    with pytest.raises(Violation, match=r"^leases last: session 9"):
         gaps.on_reply(9, 1, DONE)
 
 

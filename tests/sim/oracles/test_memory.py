@@ -46,7 +46,7 @@ def leading(replica: Replica) -> Leader:
 
 
 def rejects(what: str, act: Callable[[], object]) -> None:
-    with pytest.raises(Violation, match=rf"^bounded memory \[L6\]: .*{re.escape(what)}"):
+    with pytest.raises(Violation, match=rf"^bounded memory: .*{re.escape(what)}"):
         act()
 
 

@@ -1,7 +1,5 @@
 """Jobs and slots that wait too long are rejected, and punctual ones accepted."""
 
-import re
-
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
@@ -34,7 +32,7 @@ class Watch:
         self.punctual.check(at_ms * MS, term, self.lone.store)
 
     def rejects(self, at_ms):
-        with pytest.raises(Violation, match=re.escape("due jobs do not wait [T6]")):
+        with pytest.raises(Violation, match="due jobs do not wait"):
             self.check(at_ms)
 
 

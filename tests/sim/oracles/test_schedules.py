@@ -15,6 +15,7 @@ from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind
 from quorker_sim.clients.job_requests import spread_ms
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.schedules import ScheduleChecks
+from quorker_sim.world.violation import plain_name
 
 DECLARED = 50
 """The wall time of the declaration. With a period of 100 the slots are 150, 250, 350, ..."""
@@ -59,7 +60,7 @@ def log() -> Log:
 
 
 def rejects(oracle: str, act: Callable[[], object]) -> None:
-    with pytest.raises(Violation, match=f"^{re.escape(oracle)}: "):
+    with pytest.raises(Violation, match=f"^{re.escape(plain_name(oracle))}: "):
         act()
 
 

@@ -148,7 +148,7 @@ def test_crash_stops_the_code_at_once(seed):
     report = run(Kept, one_request(1, traps=(trap,), seed=seed), lines.append)
     assert report.violation is None
     assert not any("unlink" in line for line in lines)
-    assert any("n1 dies at persist-issued" in line for line in lines)
+    assert any("persist-issued: n1 is killed" in line for line in lines)
 
 
 def test_frozen_process_acts_when_it_resumes():

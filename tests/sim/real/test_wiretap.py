@@ -21,10 +21,10 @@ def texts(wiretap, data):
 @pytest.mark.parametrize(
     ("record", "expected"),
     [
-        (requests.NoticeMessage(7, "lock", pack(["till", 9, 1])), "notice: lock till is yours by 9"),
+        (requests.NoticeMessage(7, "lock", pack(["till", 9, 1])), "notice: lock till is yours with token 9"),
         (
             requests.NoticeMessage(7, "cancel", pack([9, "a", "late"])),
-            "notice: job a by 9 is cancelled: late",
+            "notice: job a with token 9 is cancelled: late",
         ),
         (requests.NoticeMessage(7, "session_closed", pack("expired")), "notice: the session ends: expired"),
         (

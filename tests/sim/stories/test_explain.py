@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from quorker_core.raft.state import RaftState
 from quorker_sim.cases.expansion import expand
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.hunt import hunt
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.runs.cluster import end_story, run_case
 from quorker_sim.stories.explain import (
-    RARE,
     NothingToExplain,
     causal_past,
     chosen,
@@ -16,7 +20,9 @@ from quorker_sim.stories.explain import (
     explain,
     violation_of,
 )
-from quorker_sim.stories.story import RUN, EventKind, Story
+from quorker_sim.stories.story import LOG, RUN, EventKind, Story
+from quorker_sim.world.violation import Violation
+from tests.support.plain_words import assert_plain
 
 
 def small() -> Story:
@@ -113,24 +119,80 @@ def test_explanation_of_a_violation_lists_its_causes_in_order(broken: Story) -> 
     assert told == sorted(told)
     assert told[-1] == last.number
     assert len(told) <= 200
-    assert set(told) <= set(causal_past(broken, last.number))
+    assert set(last.causes) <= set(told)
 
 
-def test_omitted_events_are_counted(broken: Story) -> None:
-    last = violation_of(broken)
-    past = causal_past(broken, last.number)
-    lines = list(explain(broken, limit=5))
-    left_out = sum(int(line.split()[1]) for line in lines[3:] if "…" in line)
-    shown = [line for line in lines[3:] if line.startswith("#")]
-    assert len(shown) == 5
-    assert left_out + len(shown) == len(past)
+def test_explanation_keeps_its_limit_and_says_how_many_events_it_shows(broken: Story) -> None:
+    lines = list(explain(broken, limit=3))
+    assert sum(line.startswith("#") for line in lines) == 3
+    assert any(line.startswith("3 of the ") for line in lines)
 
 
-def test_explanation_of_a_whole_run_keeps_rare_events(broken: Story) -> None:
-    last = violation_of(broken)
-    rare = [each for each in causal_past(broken, last.number) if broken[each].kind in RARE]
-    shown, _ = chosen(broken, last.number, 200)
-    assert set(rare[-50:]) <= set(shown)
+def explained(bug: str) -> tuple[str, list[str]]:
+    """Return the explanation of the first run that shows a planted bug, and its key events."""
+    mutant, story = MUTANTS[bug], Story()
+    case = hunt(mutant).report.case
+    with planted(mutant):
+        run_case(case, story=story)
+    text = "\n".join(explain(story))
+    assert_plain(text)
+    assert "In production: " in text
+    return text, re.findall(r"^#\d+ +\* +[\d.]+ ms  (\w+ +.*)", text, re.MULTILINE)
+
+
+@pytest.mark.sim_self_test
+def test_explanation_of_a_double_vote_has_both_votes() -> None:
+    text, keys = explained("several-votes-per-term")
+    voter, first, second, term = re.match(
+        r"(n\d) breaks one vote: \1 votes for (n\d) and then for (n\d) in term (\d+)", text
+    ).groups()
+    assert any(
+        re.match(f"{voter} +-> {first} VoteResponse of term {term}: votes for you", key) for key in keys
+    )
+    assert re.search(f"d{voter[1:]} +write .*term {term}, vote for {second}", text)
+
+
+@pytest.mark.sim_self_test
+def test_explanation_of_a_lost_entry_shows_how_it_was_written_and_committed() -> None:
+    text, keys = explained("vote-for-any-log")
+    assert re.match(r"(n\d) breaks leader completeness: \1 leads term \d+ without the committed entry", text)
+    for step in ("write ", "has it to", "commits to", "votes for you", "becomes leader"):
+        assert any(step in key for key in keys), step
+    assert "The logs at that moment" in text
+
+
+@pytest.mark.sim_self_test
+def test_explanation_of_a_stale_report_blames_the_store_and_shows_the_lease() -> None:
+    text, keys = explained("stale-reports-are-accepted")
+    assert text.startswith("the job store breaks ")
+    token = re.search(r"with token (\S+)", text)[1]
+    assert any("is granted to" in key and token in key for key in keys)
+
+
+@pytest.mark.parametrize(
+    ("violation", "culprit"),
+    [
+        (Violation("mine.py:3", "n1 lost 1"), "n1"),
+        (Violation("replicas are equal [C5]", "the store of n3 differs at 7"), "n3"),
+        (Violation("liveness", "no recovery: n1 is down"), RUN),
+        (Violation("fenced [T4]", "a wrong reply", blames=LOG), LOG),
+        (Violation("exception", "KeyError: 1"), "n2"),
+    ],
+)
+def test_violation_blames_its_subject_and_not_whoever_acts_at_that_moment(violation, culprit) -> None:
+    story = small()
+    end_story(story, violation)
+    assert violation_of(story).lane == culprit
+    assert_plain("\n".join(explain(story)))
+
+
+def test_spare_lines_show_the_messages_of_a_protocol_but_not_its_heartbeats() -> None:
+    story = Story()
+    add_noise(story, 50)
+    asked = story.enter("n1", EventKind.SEND, "-> n2 prepare", to="n2")
+    add_noise(story, 50)
+    last = story.violation("mine.py:3", "committed and aborted", ())
+    assert chosen(story, last, 10)[0] == [asked, last]
 
 
 @pytest.mark.parametrize(

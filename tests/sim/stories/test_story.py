@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -12,6 +13,7 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.expansion import CHURN, LONG, LONG_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.network.links import Network
+from quorker_sim.network.recording import inbox_for
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.story import NEMESIS, EventKind, Story, StoryEvent, line_of
 from quorker_sim.stories.trace import Trace
@@ -209,8 +211,7 @@ def test_frozen_process_handles_no_messages_until_it_resumes() -> None:
 def test_responses_of_a_slow_node_are_caused_by_deliveries_and_writes() -> None:
     """A slow node is paused and resumed without events."""
     plan = (Fault(300 * MS, FaultKind.SLOW_NODE, 300 * MS, Target.FOLLOWER, 1, amount=900),)
-    case = suffering(*plan)
-    story, _ = told(replace(case, sizes=replace(case.sizes, entry_work=0)))
+    story, _ = told(suffering(*plan))
     (fault,) = of_kind(story, EventKind.FAULT)
     (end,) = of_kind(story, EventKind.FAULT_END)
     slow = f"n{fault.details['node']}"
@@ -242,7 +243,11 @@ def test_sent_grant_is_caused_by_the_stores_decision_to_grant_the_job(stories: l
     """The first member that applies an entry records its decisions for all."""
     late = 0
     for story in stories:
-        decisions = {each.text.rsplit(" as ", 1)[-1]: each for each in of_kind(story, EventKind.DECISION)}
+        decisions = {
+            each.text.split()[-1]: each
+            for each in of_kind(story, EventKind.DECISION)
+            if "granted" in each.text
+        }
         for event in [event for event in of_kind(story, EventKind.SEND) if is_grant(event)][:40]:
             decided = decisions[event.text.split()[-1]]
             if decided.number < event.number and story[event.causes[0]].kind is EventKind.APPLY:
@@ -252,7 +257,11 @@ def test_sent_grant_is_caused_by_the_stores_decision_to_grant_the_job(stories: l
 
 
 def is_grant(event: StoryEvent) -> bool:
-    return event.details["message"] == "notice" and "job " in event.text and " is yours by " in event.text
+    return (
+        event.details["message"] == "notice"
+        and "job " in event.text
+        and " is yours with token " in event.text
+    )
 
 
 def test_client_operations_have_no_cause(stories: list[Story]) -> None:
@@ -260,6 +269,18 @@ def test_client_operations_have_no_cause(stories: list[Story]) -> None:
         operations = of_kind(story, EventKind.OPERATION)
         assert operations
         assert all(event.causes == () for event in operations)
+
+
+def test_what_waited_for_a_frozen_process_is_caused_by_its_delivery_and_only_for_that_process() -> None:
+    story = Story()
+    member, client = inbox_for(story, is_batch=True), inbox_for(story)
+    for inbox, lane in ((client, "c1"), (member, "n1")):
+        story.enter("n2", EventKind.SEND, f"-> {lane} question")
+        inbox.append(partial(story.begin, lane, EventKind.DELIVER, "<- n2 question"))
+        inbox.pop()()
+    story.acts_on_what_it_took()
+    answer = story[story.add("n1", EventKind.SEND, "-> n2 answer")]
+    assert [(cause.lane, cause.kind) for cause in causes(story, answer)] == [("n1", EventKind.DELIVER)]
 
 
 def test_timer_that_has_no_effect_is_not_recorded_as_an_event() -> None:
@@ -296,7 +317,7 @@ def test_violation_is_the_last_recorded_event(monkeypatch: pytest.MonkeyPatch) -
     last = story.events[-1]
     assert last.kind is EventKind.VIOLATION
     assert last.text == f"breaks {report.violation}"
-    assert last.lane == story[last.causes[0]].lane
+    assert report.violation.detail.startswith(last.lane)
     assert run_case(expand(seed)).digest == report.digest
 
 

@@ -52,7 +52,7 @@ def batch(*groups: bytes) -> bytes:
 
 
 def test_description_of_a_command_group_names_its_session_and_commands() -> None:
-    assert group_words(REPORT) == "session 7: CompleteJob 4, KeepAlive 5"
+    assert group_words(REPORT) == "session 7: CompleteJob 4 for job j1 with token 5, KeepAlive 5"
     assert group_words(group(0, (99, encode(KeepAlive())))) == "a new session: KeepAlive 99"
     assert group_words(group(0, (0, encode(KeepAlive())))) == "the leader: KeepAlive 0"
     assert group_words(group(1, *[(n, encode(KeepAlive())) for n in range(6)])).endswith(" and 2 more")
@@ -70,7 +70,10 @@ def test_describing_malformed_entries_raises_no_error(data: bytes) -> None:
 
 def test_description_of_a_log_entry_names_its_commands() -> None:
     entries = [Entry(2, 5), Entry(2, 6, batch(REPORT)), Entry(2, 7, b"", EntryKind.CONFIG)]
-    assert entries_words(entries) == "entries 5..7 (6: session 7: CompleteJob 4, KeepAlive 5, 7: members)"
+    assert (
+        entries_words(entries)
+        == "entries 5..7 (6: session 7: CompleteJob 4 for job j1 with token 5, KeepAlive 5, 7: members)"
+    )
     assert entries_words([]) == "no entries"
 
 
@@ -95,11 +98,11 @@ def test_description_of_a_write_counts_the_messages_that_wait_for_it() -> None:
 
 def test_notices_to_clients_have_descriptions() -> None:
     grant = JobGrant("j1", 5, "default", "task", b"", 1, 0, 0, 1)
-    assert notice_words(Notice(1, "job", grant)) == "job j1 is yours by 5"
-    assert notice_words(Notice(1, "lock", LockGrant("a", 6, 1))) == "lock a is yours by 6"
+    assert notice_words(Notice(1, "job", grant)) == "job j1 is yours with token 5"
+    assert notice_words(Notice(1, "lock", LockGrant("a", 6, 1))) == "lock a is yours with token 6"
     assert (
         notice_words(Notice(1, "cancel", Cancellation(5, "j1", "deleted")))
-        == "job j1 by 5 is cancelled: deleted"
+        == "job j1 with token 5 is cancelled: deleted"
     )
     assert notice_words(Notice(1, "session_closed", "expired")) == "the session ends: expired"
     assert line_words("on_reply", (1, 2, (1, "stale_token", ""))) == (

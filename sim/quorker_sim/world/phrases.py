@@ -1,0 +1,24 @@
+"""Puts lists and durations into words."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+
+_UNITS: Final = ((86_400 * 10**9, "days"), (60 * 10**9, "min"), (10**9, "s"), (10**6, "ms"))
+
+
+def listed(items: Sequence[object]) -> str:
+    """Return "a, b and c", or "none"."""
+    *others, last = [str(item) for item in items] or ["none"]
+    return f"{', '.join(others)} and {last}" if others else last
+
+
+def members_words(nodes: Sequence[int]) -> str:
+    return listed([f"n{node}" for node in nodes])
+
+
+def time_words(ns: int) -> str:
+    """Return a duration with three significant digits."""
+    size, unit = next((each for each in _UNITS if ns >= each[0]), _UNITS[-1])
+    return f"{ns / size:.{3 if ns < 999 * size else 6}g} {unit}"

@@ -438,6 +438,7 @@ class StoreKnobs:
     level: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the format level at the start
     model: bool = False  # compare with the reference model, and send only what the model knows
     small_caps: bool = False  # without the model: lower fixed caps, such as that of unread signals
+    focus: str = ""  # a feature, such as tenants, whose options most jobs have
 
 
 @dataclass(frozen=True, slots=True)

@@ -29,7 +29,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import rule_of, why_idle
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.cases.store_moves import COMMANDS, OTHER_MOVES
+from quorker_sim.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
 from quorker_sim.cases.units import FRACTION, duration_text
 from quorker_sim.world.kernel import MS
 
@@ -206,6 +206,8 @@ def _of_store(case: Case) -> Iterator[str]:
         yield "moves: they need a job store that runs alone; add [store]"
     if case.store and case.store.model and case.store.small_caps:
         yield "store.small_caps: the reference model does not know the caps; leave one of the two out"
+    if case.store and case.store.focus not in ("", *FEATURES):
+        yield f"store.focus: {case.store.focus!r} must be one of: {', '.join(FEATURES)}"
     for name in OF_CLUSTERS if case.store else ():
         if getattr(case, name):
             yield f"{name}: a run with [store] has no cluster; leave one of the two out"

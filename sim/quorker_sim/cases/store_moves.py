@@ -2,11 +2,15 @@
 
 Each seed turns on some features of the store, and some of their commands (swarm testing). Each name
 draws its moves from its own stream, so a new command adds moves and changes no others.
+
+Some bugs need five commands of one feature on one job, which an even mix hardly ever sends. So most
+seeds have a *focus*: one feature gets about half of the moves, and few other features are on.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from functools import cache
 from typing import Final, get_type_hints
 
 from quorker_core.jobs.commands import catalogue as c
@@ -22,33 +26,51 @@ NEVER_OFF: Final = ("EnqueueJobs", "CompleteJob", "FailJob", "wait", "deadline",
 WEIGHTS: Final = {"EnqueueJobs": 16, "WriteStep": 40, "EndRun": 16, "SignalJob": 6, "SetRule": 6}
 """Has the weights of the commands that a run needs most often. `_weight` estimates all others."""
 MOVES_PER_WEIGHT: Final = 4
+FOCUS_WEIGHT: Final = 60  # The commands of the focus have at least this weight together.
+WITHOUT_MODEL: Final = ("history", "steps")  # The reference model does not know these features.
 
 
-def store_case(seed: int, moves_max: int) -> Case:
-    """Return the case of this seed. Nearly half of the seeds begin at an older format level."""
+def _feature_of(kind: type[c.Command]) -> str:
+    """Return the name of the package that declares a command. The storage API has two features."""
+    return "collections" if "key" in get_type_hints(kind) else kind.__module__.split(".")[2]
+
+
+FEATURE_OF: Final = {name: _feature_of(kind) for name, kind in COMMANDS.items()}
+FEATURES: Final = sorted({*FEATURE_OF.values()})
+
+
+def store_case(seed: int, moves_max: int, focus: str = "") -> Case:
+    """Return the case of this seed, which also chooses the focus unless one is given. More than a
+    third of the seeds begin at an older format level."""
     draw = Stream(seed, "store")
-    level = draw.choice((NEWEST, draw.choice([*LEVELS])))
-    has_model = draw.chance(400_000)
-    knobs = StoreKnobs(level, has_model, small_caps=not has_model and draw.chance(400_000))
-    placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name))
+    focus = focus or (draw.choice(FEATURES) if draw.chance(700_000) else "")
+    needed = min((COMMANDS[name].LEVEL for name in COMMANDS if FEATURE_OF[name] == focus), default=0)
+    level = draw.choice((NEWEST, draw.choice([each for each in LEVELS if each >= needed])))
+    has_model = draw.chance(600_000) and focus not in WITHOUT_MODEL
+    knobs = StoreKnobs(level, has_model, not has_model and draw.chance(400_000), focus)
+    placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name, focus))
     moves = tuple(Move(name, number) for _, name, number in placed[:moves_max])
     return Case(seed, voters=1, sizes=small_sizes(seed), store=knobs, moves=moves)
 
 
-def _placed(seed: int, name: str) -> Iterator[tuple[int, str, int]]:
+def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     """Yield the moves of this name, each with a number that decides its position in the run."""
-    draw, kind = Stream(seed, "moves", name), COMMANDS.get(name)
-    share_ppm = Stream(seed, "share of moves").choice((350_000, 600_000, 850_000))
-    feature = Stream(seed, "feature", kind.__module__ if kind else name)
-    is_on = feature.chance(share_ppm) and (name in WEIGHTS or draw.chance(800_000))
-    if is_on or name in NEVER_OFF:
-        weight = _weight(kind) if kind else OTHER_MOVES[name]
-        for _ in range(draw.between(1, 2 * weight * feature.choice((1, 2, MOVES_PER_WEIGHT)))):
+    draw, feature = Stream(seed, "moves", name), Stream(seed, "feature", FEATURE_OF.get(name, name))
+    shares_ppm = (150_000, 350_000, 600_000) if focus else (350_000, 600_000, 850_000)
+    is_on = feature.chance(Stream(seed, "share of moves").choice(shares_ppm))
+    weight = (_weight(name) if name in COMMANDS else OTHER_MOVES[name]) * feature.choice((1, 2, MOVES_PER_WEIGHT))
+    if FEATURE_OF.get(name) == focus:
+        total = sum(_weight(each) for each in COMMANDS if FEATURE_OF[each] == focus)
+        is_on, weight = True, MOVES_PER_WEIGHT * _weight(name) * max(total, FOCUS_WEIGHT) // total
+    if name in NEVER_OFF or (is_on and (name in WEIGHTS or draw.chance(850_000))):
+        for _ in range(draw.between(1, 2 * weight)):
             yield draw.below(MILLION), name, draw.below(DRAW_MAX)
 
 
-def _weight(kind: type[c.Command]) -> int:
+@cache
+def _weight(name: str) -> int:
     """Return how often a command is sent. A command about a job has more to decide than others."""
+    kind = COMMANDS[name]
     fields = get_type_hints(kind).keys()
     about_jobs = len(fields & {"job_id", "job_ids", "job", "jobs"}) + len(fields & {"token", "tokens"})
-    return WEIGHTS.get(kind.__name__, 1 + about_jobs * (1 if issubclass(kind, c.StorageCall) else 2))
+    return WEIGHTS.get(name, 1 + about_jobs * (1 if issubclass(kind, c.StorageCall) else 2))

@@ -16,8 +16,8 @@ from quorker_sim.world.randomness import Stream
 
 OF_RULES: Final = (
     "CHARS_MAX", "CLUSTER_HASH_BYTES_MAX", "CROWDED_BYTES", "CROWDED_JOBS", "DURABLE_BYTES_MAX", "EVALUATIONS_MAX",
-    "LINES_MAX", "MOVED_BYTES_MAX", "MOVE_EVERY", "PARAMETERS_MAX", "PASSED_OVER_MAX", "PAUSES_MAX", "PEEKED_MAX",
-    "RECALLS_KEPT", "RULES_MAX", "SEARCHED_MAX", "STEP_BYTES_MAX", "STEP_RECORDS_MAX", "STRETCHES_MAX",
+    "LINES_MAX", "MOVED_BYTES_MAX", "MOVE_EVERY", "OLD_RESULT_MS", "PARAMETERS_MAX", "PASSED_OVER_MAX", "PAUSES_MAX",
+    "PEEKED_MAX", "RECALLS_KEPT", "RULES_MAX", "SEARCHED_MAX", "STEP_BYTES_MAX", "STEP_RECORDS_MAX", "STRETCHES_MAX",
     "SURPLUS_MAX", "SWEPT_MAX", "UNREAD_SIGNALS_MAX", "WAITERS_MAX",
 )  # fmt: skip
 OF_QUERIES: Final = (
@@ -37,7 +37,8 @@ def lowered(names: Sequence[str], draw: Stream) -> Generator[None]:
     """Give about half of these caps a small value in this block."""
     with ExitStack() as undo:
         for name in [each for each in names if draw.below(2)]:
-            value = draw.log_uniform(2, 4_000) if "BYTES" in name or "CHARS" in name else draw.between(1, 4)
+            is_count = not ("BYTES" in name or "CHARS" in name or name.endswith("_MS"))
+            value = draw.choice((1, 1, 2, 3, 4)) if is_count else draw.log_uniform(2, 4_000)
             for module in modules_with(name):
                 undo.callback(setattr, module, name, getattr(module, name))
                 setattr(module, name, value)

@@ -34,6 +34,13 @@ OF_DURABLE_JOBS: Final = (c.WriteStep, c.EndRun)
 STORAGE_CALLS: Final = [kind for _, kind in sorted(c.COMMANDS.items()) if issubclass(kind, c.StorageCall)]
 STEP_STATES: Final[Sequence[StepState]] = ("done", "done", "failed", "waiting")
 BRANCHES: Final = ("", "", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the places of step records
+FOCUSED_OPTIONS: Final = {
+    "batches": ("batch_id", "parent_id", "unique_key", "retry.attempts"),
+    "history": ("parent_id", "retry.attempts"),
+    "operators": ("parent_id", "on", "delay_ms", "retry.attempts"),
+    "tenants": ("start.tenant", "start.limit", "start.ordered"),
+}
+"""Lists the options of a job without which a feature has little to do."""
 
 
 _options: Final[Callable[[TypeHint, int], tuple[str, ...]]] = cache(options_of)
@@ -42,12 +49,15 @@ _options: Final[Callable[[TypeHint, int], tuple[str, ...]]] = cache(options_of)
 class DrawnCommands(StateValues):
     """Draws the commands of one run."""
 
-    def __init__(self, store: JobStore, seed: int, *, has_model: bool) -> None:
+    def __init__(self, store: JobStore, seed: int, *, has_model: bool, focus: str = "") -> None:
         super().__init__(store, Stream(seed, "values"), has_model=has_model)
         self._seed = seed
         self._share_ppm = self.draw.choice((100_000, 250_000, 500_000))
-        self._durable_ppm = 0 if has_model else self.draw.choice((0, 300_000, 800_000))
-        self._chances_ppm: dict[tuple[type, str], int] = {}
+        durable_ppm = 800_000 if focus == "steps" else self.draw.choice((0, 0, 300_000, 800_000))
+        self._durable_ppm = 0 if has_model else durable_ppm
+        self._chances_ppm: dict[tuple[type, str], int] = {
+            (c.NewJob, name): self.draw.choice((100_000, 300_000, 800_000)) for name in FOCUSED_OPTIONS.get(focus, ())
+        }
         self._failures = 0  # how often the current command was drawn in vain
         self._former_leases: list[Lease] = []
         self._previous: c.NewJob | None = None

@@ -4,24 +4,30 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.kernel.snapshot import FOOTER_BYTES, BadSnapshot
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, packb
+from quorker_sim.cases.store_moves import COMMANDS
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.store.commands import DrawnCommands
 from quorker_sim.world.randomness import Stream
 
 STRANGE: Final[tuple[object, ...]] = (
-    None, True, -1, 0, 2**40, 2**63 - 1, 2**64 - 1, 0.5, float("nan"), "", "*", "ä b", "x" * 3_000, b"",
-    bytes(40_000), list[object](), [list[object]()],
+    None, True, -1, 0, 2**40, 2**63 - 1, 2**64 - 1, 0.5, float("nan"), float("inf"), "", "*", "ä b", "ä", "#²", "#9",
+    "x" * 200, "x" * 3_000, b"", bytes(40_000), list[object](), [list[object]()],
 )  # fmt: skip
+COMMANDS_AT_ONCE: Final = 60
 
 
 def spoiled(value: Decoded, draw: Stream) -> Decoded:
     """Return a wire form with one strange, missing or extra part at any depth. It may be valid."""
     if not is_list(value) or not value or draw.chance(50_000):
-        return draw.choice(STRANGE)
+        # A value of the right type gets past the first check of the decoder.
+        alike = [each for each in STRANGE if type(each) is type(value)]
+        return draw.choice(draw.choice((STRANGE, alike or STRANGE)))
     # Later parts are more often nested, and so have more to spoil.
     at, way = max(draw.below(len(value)), draw.below(len(value))), draw.below(12)
     if way == 0:
@@ -31,17 +37,26 @@ def spoiled(value: Decoded, draw: Stream) -> Decoded:
     return [*value[:at], spoiled(value[at], draw), *value[at + 1 :]]
 
 
-def check_spoiled_entries(store: JobStore, draw: Stream) -> None:
-    """Apply entries whose frame is spoiled to a store that is not needed any more. No rule may
-    raise an exception."""
+def check_spoiled_entries(drawn: DrawnCommands) -> None:
+    """Apply any commands from any sender, most of them spoiled, and then entries whose frame is
+    spoiled. No rule may raise an exception. That is the only check, so it can afford many commands,
+    but the store of `drawn` must not be needed any more."""
+    store, draw = drawn.store, drawn.draw
+    for kind in draw.sample([*COMMANDS.values()], COMMANDS_AT_ONCE):
+        if command := drawn.command(kind):
+            session, wire = store.sessions.get(draw.choice([0, *store.sessions])), c.encode(command)
+            seq = max([session.acked_below, *session.replies]) + 1 if session else 0
+            numbered = [(seq, spoiled(wire, draw) if draw.below(4) else wire)]
+            _apply(store, encode_entry(store.lt, store.wt, [encode_group(session.id if session else 0, 0, numbered)]))
     group = [draw.choice([0, *store.sessions]), 0, [[1, [66]]]]
-    for entry in (
-        packb(spoiled([store.lt, store.wt, [encode_group(0, 0, [])]], draw))[: draw.choice((1, 100_000))],
-        encode_entry(store.lt, store.wt, [packb(spoiled(group, draw))]),
-    ):
-        faults = store.apply(store.applied_index + 1, entry).faults
-        if any(fault.startswith("bug") for fault in faults):
-            raise Violation("entries make sense", f"{entry!r:.200} leads to {faults}")
+    _apply(store, encode_entry(store.lt, store.wt, [packb(spoiled(group, draw))]))
+    _apply(store, packb(spoiled([store.lt, store.wt, [encode_group(0, 0, [])]], draw))[: draw.choice((1, 100_000))])
+
+
+def _apply(store: JobStore, entry: bytes) -> None:
+    faults = store.apply(store.applied_index + 1, entry).faults
+    if any(fault.startswith("bug") for fault in faults):
+        raise Violation("entries make sense", f"{entry!r:.200} leads to {faults}")
 
 
 def check_spoiled_snapshot(content: bytes, draw: Stream) -> None:

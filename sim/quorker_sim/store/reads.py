@@ -39,7 +39,9 @@ def check_drawn_queries(store: JobStore, loaded: JobStore, values: StateValues) 
     with lowered(OF_QUERIES if draw.below(2) else (), draw):
         for _ in range(QUERIES_AT_ONCE):
             name = draw.choice(draw.choice((WEIGHTED, WEIGHTED, ABOUT_A_JOB)))
-            arguments = _arguments(name, values)
+            arguments: Decoded = _arguments(name, values)
+            if values.is_rare():
+                name, arguments = draw.choice(((spoiled(name, draw), arguments), (name, spoiled(None, draw))))
             if found := difference(_answer(loaded, name, arguments), _answer(store, name, arguments)):
                 raise Violation(CONTINUES, f"at {store.applied_index}: {name}({arguments}){found}")
     if store.digest() != digest:
@@ -65,7 +67,7 @@ def _arguments(name: str, values: StateValues) -> dict[str, Decoded]:
     return arguments
 
 
-def _answer(store: JobStore, name: str, arguments: dict[str, Decoded]) -> Decoded:
+def _answer(store: JobStore, name: str, arguments: Decoded) -> Decoded:
     try:
         return unpackb(packb(store.query(name, arguments)), strict_map_key=False)
     except QueryError as error:

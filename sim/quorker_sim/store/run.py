@@ -12,7 +12,7 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL, BadCommand
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import DRAW_MAX, Case
 from quorker_sim.cases.sizes import resized
 from quorker_sim.clients.declarations import words_of
 from quorker_sim.model.reference_model import ReferenceModel
@@ -27,6 +27,7 @@ from quorker_sim.oracles.queries import Survey
 from quorker_sim.oracles.schedules import ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
 from quorker_sim.store.caps import OF_RULES, lowered
+from quorker_sim.store.commands import DrawnCommands
 from quorker_sim.store.mistakes import check_spoiled_entries, check_spoiled_snapshot
 from quorker_sim.store.reads import check_drawn_queries
 from quorker_sim.store.traffic import LogItem, Raise, Traffic
@@ -133,8 +134,11 @@ class StoreRun:
         content = b"".join(self.store.snapshot().chunks())
         loaded = JobStore.restore([content])
         copy_miscounts(self.store, loaded)
-        check_drawn_queries(self.store, loaded, self.traffic.drawn)
-        check_spoiled_entries(loaded, draw)
+        # These draws must not change the later moves, which the released versions replay too.
+        drawn = DrawnCommands(loaded, draw.below(DRAW_MAX), has_model=False)
+        drawn.wt, drawn.disk = self.traffic.drawn.wt, self.traffic.drawn.disk
+        check_drawn_queries(self.store, loaded, drawn)
+        check_spoiled_entries(drawn)
         check_spoiled_snapshot(content, draw)
 
     def _finish(self) -> None:

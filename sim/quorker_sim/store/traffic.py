@@ -52,7 +52,7 @@ class Traffic:
     def __init__(self, case: Case, store: JobStore) -> None:
         assert case.store is not None
         self.lt = 0
-        self.drawn = DrawnCommands(store, case.seed, has_model=case.store.model)
+        self.drawn = DrawnCommands(store, case.seed, has_model=case.store.model, focus=case.store.focus)
         self.drawn.wt = self.drawn.draw.choice(BEGINNINGS_WT)
         self._store, self._seed = store, case.seed
         self._is_known = ReferenceModel().replays if case.store.model else None

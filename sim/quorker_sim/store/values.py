@@ -42,7 +42,7 @@ POOLS: Final[Mapping[str, Sequence[object]]] = {
     "NewJob.priority": (-1, 1),
     "NewJob.unique_ms": (UNTIL_START, UNTIL_START, 50, 300, 5_000),
     "NewJob.retry.attempts": (0, 1, 2),
-    "NewJob.start.key": (*KEYS, "two/1"),
+    "NewJob.start.key": (*KEYS, "two/1", "two/2"),
     "OpenSession.name": WORKERS,
     "OpenSession.ttl_ms": (1_000, 3_000, 60_000),
     "SetServerPaused.name": WORKERS,
@@ -216,7 +216,8 @@ class StateValues(ABC):
 
     def any_job_id(self) -> str:
         """Return a job of a random state or table, so that rare jobs get as many commands as common
-        ones. The job of the previous command is a likely choice."""
+        ones. Likely choices are the job of the previous command, and jobs at a delicate moment:
+        those that have just ended, and those that are due or expire next."""
         store = self.store
         if self.draw.chance(300_000):
             return self.job_id
@@ -226,6 +227,9 @@ class StateValues(ABC):
             store.index.fetched,
             self.disk,
             store.jobs,
+            store.outcome.finished,
+            [rows.head[-1] for rows in (store.index.schedule, store.index.retention) if rows.head],
+            filter(store.jobs.__contains__, store.continuations.children),
         ]
         groups = [[job_id for _, job_id in rows.after(0)] for rows in store.index.states.values()]
         groups += map(list, tables)

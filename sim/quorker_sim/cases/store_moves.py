@@ -4,7 +4,7 @@ Each seed turns on some features of the store, and some of their commands (swarm
 draws its moves from its own stream, so a new command adds moves and changes no others.
 
 Some bugs need five commands of one feature on one job, which an even mix hardly ever sends. So most
-seeds have a *focus*: one feature gets about half of the moves, and few other features are on.
+seeds have a *focus*: one feature gets up to half of the moves, and few other features are on.
 """
 
 from __future__ import annotations
@@ -20,13 +20,15 @@ from quorker_sim.cases.expansion_settings import small_sizes
 from quorker_sim.world.randomness import MILLION, Stream
 
 COMMANDS: Final = {kind.__name__: kind for _, kind in sorted(c.COMMANDS.items())}
-OTHER_MOVES: Final = {"wait": 24, "deadline": 16, "read": 1, "repeat": 3, "set-clock": 1, "raise-level": 1}
+OTHER_MOVES: Final = {
+    "wait": 20, "deadline": 14, "work": 6, "read": 1, "repeat": 3, "set-clock": 1, "raise-level": 1,
+}  # fmt: skip
 """Maps the moves that are not commands to their weights."""
-NEVER_OFF: Final = ("EnqueueJobs", "CompleteJob", "FailJob", "wait", "deadline", "read", "raise-level")
+NEVER_OFF: Final = ("EnqueueJobs", "CompleteJob", "FailJob", "wait", "deadline", "work", "read", "raise-level")
 WEIGHTS: Final = {"EnqueueJobs": 16, "WriteStep": 40, "EndRun": 16, "SignalJob": 6, "SetRule": 6}
 """Has the weights of the commands that a run needs most often. `_weight` estimates all others."""
 MOVES_PER_WEIGHT: Final = 4
-FOCUS_WEIGHT: Final = 60  # The commands of the focus have at least this weight together.
+FOCUS_WEIGHTS: Final = (40, 120, 240)  # The commands of the focus have one of these weights together.
 WITHOUT_MODEL: Final = ("history", "steps")  # The reference model does not know these features.
 
 
@@ -61,7 +63,7 @@ def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     weight = (_weight(name) if name in COMMANDS else OTHER_MOVES[name]) * feature.choice((1, 2, MOVES_PER_WEIGHT))
     if FEATURE_OF.get(name) == focus:
         total = sum(_weight(each) for each in COMMANDS if FEATURE_OF[each] == focus)
-        is_on, weight = True, MOVES_PER_WEIGHT * _weight(name) * max(total, FOCUS_WEIGHT) // total
+        is_on, weight = True, max(weight, feature.choice(FOCUS_WEIGHTS) * _weight(name) // total)
     if name in NEVER_OFF or (is_on and (name in WEIGHTS or draw.chance(850_000))):
         for _ in range(draw.between(1, 2 * weight)):
             yield draw.below(MILLION), name, draw.below(DRAW_MAX)

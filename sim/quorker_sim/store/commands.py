@@ -35,12 +35,13 @@ STORAGE_CALLS: Final = [kind for _, kind in sorted(c.COMMANDS.items()) if issubc
 STEP_STATES: Final[Sequence[StepState]] = ("done", "done", "failed", "waiting")
 BRANCHES: Final = ("", "", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the places of step records
 FOCUSED_OPTIONS: Final = {
-    "batches": ("batch_id", "parent_id", "unique_key", "retry.attempts"),
-    "history": ("parent_id", "retry.attempts"),
-    "operators": ("parent_id", "on", "delay_ms", "retry.attempts"),
-    "tenants": ("start.tenant", "start.limit", "start.ordered"),
+    "batches": ("retry.attempts", "batch_id", "parent_id", "unique_key"),
+    "history": ("retry.attempts", "parent_id"),
+    "operators": ("retry.attempts", "parent_id", "on", "delay_ms"),
+    "tenants": ("start.tenant", "start.limit", "start.ordered", "start.rate", "start.debounce"),
 }
-"""Lists the options of a job without which a feature has little to do."""
+"""Lists the options of a job without which a feature has little to do. With that focus, many
+jobs have the first one, and each of the others is more often on than usual."""
 
 
 _options: Final[Callable[[TypeHint, int], tuple[str, ...]]] = cache(options_of)
@@ -52,11 +53,12 @@ class DrawnCommands(StateValues):
     def __init__(self, store: JobStore, seed: int, *, has_model: bool, focus: str = "") -> None:
         super().__init__(store, Stream(seed, "values"), has_model=has_model)
         self._seed = seed
-        self._share_ppm = self.draw.choice((100_000, 250_000, 500_000))
+        self._share_ppm = self.draw.choice((50_000, 150_000, 400_000) if focus else (100_000, 250_000, 500_000))
         durable_ppm = 800_000 if focus == "steps" else self.draw.choice((0, 0, 300_000, 800_000))
         self._durable_ppm = 0 if has_model else durable_ppm
         self._chances_ppm: dict[tuple[type, str], int] = {
-            (c.NewJob, name): self.draw.choice((100_000, 300_000, 800_000)) for name in FOCUSED_OPTIONS.get(focus, ())
+            (c.NewJob, name): self.draw.choice((0, 300_000, 800_000) if position else (500_000, 900_000))
+            for position, name in enumerate(FOCUSED_OPTIONS.get(focus, ()))
         }
         self._failures = 0  # how often the current command was drawn in vain
         self._former_leases: list[Lease] = []
@@ -178,9 +180,15 @@ class DrawnCommands(StateValues):
         if not self.is_rare():
             weights, slots = ((each * 3)[: len(queues)] for each in (command.weights, command.slots_by_queue))
             command = replace(command, weights=weights, slots_by_queue=slots)
-        is_durable = self._durable_ppm and self.store.level >= c.WriteStep.LEVEL and not self.is_rare()
-        durable = ((DURABLE, draw.choice((1, 2, 2))),) if is_durable else ()
+        durable = () if self.is_rare() else self._durable_tasks(draw.choice((1, 2, 2)))
         return replace(command, queues=queues, slots=0 if self.is_rare() else command.slots, durable=durable)
+
+    def plain_subscription(self) -> c.Subscribe:
+        """Return the subscription of a worker that can run every job."""
+        return c.Subscribe(QUEUES, self.draw.between(1, 3), durable=self._durable_tasks(2))
+
+    def _durable_tasks(self, version: int) -> tuple[tuple[str, int], ...]:
+        return ((DURABLE, version),) if self._durable_ppm and self.store.level >= c.WriteStep.LEVEL else ()
 
     def _rule(self, command: c.SetRule) -> c.SetRule:
         names = (ALL_TENANTS, *NAMES) if command.kind == "tenant" else KEYS

@@ -24,6 +24,8 @@ COMMANDS_AT_ONCE: Final = 60
 
 def spoiled(value: Decoded, draw: Stream) -> Decoded:
     """Return a wire form with one strange, missing or extra part at any depth. It may be valid."""
+    if type(value) is tuple:
+        return spoiled([*value], draw)
     if not is_list(value) or not value or draw.chance(50_000):
         # A value of the right type gets past the first check of the decoder.
         alike = [each for each in STRANGE if type(each) is type(value)]

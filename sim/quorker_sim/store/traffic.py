@@ -13,6 +13,7 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
 from quorker_sim.cases.case import Case, Move
@@ -42,6 +43,7 @@ NEAR_MS: Final = 5_000  # Time rarely jumps to a later deadline, because nearly 
 CLOCK_STEPS_MS: Final = (-5_000, -2_000, -500, 3_000)
 # Some runs begin two seconds before the clocks of Europe go forward or back.
 BEGINNINGS_WT: Final = (EPOCH_MS, EPOCH_MS, 1_711_846_798_000, 1_729_990_798_000)
+REVIVALS_MAX: Final = 8  # If no job starts after this many remedies, the store gets its default limits.
 REPEATED: Final = 6  # `repeat` sends one of this many newest groups of commands again.
 
 
@@ -63,6 +65,9 @@ class Traffic:
         self._punctual_ppm = draw.choice((300_000, 800_000, MILLION))
         self._joins_ppm = draw.choice((0, 300_000, 600_000))
         self._errors_ppm = draw.choice((0, 30_000, 150_000))
+        self._revives_ppm = draw.choice((100_000, 500_000))  # after a command that found no subject
+        self._revivals = 0  # since the last grant
+        self._backlog = draw.choice((1, 4, 12))
         self._groups: list[bytes] = []  # of the next entry
         self._sent: list[bytes] = []
         self._sequences: Counter[int] = Counter()
@@ -79,6 +84,8 @@ class Traffic:
             yield from self._keep_workers()
             self.drawn.draw = Stream(move.draw, "command")
             self._send(COMMANDS[move.name])
+        elif move.name == "work":
+            yield from self._work(draw.choice((2, 4, 8)))
         elif move.name == "wait":
             yield from self._pass(draw.choice(WAITS_MS))
         elif move.name == "deadline":
@@ -107,6 +114,8 @@ class Traffic:
     def _follow(self, outcome: ApplyResult) -> None:
         """Do what a member does after an entry: store history records, and recall jobs."""
         disk = self.drawn.disk
+        if any(notice.kind == "job" for notice in outcome.notices):
+            self._revivals = 0
         for record in outcome.records:
             if record.job_id:
                 disk[record.job_id] = record
@@ -132,6 +141,41 @@ class Traffic:
             for kind in (c.SetLimits, c.ConfigureHistory) if is_first else ():
                 self._send(kind)
 
+    def _work(self, count: int) -> Iterator[LogItem]:
+        """Enqueue and complete jobs, as a healthy app does. Only then do lines advance, tenants
+        take turns and batches end."""
+        store, draw = self._store, self.drawn.draw
+        for _ in range(count):
+            yield from self._keep_workers()
+            running = [each for each in store.leases.values() if each.token not in store.leases.fetched]
+            lease = self.drawn.pick(running, None)
+            if lease is None:
+                self._revive()
+            elif lease.job_id not in store.steps or draw.chance(200_000):
+                self._add(lease.session, c.encode(c.CompleteJob(lease.job_id, lease.token)))
+            if store.queues.total_length < self._backlog:
+                self._send(c.EnqueueJobs)
+            yield from self.flush()
+
+    def _revive(self) -> None:
+        """Remove one possible reason why no job runs. Random commands soon stop all work, with a
+        pause, a limit or a worker that serves nothing, and the rest of the run would be wasted."""
+        store, drawn = self._store, self.drawn
+        remedies: list[c.Command] = [
+            *(c.SetQueuePaused(name, paused=False) for name, queue in store.queues.items() if queue.paused),
+            *(c.SetServerPaused(name, paused=False) for name in store.paused_workers),
+            *(c.SetRule(*name, reset=True) for name, rule in store.run_rules.items() if rule.paused),
+        ]
+        self._revivals += 1
+        if self._revivals % REVIVALS_MAX == 0:
+            self._add(0, c.encode(c.SetLimits(DEFAULT_LIMITS.values()[: len(store.limits.values())])))
+        if not store.queues.total_length:
+            self._send(c.EnqueueJobs)
+        elif any(queue.has_next and not queue.ready for queue in store.queues.values()):
+            remedies.append(drawn.plain_subscription())
+        if remedies:
+            self._add(drawn.session_id(), c.encode(drawn.draw.choice(remedies)))
+
     def _send(self, kind: type[c.Command], session_id: int = 0) -> None:
         drawn = self.drawn
         if self._is_known and not (self._is_known(kind) and kind is not c.AdvanceRecurring):
@@ -139,6 +183,8 @@ class Traffic:
         if self._store.level < kind.LEVEL and not drawn.is_rare():
             return
         if (command := drawn.command(kind)) is None:
+            if kind is not c.EnqueueJobs and drawn.draw.chance(self._revives_ppm):
+                self._revive()
             return
         if not session_id and issubclass(kind, FROM_MEMBERS) == self._errs():
             session_id = (drawn.lease and not drawn.is_rare() and drawn.lease.session) or drawn.session_id()

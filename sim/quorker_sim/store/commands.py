@@ -60,6 +60,7 @@ class DrawnCommands(StateValues):
             (c.NewJob, name): self.draw.choice((0, 300_000, 800_000) if position else (500_000, 900_000))
             for position, name in enumerate(FOCUSED_OPTIONS.get(focus, ()))
         }
+        self.is_crowded = self.draw.chance(350_000)  # Workers have one slot, so jobs wait for their turn.
         self._failures = 0  # how often the current command was drawn in vain
         self._former_leases: list[Lease] = []
         self._previous: c.NewJob | None = None
@@ -181,11 +182,14 @@ class DrawnCommands(StateValues):
             weights, slots = ((each * 3)[: len(queues)] for each in (command.weights, command.slots_by_queue))
             command = replace(command, weights=weights, slots_by_queue=slots)
         durable = () if self.is_rare() else self._durable_tasks(draw.choice((1, 2, 2)))
-        return replace(command, queues=queues, slots=0 if self.is_rare() else command.slots, durable=durable)
+        return replace(command, queues=queues, slots=0 if self.is_rare() else self._slots(), durable=durable)
 
     def plain_subscription(self) -> c.Subscribe:
         """Return the subscription of a worker that can run every job."""
-        return c.Subscribe(QUEUES, self.draw.between(1, 3), durable=self._durable_tasks(2))
+        return c.Subscribe(QUEUES, self._slots(), durable=self._durable_tasks(2))
+
+    def _slots(self) -> int:
+        return 1 if self.is_crowded else self.draw.choice((1, 2, 3, 5))
 
     def _durable_tasks(self, version: int) -> tuple[tuple[str, int], ...]:
         return ((DURABLE, version),) if self._durable_ppm and self.store.level >= c.WriteStep.LEVEL else ()

@@ -61,13 +61,13 @@ class Traffic:
         if case.store.model:  # The reference model has no history.
             store.history.assume_empty()
         draw = self.drawn.draw
-        self._workers = draw.choice((1, 2, 2, 3))
+        self._workers = 1 if self.drawn.is_crowded else draw.choice((1, 2, 2, 3))
         self._punctual_ppm = draw.choice((300_000, 800_000, MILLION))
         self._joins_ppm = draw.choice((0, 300_000, 600_000))
         self._errors_ppm = draw.choice((0, 30_000, 150_000))
         self._revives_ppm = draw.choice((100_000, 500_000))  # after a command that found no subject
         self._revivals = 0  # since the last grant
-        self._backlog = draw.choice((1, 4, 12))
+        self._backlog = 12 if self.drawn.is_crowded else draw.choice((1, 4))
         self._groups: list[bytes] = []  # of the next entry
         self._sent: list[bytes] = []
         self._sequences: Counter[int] = Counter()
@@ -142,7 +142,7 @@ class Traffic:
                 self._send(kind)
 
     def _work(self, count: int) -> Iterator[LogItem]:
-        """Enqueue and complete jobs, as a healthy app does. Only then do lines advance, tenants
+        """Enqueue and finish jobs, as an app does. Only then do lines advance, tenants
         take turns and batches end."""
         store, draw = self._store, self.drawn.draw
         for _ in range(count):
@@ -152,7 +152,9 @@ class Traffic:
             if lease is None:
                 self._revive()
             elif lease.job_id not in store.steps or draw.chance(200_000):
-                self._add(lease.session, c.encode(c.CompleteJob(lease.job_id, lease.token)))
+                failure = c.FailJob(lease.job_id, lease.token, "Error", "it happens", "", final=True)
+                report = failure if draw.chance(150_000) else c.CompleteJob(lease.job_id, lease.token)
+                self._add(lease.session, c.encode(report))
             if store.queues.total_length < self._backlog:
                 self._send(c.EnqueueJobs)
             yield from self.flush()

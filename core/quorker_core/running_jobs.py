@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.jobs.commands.catalogue import JobGrant
 
 SEEN_MAX: Final = 4096  # four times the number of jobs that one session may hold at once
@@ -47,6 +48,7 @@ class RunningJobs:
             oldest = [arrivals.popleft() for _ in range(len(arrivals) - SEEN_MAX)]
             seen.difference_update(oldest)
             self._seen_to = max(self._seen_to, *oldest)
+        assert not self_checks.ON or len(seen) == len(arrivals), "each seen token is forgotten in its turn"
         return started
 
     def on_finished(self, token: int) -> bool:

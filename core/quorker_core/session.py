@@ -15,7 +15,7 @@ from itertools import accumulate
 from math import ceil
 from typing import Final
 
-from quorker_core import packing
+from quorker_core import packing, self_checks
 from quorker_core.errors import Busy, InvalidInput, NotApplied, OutOfSpace, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import (
     CloseSession,
@@ -116,6 +116,9 @@ class ClientSession:
         All other commands must already have their outcome."""
         self.now_ms = now_ms
         self.nonce = self.nonce if nonce is None else nonce
+        assert not self_checks.ON or not any(each.unsure for each in self._outstanding.values()), (
+            "a command that one session may have applied is not sent in the next"
+        )
         self.state, self.session_id = SessionState.OPENING, 0
         self._opened_sent_ms = self._open_first_sent_ms = -1
 
@@ -215,6 +218,9 @@ class ClientSession:
         now_ms = self.now_ms
         bodies: list[bytes] = []
         for pending in commands:
+            assert not self_checks.ON or 0 <= pending.seq - self._answered_below < WINDOW, (
+                "the store keeps only the replies in the window"
+            )
             pending.last_sent_ms = now_ms
             pending.unsure += 1
             if pending.first_sent_ms < 0:
@@ -413,6 +419,9 @@ class ClientSession:
             while below < self._next_seq and below not in outstanding:
                 below += 1
             self._answered_below = below
+        assert not self_checks.ON or self._answered_below == next(iter(outstanding), self._next_seq), (
+            "exactly the settled commands are acknowledged"
+        )
 
 
 def check_size(command: Command, size: int) -> None:

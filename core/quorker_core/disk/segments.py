@@ -85,6 +85,7 @@ class SegmentWriter:
         end = offset + len(data)
         if end + wal.SEAL_BYTES > self._size or self._handle is None:
             return False
+        assert not end % wal.ALIGNMENT, "recovery looks for records only at aligned offsets"
         self._write_through(self._handle, data, offset)
         self.offset, self._chain = end, chain
         self.last_batch += 1
@@ -122,6 +123,9 @@ class SegmentWriter:
         offset = wal.SEGMENT_HEADER_BYTES
         data, chain = wal.encode_batch(
             seed, wal.first_chain(head), offset, number, records, last_index, hard_state
+        )
+        assert offset + len(data) + wal.SEAL_BYTES <= fresh.size, (
+            "the first batch and its seal fit into a segment"
         )
         self._write_through(fresh.handle, head + data, 0)
         self._fs.rename(fresh.path, _path(header))

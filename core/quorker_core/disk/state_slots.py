@@ -127,6 +127,7 @@ class StateSlots:
         self._handles = tuple(self._fs.open(name) for name in SLOT_NAMES)
 
     def write(self, slot: Slot) -> None:
+        assert slot.seq > self.newest.seq, "recovery takes the slot with the higher number"
         handle = self._handles[self._next]
         try:
             self._fs.pwrite(handle, encode_slot(slot, self._dir_uuid), 0)

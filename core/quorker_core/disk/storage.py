@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.disk import storage_open
 from quorker_core.disk.filesystem import DiskFull, FileSystem, GuardedFileSystem
 from quorker_core.disk.identity import Identity
@@ -274,6 +275,9 @@ class LogStorage:
     def _write_records(self, records: list[Record], shape: LogShape, hard_state: HardState) -> None:
         if records and self._claimed != self._level:
             self.need_level(self._level)
+        assert not self_checks.ON or shape.last_index >= _newest_index(shape.snapshots), (
+            "the log reaches its snapshot"
+        )
         in_place = self._segments.append(records, shape.last_index, hard_state)
         if not in_place:
             first = (*_mentions(self._shape.snapshots), *records)
@@ -391,6 +395,9 @@ class LogStorage:
         usable = [known.meta.index + 1 for known in shape.snapshots[-2:]]
         keep_from = min([keep_from, *(index for index in usable if index >= shape.first_index)])
         if usable:
+            assert not self_checks.ON or keep_from <= usable[-1], (
+                "only entries that a snapshot covers are removed"
+            )
             self._segments.drop_before(keep_from)
             shape.compact(self._segments.first_index)
         shape.snapshots = shape.snapshots[-2:]

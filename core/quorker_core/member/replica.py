@@ -11,7 +11,7 @@ from collections import deque
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from quorker_core import packing
+from quorker_core import packing, self_checks
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import ClaimDigest, Command, encode
@@ -282,6 +282,9 @@ class Replica:
         meanwhile."""
         if meta != self.loading:
             return
+        assert not self_checks.ON or store.applied_index <= meta.index, (
+            "a snapshot has no state beyond its index"
+        )
         self.store, self.loading = store, None
         self._agreement.begin_anew(store.applied_index, store.chain)
         self.snapshots.on_loaded(meta.index)
@@ -373,6 +376,9 @@ class Replica:
         if not self.is_leader or len(self._rounds) >= self.config.rounds_in_flight_max:
             return False
         self._propose_batch(self._take_batch() + self._claim())
+        assert not self_checks.ON or self._groups_bytes == sum(len(each.bytes) for each in self._groups), (
+            "the waiting commands are counted"
+        )
         return True
 
     def _take_batch(self) -> list[PendingGroup]:
@@ -399,6 +405,7 @@ class Replica:
         context = self._next_context
         self._next_context += 1
         lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.at_level)
+        assert not self_checks.ON or lt >= self.store.lt, "log time never goes back"
         self._rounds[context] = batch
         self.raft.propose([self._packer.pack((lt, wt, [group.bytes for group in batch]))], context)
         return context
@@ -529,12 +536,20 @@ class Replica:
         store, last, count, size, work = self.store, 0, 0, 0, 0
         while self._postponed and work <= self.config.entry_work_max // 2:
             entry, order = self._postponed.popleft(), store.order
+            assert (
+                not self_checks.ON
+                or self.raft.is_silent
+                or entry.index == (last or self.raft.applied_index) + 1
+            ), "no entry is skipped"
             batch, last, count = batch_in(entry), entry.index, count + 1
             if batch:
                 size += len(batch)
                 self._apply_batch(entry, batch)
                 work += store.order - order + len(store.outcome.replies)  # `order` counts changes of jobs
             elif entry.kind is LEVEL:
+                assert not self_checks.ON or level_in(entry) <= self.level, (
+                    "the disk has asked for a level before it is used"
+                )
                 self.store.raise_level(entry.index, level_in(entry), founding_in(entry))
                 self._agreement.remember(entry.index, self.store.chain)
                 self.replay_check.on_applied(self.store, self.store.outcome)
@@ -609,6 +624,9 @@ class Replica:
         if term is None or (check.delays_snapshots and (check.alarm or index < check.index)):
             return
         meta = SnapshotMeta(index, term, self.raft.conf_state)
+        assert not self_checks.ON or self.raft.is_silent or self.store.applied_index <= index, (
+            "a snapshot has no state beyond its index"
+        )
         self.saving = meta
         self.snapshots.on_begun(index)
         self._effects.append(SaveSnapshot(meta, self.store.snapshot()))

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.raft.messages import Entry, SnapshotMeta
 
 ENTRY_OVERHEAD_BYTES: Final = 64  # added to each entry's size, so that byte limits also limit empty entries
@@ -119,6 +120,9 @@ class RaftLog:
     def append(self, entries: Sequence[Entry]) -> None:
         """Add entries that follow last_index."""
         assert not entries or entries[0].index == self.last_index + 1, "the log has no gaps"
+        assert not self_checks.ON or are_consecutive(entries, self.last_index, self.last_term, 1 << 64), (
+            "terms never fall along the log"
+        )
         self._entries.extend(entries)
         self.last_index += len(entries)
 
@@ -139,6 +143,9 @@ class RaftLog:
 
     def restart_after(self, snapshot: SnapshotMeta) -> None:
         """Forget all entries: the log begins after `snapshot`."""
+        assert not self_checks.ON or snapshot.index + 1 >= self.first_index, (
+            "a log never restarts before its base"
+        )
         self._entries = []
         self._base_term = snapshot.term
         self.first_index = snapshot.index + 1

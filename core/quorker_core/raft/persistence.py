@@ -11,9 +11,10 @@ from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.log import RaftLog
-from quorker_core.raft.messages import AppendResponse, HardState, SnapshotMeta
+from quorker_core.raft.messages import NOBODY, AppendResponse, HardState, SnapshotMeta
 
 NOTHING_CUT: Final = 0
 
@@ -108,6 +109,12 @@ class PersistenceLane:
         return None
 
     def _emit(self, log: RaftLog, hard_state: HardState | None, must_sync: bool) -> Persist:
+        assert not self_checks.ON or _keeps_promises(self.written, hard_state or self.written), (
+            "a promise is never taken back"
+        )
+        assert not self_checks.ON or log.first_index <= self.next_unwritten, (
+            "entries are written before they are dropped"
+        )
         self.seq += 1
         persist = Persist(
             self.seq,
@@ -136,6 +143,10 @@ class PersistenceLane:
             durable.hard_state = write.hard_state or durable.hard_state
             durable.snapshot = write.snapshot or durable.snapshot
         return durable
+
+
+def _keeps_promises(old: HardState, new: HardState) -> bool:
+    return new.term > old.term or (new.term == old.term and old.voted_for in (NOBODY, new.voted_for))
 
 
 def _speaks_for(send: Send, index: int) -> bool:

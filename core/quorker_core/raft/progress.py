@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final, TypeAlias
 
+from quorker_core import self_checks
 from quorker_core.raft.messages import NodeId
 from quorker_core.raft.quorum import JointVoters, VoteResult, joint_committed_index, joint_vote_result
 
@@ -65,6 +66,7 @@ class InflightWindow:
         sent = self._sent
         while sent and sent[0][0] <= index:
             self.bytes -= sent.popleft()[1]
+        assert not self_checks.ON or sent or not self.bytes, "an empty window counts no bytes"
 
     def clear(self) -> None:
         self._sent.clear()

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_core import prng
+from quorker_core import prng, self_checks
 from quorker_core.raft import confchange
 from quorker_core.raft.confchange import Configuration
 from quorker_core.raft.config import DurableState, RaftConfig
@@ -214,6 +214,7 @@ class RaftState:
 
     def commit_to(self, index: int) -> None:
         """Raise the commit index to `index`, unless it is already higher."""
+        assert not self_checks.ON or index <= self.log.last_index, "only entries of the log are committed"
         self.commit_index = max(self.commit_index, index)
 
     @property
@@ -251,6 +252,7 @@ class RaftState:
         """Become the leader of the current term. Our own entries count toward a majority only as
         far as they are durable."""
         leader = Leader(self.node_id, pending_config_index=self.log.last_index, heartbeat_base=self.now)
+        assert not self_checks.ON or self.voted_for == self.node_id, "a leader has voted for itself"
         self._enter(leader, self.term)
         self.timer_base = self.now
         session = self.new_session()
@@ -288,6 +290,7 @@ class RaftState:
         assert acting_as.role in TRANSITIONS[left.role], (
             f"from {left.role} there is no way to {acting_as.role}"
         )
+        assert not self_checks.ON or term >= left_term, "the term never falls"
         if term != left_term:
             self.term = term
             self.voted_for = NOBODY

@@ -14,6 +14,7 @@ from pkgutil import resolve_name
 from typing import Any, Final, TypeAlias
 from unittest.mock import patch
 
+from quorker_core import self_checks
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case
@@ -217,8 +218,11 @@ def bug(
 
 @contextmanager
 def planted(mutant: Mutant) -> Generator[None]:
-    """Plants the bug in this block, for every run of this process."""
+    """Plants the bug in this block, for every run of this process. A bug of the catalogue tests
+    the oracles, so the core's own checks are turned off, which would often report it first."""
     with ExitStack() as undo:
+        if mutant.area:
+            undo.enter_context(self_checks.switched(on=False))
         try:
             for change in mutant.changes:
                 change.apply(undo)

@@ -14,6 +14,7 @@ from functools import partial
 from operator import attrgetter
 from typing import Final, Protocol, TypeAlias
 
+from quorker_core import self_checks
 from quorker_core.counts import FAST, Histograms, Labels
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import RESULT_BYTES_MAX
@@ -155,6 +156,9 @@ class Enqueues:
             self._submit(calls)
 
     def _submit(self, calls: _Calls) -> None:
+        assert not self_checks.ON or len(calls.jobs) == len(calls.callers), (
+            "each caller gets the id at its own position"
+        )
         command = calls.kind(tuple(calls.jobs))
         left_ms = int((calls.since + calls.timeout - this_machine().perf_counter()) * 1000)
         try:

@@ -416,6 +416,7 @@ class Driver:
         Return True if callers in this process were answered, because their next commands may carry
         the commit index to the followers.
         """
+        assert not self._is_reading, "the pump does not run inside itself"
         # With `may_defer`, the leader's message has just arrived, so no timer is due.
         if not may_defer:
             self.replica.tick(monotonic_ms(), wall_ms())

@@ -119,6 +119,7 @@ class LogWriter:
 
     def _on_written(self, writes: list[Persist], began: float) -> None:
         took = this_machine().perf_counter() - began
+        assert writes[0] is self.unwritten[0], "writes become durable in order"
         self._on_durable(writes)
         del self.unwritten[: len(writes)]
         self.fsync_seconds.add(took)

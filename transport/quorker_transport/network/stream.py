@@ -214,6 +214,7 @@ class FrameStream:
                 return False
         if self._blocked:
             return self._enqueue(frames)
+        assert not self._queue, "a frame never overtakes queued frames"
         data = self._pipe.encode(self._writer.join(frames))
         try:
             sent = self._pipe.write_some(data)
@@ -403,6 +404,7 @@ class FrameStream:
                 frames.append(frame)
                 size += len(frame[1])
             self._queued_bytes -= size
+            assert self._queue or not self._queued_bytes, "an empty queue counts no bytes"
             self._rest = self._pipe.encode(self._writer.join(frames))
         data, self._rest = self._rest[:WRITE_BYTES], self._rest[WRITE_BYTES:]
         return data

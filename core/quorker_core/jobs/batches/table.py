@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from quorker_core import self_checks
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
@@ -82,6 +83,13 @@ class Batches(dict[str, JobBatch], Table):
         self.expiry.move(batch.id, 0, batch.expires_lt)
 
     def change(self, old: JobBatch, new: JobBatch) -> None:
+        assert not self_checks.ON or self[new.id] == old, (
+            f"a rule changes an outdated copy of the batch {new.id}"
+        )
+        assert (
+            not self_checks.ON
+            or min(getattr(new, name) for name in ("pending", *MEMBER_COUNTS.values())) >= 0
+        ), "the members of a batch are counted"
         self[new.id] = new
         self.expiry.move(new.id, old.expires_lt, new.expires_lt)
 

@@ -17,6 +17,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.frozen import constructor_of, new_tuple
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Notice
@@ -204,6 +205,8 @@ def grant(
     kernel: Kernel, session: Session, queue_name: str, jobs: Sequence[Job], kind: LeaseKind
 ) -> list[JobGrant]:
     """Grant jobs to a session: each becomes Processing, with a new token and a lease."""
+    assert not self_checks.ON or all(map(is_takeable, jobs)), "only a waiting job is granted"
+    assert not self_checks.ON or len(jobs) <= kernel.tokens_left, "the tokens of an entry suffice"
     tokens, worker = kernel.next_tokens(len(jobs)), ("worker", session.name)
     starts = [
         _start(kernel, session, queue_name, job, token, kind) for job, token in zip(jobs, tokens, strict=True)

@@ -9,6 +9,7 @@ from itertools import repeat
 from operator import attrgetter
 from typing import Final, TypeAlias
 
+from quorker_core import self_checks
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.records import job_formats
@@ -46,6 +47,7 @@ class Jobs(JobMap, Table):
 
     def add(self, jobs: Sequence[Job], *, is_named: bool = False) -> None:
         """Add jobs. `is_named` says that a caller chose their ids."""
+        assert not self_checks.ON or not any(job.id in self for job in jobs), "a new job has a new id"
         self._insert({job.id: job for job in jobs}, is_named=is_named)
         self._bytes += sum(map(_SIZE, jobs))
         self.index.add(jobs)
@@ -63,6 +65,7 @@ class Jobs(JobMap, Table):
 
     def change(self, old: Job, new: Job) -> None:
         """Replace a job. Counts and indexes subtract `old`, so it must be the stored job."""
+        assert not self_checks.ON or self.get(new.id) == old, f"a rule changes an outdated copy of {new.id}"
         self.recent[new.id] = new
         self._bytes += new.size - old.size
         self.index.changed.setdefault(new.id, old)
@@ -72,6 +75,7 @@ class Jobs(JobMap, Table):
             self.follow(new.spec, old, new)
 
     def remove(self, job: Job) -> None:
+        assert not self_checks.ON or self.get(job.id) == job, f"a rule removes an outdated copy of {job.id}"
         del self[job.id]
         self._bytes -= job.size
         self.index.remove(job)

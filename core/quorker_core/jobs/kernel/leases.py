@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final, Protocol, TypeVar
 
+from quorker_core import self_checks
 from quorker_core.jobs.commands.basic import CompleteJob, CompleteJobs, FailJob, ReleaseJob
 from quorker_core.jobs.commands.outcome import OK, Cancellation, Notice, Reply, done, rejected
 from quorker_core.jobs.kernel.dispatch import offer_slots
@@ -46,6 +47,7 @@ def free(kernel: Kernel, lease: Lease) -> None:
         return
     session = kernel.sessions[lease.session]
     session.busy -= 1
+    assert not self_checks.ON or 0 <= session.busy <= len(session.leases), "each busy slot has a lease"
     if session.shares is not None:
         session.shares.count(lease.queue, -1)
     offer_slots(kernel, session)

@@ -16,6 +16,7 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, TypeVar
 
+from quorker_core import self_checks
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.records.jobs import Job, QueueEntry
 from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
@@ -207,6 +208,9 @@ class QueueTable(dict[str, QueueT], Table):
     def _count(self, queue: Queue, change: int) -> None:
         queue.length += change
         self.total_length += change
+        assert not self_checks.ON or 0 <= queue.length <= self.total_length, (
+            "the entries of the queues are counted"
+        )
 
     # --- removing entries ---
 

@@ -7,6 +7,7 @@ from heapq import heappop, heappush, heapreplace
 from operator import attrgetter
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.kernel.queue_table import Queue, QueueTable
 from quorker_core.jobs.records.ordered import OrderedRows
@@ -64,6 +65,9 @@ class Sessions(dict[int, Session], Table):
         heappush(self._heap, (session.expires_lt, session.id))
 
     def remove(self, session: Session) -> None:
+        assert not self_checks.ON or not (session.leases or session.busy or session.turn), (
+            "an ended session holds no job"
+        )
         del self[session.id], self.by_nonce[session.nonce], self.by_name[session.name][session.id]
         if not self.by_name[session.name]:
             del self.by_name[session.name]
@@ -179,6 +183,7 @@ class Leases(dict[int, Lease], Table):
     def add(self, leases: Iterable[Lease]) -> None:
         for lease in leases:
             token = lease.token
+            assert not self_checks.ON or token not in self, "a token is given once"
             self[token] = lease
             self._bytes += self.weights.lease
             self._queues[lease.queue].fetched[token] = lease.job_id

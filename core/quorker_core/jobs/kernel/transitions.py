@@ -12,6 +12,7 @@ from itertools import repeat
 from operator import attrgetter
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd
 from quorker_core.jobs.kernel.clocks import due_data
@@ -134,6 +135,10 @@ def enter_all(
     for job, own_data, order, token, result in zip(jobs, data, orders, tokens, results, strict=False):
         before = job.current.name if job.current else NO_STATE
         assert (before, name) in TRANSITIONS or is_legal(before, name), f"{before} cannot become {name}"
+        assert not self_checks.ON or job.token not in kernel.leases, (
+            "a lease ends before its job changes its state"
+        )
+        assert not self_checks.ON or order > job.order, "each change of state gets a later number"
         record: StateRecord = new_tuple(
             StateRecord, (name, reason, kernel.wt, own_data, kernel.applied_index)
         )

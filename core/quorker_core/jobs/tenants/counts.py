@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from quorker_core import self_checks
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED
 from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
@@ -85,6 +86,9 @@ class TenantCounts:
         (was_unfinished, was_waiting), (unfinished, waiting) = counts_of(old), counts_of(new)
         tenant.unfinished += unfinished - was_unfinished
         tenant.waiting += waiting - was_waiting
+        assert not self_checks.ON or 0 <= tenant.waiting <= tenant.unfinished, (
+            "the jobs of a tenant are counted"
+        )
         if old is not None and old.state == ENQUEUED:
             tenant.enqueued.remove(old.order)
         if new is not None and new.state == ENQUEUED:
@@ -107,6 +111,7 @@ class TenantCounts:
 
     def count_running(self, name: str, place: Place, change: int) -> None:
         if count := self.running.pop((name, place), 0) + change:
+            assert not self_checks.ON or count > 0, "only a counted lease ends"
             self.running[name, place] = count
 
     def share(self, name: str, place: Place) -> PartyShare:

@@ -15,6 +15,7 @@ from collections.abc import Iterator
 from heapq import merge
 from typing import Final, Literal, NamedTuple, TypeAlias
 
+from quorker_core import self_checks
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.kernel.queue_table import Queue
 from quorker_core.jobs.records.copy_on_write import Views
@@ -323,6 +324,7 @@ class Limiters:
     def release(self, key: str) -> None:
         limiter = self.by_key[key]
         limiter.holders -= 1
+        assert not self_checks.ON or limiter.holders >= 0, "only a counted lease ends"
         for limit_queue in limiter.queues.values():
             # An ended lease can unblock the key's next job but cannot block it, so skip the queues
             # that already offer a job to dispatch.

@@ -1,9 +1,4 @@
-"""Checks how a store changes while it applies an entry.
-
-* A command that is refused has changed nothing.
-* A rule changes only the job that is stored. With an outdated copy, it would subtract wrong values
-  from sizes and indexes, which a later change may hide.
-"""
+"""Checks that a command that is refused has changed nothing."""
 
 from __future__ import annotations
 
@@ -11,8 +6,6 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.history.commands import RecallJobs
-from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.tables import FollowedJobs
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.bounds import MeteredStore
@@ -22,21 +15,10 @@ from quorker_sim.oracles.general.copies import first_difference
 WATCHED_EVERY: Final = 3  # Refusals are checked for one of this many commands, because snapshots are slow.
 
 
-class _WatchedJobs(FollowedJobs):
-    def change(self, old: Job, new: Job) -> None:
-        # The store reports this exception as a fault of the entry.
-        assert self.get(old.id) == old, f"a rule changes an outdated copy of {old.id}"
-        super().change(old, new)
-
-
 class WatchedStore(MeteredStore):
     """Raises `Violation` at the end of an entry, because the store catches what its rules raise."""
 
     _wrong: Violation | None = None
-
-    def create_tables(self) -> None:
-        super().create_tables()
-        self.jobs.__class__ = _WatchedJobs
 
     def apply(self, index: int, data: bytes) -> ApplyResult:
         outcome = super().apply(index, data)

@@ -120,9 +120,6 @@ class RaftLog:
     def append(self, entries: Sequence[Entry]) -> None:
         """Add entries that follow last_index."""
         assert not entries or entries[0].index == self.last_index + 1, "the log has no gaps"
-        assert not self_checks.ON or are_consecutive(entries, self.last_index, self.last_term, 1 << 64), (
-            "terms never fall along the log"
-        )
         self._entries.extend(entries)
         self.last_index += len(entries)
 

@@ -252,8 +252,8 @@ class RaftState:
         """Become the leader of the current term. Our own entries count toward a majority only as
         far as they are durable."""
         leader = Leader(self.node_id, pending_config_index=self.log.last_index, heartbeat_base=self.now)
-        assert not self_checks.ON or self.voted_for == self.node_id, "a leader has voted for itself"
         self._enter(leader, self.term)
+        assert not self_checks.ON or self.voted_for == self.node_id, "a leader has voted for itself"
         self.timer_base = self.now
         session = self.new_session()
         for peer, known in self.progress.items():

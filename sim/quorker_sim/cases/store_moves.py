@@ -24,7 +24,16 @@ OTHER_MOVES: Final = {
     "wait": 20, "deadline": 14, "work": 6, "read": 1, "repeat": 3, "set-clock": 1, "raise-level": 1,
 }  # fmt: skip
 """Maps the moves that are not commands to their weights."""
-NEVER_OFF: Final = ("EnqueueJobs", "CompleteJob", "FailJob", "wait", "deadline", "work", "read", "raise-level")
+NEVER_OFF: Final = (
+    "EnqueueJobs",
+    "CompleteJob",
+    "FailJob",
+    "wait",
+    "deadline",
+    "work",
+    "read",
+    "raise-level",
+)
 WEIGHTS: Final = {"EnqueueJobs": 16, "WriteStep": 40, "EndRun": 16, "SignalJob": 6, "SetRule": 6}
 """Has the weights of the commands that a run needs most often. `_weight` estimates all others."""
 MOVES_PER_WEIGHT: Final = 4
@@ -60,7 +69,9 @@ def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     draw, feature = Stream(seed, "moves", name), Stream(seed, "feature", FEATURE_OF.get(name, name))
     shares_ppm = (150_000, 350_000, 600_000) if focus else (350_000, 600_000, 850_000)
     is_on = feature.chance(Stream(seed, "share of moves").choice(shares_ppm))
-    weight = (_weight(name) if name in COMMANDS else OTHER_MOVES[name]) * feature.choice((1, 2, MOVES_PER_WEIGHT))
+    weight = (_weight(name) if name in COMMANDS else OTHER_MOVES[name]) * feature.choice(
+        (1, 2, MOVES_PER_WEIGHT)
+    )
     if FEATURE_OF.get(name) == focus:
         total = sum(_weight(each) for each in COMMANDS if FEATURE_OF[each] == focus)
         is_on, weight = True, max(weight, feature.choice(FOCUS_WEIGHTS) * _weight(name) // total)

@@ -53,7 +53,9 @@ class DrawnCommands(StateValues):
     def __init__(self, store: JobStore, seed: int, *, has_model: bool, focus: str = "") -> None:
         super().__init__(store, Stream(seed, "values"), has_model=has_model)
         self._seed = seed
-        self._share_ppm = self.draw.choice((50_000, 150_000, 400_000) if focus else (100_000, 250_000, 500_000))
+        self._share_ppm = self.draw.choice(
+            (50_000, 150_000, 400_000) if focus else (100_000, 250_000, 500_000)
+        )
         durable_ppm = 800_000 if focus == "steps" else self.draw.choice((0, 0, 300_000, 800_000))
         self._durable_ppm = 0 if has_model else durable_ppm
         self._chances_ppm: dict[tuple[type, str], int] = {

@@ -49,10 +49,16 @@ def check_spoiled_entries(drawn: DrawnCommands) -> None:
             session, wire = store.sessions.get(draw.choice([0, *store.sessions])), c.encode(command)
             seq = max([session.acked_below, *session.replies]) + 1 if session else 0
             numbered = [(seq, spoiled(wire, draw) if draw.below(4) else wire)]
-            _apply(store, encode_entry(store.lt, store.wt, [encode_group(session.id if session else 0, 0, numbered)]))
+            _apply(
+                store,
+                encode_entry(store.lt, store.wt, [encode_group(session.id if session else 0, 0, numbered)]),
+            )
     group = [draw.choice([0, *store.sessions]), 0, [[1, [66]]]]
     _apply(store, encode_entry(store.lt, store.wt, [packb(spoiled(group, draw))]))
-    _apply(store, packb(spoiled([store.lt, store.wt, [encode_group(0, 0, [])]], draw))[: draw.choice((1, 100_000))])
+    _apply(
+        store,
+        packb(spoiled([store.lt, store.wt, [encode_group(0, 0, [])]], draw))[: draw.choice((1, 100_000))],
+    )
 
 
 def _apply(store: JobStore, entry: bytes) -> None:

@@ -14,7 +14,7 @@ A job that a storage API call has moved is *foreign*. Its caller decides its fat
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
@@ -79,6 +79,7 @@ class Calls:
         self._store = store
         self._unanswered: dict[tuple[int, int], Decoded] = {}  # A deferred command is answered later.
         self._answered: set[tuple[int, int]] = set()
+        self._enclosed: dict[tuple[str, c.StepRecord], c.Command] = {}  # by job id and step record
         self._lines: dict[str, dict[str, None]] = {}  # job ids by ordered key, in the order of the calls
         self._started: list[str] = []
         self._of_slots: set[str] = set()  # the jobs for which schedules have asked in this entry
@@ -124,7 +125,20 @@ class Calls:
                 yield c.decode(wire), reply[1]
             elif session and (session, seq) not in self._answered:
                 self._answered.add((session, seq))
-                yield c.decode(wire), reply[1]
+                yield self._as_applied(c.decode(wire), reply[1]), reply[1]
+
+    def _as_applied(self, command: c.Command, value: Decoded) -> c.Command:
+        """Return a `WriteStep` without its enclosed command if the reply is the record of another
+        call, which had that place before. The store has then ignored the enclosed command."""
+        if not isinstance(command, c.WriteStep) or command.command is None:
+            return command
+        record = c.step_from_wire(value[1])
+        first = self._enclosed.setdefault((command.job_id, record), command.command)
+        return (
+            command
+            if record.kind == "command" and first == command.command
+            else replace(command, command=None)
+        )
 
     def _on_accepted(self, command: c.Command, value: Decoded) -> None:
         match command:

@@ -13,7 +13,7 @@ from quorker_sim.experiments.experiment import Run
 from quorker_sim.experiments.lease_skew import LEASE_MS, LeaseTime, Overlap, bound_ms
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import Mutant
-from quorker_sim.pictures.canvas import Drawing
+from quorker_sim.pictures.canvas import GREEN, RED, Drawing
 from quorker_sim.pictures.members import draw_members
 from quorker_sim.world.kernel import MS
 
@@ -35,9 +35,9 @@ def overlaps(rows: Iterable[Overlap]) -> Drawing:
     """Plot how long two processes both believed that they held a job, against wall clock skew.
     Lines show the theoretical maximum."""
     found = list(rows)
-    _, axes = _plot.subplots(figsize=(8, 4.2))
-    skews = sorted({row.skew_ms for row in found})
-    for lease_time, colour in ((LeaseTime.SUBMITTER, "#d62728"), (LeaseTime.LOG, "#2ca02c")):
+    _, axes = _plot.subplots(figsize=(9, 3))
+    skews = range(max((row.skew_ms for row in found), default=0) + 1)
+    for lease_time, colour in ((LeaseTime.SUBMITTER, RED), (LeaseTime.LOG, GREEN)):
         mine = [row for row in found if row.lease_time is lease_time]
         measured = [row.overlap_ms for row in mine]
         axes.plot(
@@ -45,7 +45,7 @@ def overlaps(rows: Iterable[Overlap]) -> Drawing:
             measured,
             "o",
             color=colour,
-            alpha=0.5,
+            markersize=9 if lease_time is LeaseTime.SUBMITTER else 6,
             label=f"{lease_time} time: measured",
         )
         bounds = [bound_ms(lease_time, skew) for skew in skews]
@@ -55,7 +55,6 @@ def overlaps(rows: Iterable[Overlap]) -> Drawing:
         ylabel="time with two holders, ms",
         title=f"A lease of {LEASE_MS} ms",
     )
-    axes.legend()
     _tidy_axes(axes)
     return axes
 
@@ -69,7 +68,6 @@ def detection(found: dict[str, Sequence[int | None]]) -> Drawing:
         shares = [(position + 1) / len(runs) for position in range(len(reached))]
         axes.step([1, *reached], [0.0, *shares], where="post", label=name)
     axes.set(xlabel="runs", ylabel="share of searches that found it", ylim=(0, 1.02), xscale="log")
-    axes.legend()
     _tidy_axes(axes)
     return axes
 
@@ -77,14 +75,13 @@ def detection(found: dict[str, Sequence[int | None]]) -> Drawing:
 def sizes(steps: Sequence[ShrinkStep]) -> Drawing:
     """Plot how a failing case shrank: its remaining faults, operations, members, clients and
     changed settings, against the runs tried."""
-    _, axes = _plot.subplots(figsize=(8, 3.2))
+    _, axes = _plot.subplots(figsize=(9, 2.8))
     runs = [step.runs for step in steps]
     for position, name in enumerate(
         ("faults and traps", "operations", "members", "clients", "changed settings")
     ):
         axes.step(runs, [step.size[position] for step in steps], where="post", label=name)
     axes.set(xlabel="runs tried", ylabel="number remaining")
-    axes.legend()
     _tidy_axes(axes)
     return axes
 
@@ -96,5 +93,6 @@ def searches(mutant: Mutant, count: int = 10, runs_max: int = 60) -> list[int | 
 
 
 def _tidy_axes(axes: Drawing) -> None:
+    axes.legend(frameon=False)
     for side in ("top", "right"):
         axes.spines[side].set_visible(False)

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import html
+from collections.abc import Callable
 from dataclasses import replace
 from importlib import import_module
-from io import BytesIO
 from typing import Any, Final, TypeAlias
-
-import matplotlib.pyplot as plt
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, FaultKind, FieldValues, Target
 from quorker_sim.cases.limits import check_case
 from quorker_sim.experiments.experiment import Run, run
-from quorker_sim.experiments.figures import members_over_time
+from quorker_sim.pictures.canvas import Picture
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.world.kernel import MS
 
@@ -22,6 +20,7 @@ Widget: TypeAlias = Any  # ipywidgets has no type annotations.
 _widgets = import_module("ipywidgets")
 FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsync-error", "power-cut")
 """The faults that need no setting besides their target and their duration."""
+OF_WORKERS: Final = ("client-crash", "client-pause")
 
 
 class Timeline:
@@ -37,31 +36,37 @@ class Timeline:
         return f'<iframe title="Timeline of the run" style="{style}" srcdoc="{html.escape(page)}"></iframe>'
 
 
-def explore(original: Run) -> Widget:
-    """Return a widget that repeats a run and plots it whenever you move one of its controls.
+def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **start: int | str) -> Widget:
+    """Return a widget that repeats a run and draws it whenever you move one of its controls.
 
-    The controls set the seed, Raft's timeouts and the first fault of the plan.
+    `plot` draws the picture, for example `Run.plot_logs`. The controls set the seed, Raft's
+    timeouts and the first fault of the plan. `start` gives them other first values, by the names
+    `seed`, `election_ms`, `heartbeat_ms`, `fault`, `target`, `at_ms` and `for_ms`.
     """
     controls = _controls(original.case)
     verdict, picture = _widgets.Label(), _widgets.Image()
-
-    def show(result: Run) -> None:
-        verdict.value = str(result.violation or "All guarantees hold.")
-        picture.value = _as_png(result)
 
     def repeat(_change: object) -> None:
         case = _changed(original.case, {name: control.value for name, control in controls.items()})
         try:
             check_case(case, "scenario")
-        except InvalidInput as error:
-            verdict.value, picture.value = f"These settings cannot run: {error}", b""
-        else:
             show(run(replace(original.scenario, case=case)))
+        except InvalidInput as error:
+            verdict.value, picture.value = f"No picture for these settings: {error}", b""
 
+    def show(result: Run) -> None:
+        picture.value = plot(result).png()
+        verdict.value = str(result.violation or "All guarantees hold.")
+
+    for name, value in start.items():
+        _set(controls, name, value)
     for control in controls.values():
         control.style.description_width, control.layout.width = "11em", "30em"
         control.observe(repeat, "value")
-    show(original)
+    if start:
+        repeat(None)
+    else:
+        show(original)
     panel = _widgets.Box(list(controls.values()), layout={"flex_flow": "row wrap"})
     return _widgets.VBox([panel, verdict, picture])
 
@@ -72,12 +77,12 @@ def _controls(case: Case) -> dict[str, Widget]:
     fault, end_ms = case.plan[0], case.chaos_ns // MS
     return {
         "seed": _slider("Seed", case.seed, 0, 100),
-        "election": _slider("Election timeout, ms", case.raft.election_ms, 20, 400),
-        "heartbeat": _slider("Heartbeat, ms", case.raft.heartbeat_ms, 5, 100),
-        "kind": _menu("Fault", fault.kind.value, FAULTS),
+        "election_ms": _slider("Election timeout, ms", case.raft.election_ms, 20, 400),
+        "heartbeat_ms": _slider("Heartbeat, ms", case.raft.heartbeat_ms, 5, 100),
+        "fault": _menu("Fault", fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())),
         "target": _menu("Fault strikes", fault.target.value, ("leader", "follower")),
-        "at": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
-        "for": _slider("Fault lasts, ms", fault.for_ns // MS, 1, end_ms),
+        "at_ms": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
+        "for_ms": _slider("Fault lasts, ms", fault.for_ns // MS, 1, end_ms),
     }
 
 
@@ -90,17 +95,24 @@ def _menu(label: str, value: str, choices: tuple[str, ...]) -> Widget:
     return _widgets.Dropdown(value=value, options=sorted({value, *choices}), description=label)
 
 
+def _set(controls: dict[str, Widget], name: str, value: int | str) -> None:
+    """Move a control. A slider would silently change a value that is out of its range."""
+    if name not in controls:
+        raise InvalidInput(f"there is no control {name!r}: use one of {', '.join(controls)}")
+    control = controls[name]
+    is_menu = hasattr(control, "options")
+    if value not in (control.options if is_menu else range(control.min, control.max + 1)):
+        allowed = (
+            f"one of {', '.join(control.options)}" if is_menu else f"from {control.min} to {control.max}"
+        )
+        raise InvalidInput(f"{name} is {value!r}: it must be {allowed}")
+    control.value = value
+
+
 def _changed(case: Case, values: FieldValues) -> Case:
-    raft = replace(case.raft, election_ms=values["election"], heartbeat_ms=values["heartbeat"])
-    kind = FaultKind(values["kind"])
-    target = Target.ANY if kind is FaultKind.POWER_CUT else Target(values["target"])
+    raft = replace(case.raft, election_ms=values["election_ms"], heartbeat_ms=values["heartbeat_ms"])
+    kind = FaultKind(values["fault"])
+    target = Target.ANY if kind in (FaultKind.POWER_CUT, *OF_WORKERS) else Target(values["target"])
     first, *others = case.plan
-    first = replace(first, kind=kind, target=target, at_ns=values["at"] * MS, for_ns=values["for"] * MS)
+    first = replace(first, kind=kind, target=target, at_ns=values["at_ms"] * MS, for_ns=values["for_ms"] * MS)
     return replace(case, seed=values["seed"], raft=raft, plan=(first, *others))
-
-
-def _as_png(shown: Run) -> bytes:
-    figure, file = members_over_time(shown).figure, BytesIO()
-    figure.savefig(file, format="png", bbox_inches="tight")
-    plt.close(figure)
-    return file.getvalue()

@@ -76,13 +76,10 @@ def _call(begin: StoryEvent, end: StoryEvent | None, last_ns: int) -> _Row:
 
 
 def _others(story: Story) -> list[_Row]:
-    faults = [span for span in spans_of(story) if span.kind == "fault"]
+    faults = c.faults_among(story, spans_of(story))
     notes = [each for each in story.events if each.lane == RUN and each.kind is EventKind.OPERATION]
     return [
-        *(
-            _Row(each.from_ns, each.number, each.to_ns, "fault", c.fault_words(story, each))
-            for each in faults
-        ),
+        *(_Row(each.from_ns, each.number, each.to_ns, "fault", each.text) for each in faults),
         *(_Row(each.at_ns, each.number, each.at_ns, "note", each.text) for each in notes),
     ]
 

@@ -3,7 +3,8 @@ markup."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from importlib import import_module
 from io import BytesIO
 from pathlib import Path
@@ -142,12 +143,13 @@ def violation_in(story: Story) -> StoryEvent | None:
     return next((event for event in reversed(story.events) if event.kind is EventKind.VIOLATION), None)
 
 
-def fault_words(story: Story, span: StorySpan) -> str:
-    """Return a short name of a fault. The picture shows its duration."""
-    details = story[span.number].details
-    if details.get("fault") == "trap" or "for_ns" not in details:
-        return span.text
-    return f"{details['fault']} n{details['node']}" if details.get("node") else str(details["fault"])
+def faults_among(story: Story, spans: Iterable[StorySpan]) -> Iterator[StorySpan]:
+    """Yield the faults that had an effect, with short names. A picture shows their duration."""
+    for span in spans:
+        details = story[span.number].details
+        if span.kind == "fault" and "missed" not in details:
+            kind = "crash" if details["fault"] == "trap" else details["fault"]
+            yield replace(span, text=f"{kind} n{details['node']}" if details.get("node") else str(kind))
 
 
 def members_in(story: Story) -> list[str]:

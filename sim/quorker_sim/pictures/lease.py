@@ -30,7 +30,7 @@ TROUBLES: Final = ("frozen", "down")
 class Report:
     at_ns: int
     what: str
-    is_accepted: bool
+    refusal: str  # empty if the report was accepted
 
 
 @dataclass(slots=True)
@@ -81,11 +81,12 @@ class Leases:
                 for grant in reply[1]:
                     self._on_granted(session, commands.grant_from_wire(grant))
             case commands.CompleteJob() | commands.FailJob() | commands.ReleaseJob():
-                self._on_report(command.token, REPORTS[type(command)], is_accepted=not reply[0])
+                self._on_report(command.token, REPORTS[type(command)], reply[1] if reply[0] else "")
             case commands.CompleteJobs():
                 for each in command.tokens:
-                    is_accepted = not reply[0] and each not in reply[1]
-                    self._on_report(command.base + each, "result", is_accepted=is_accepted)
+                    stale = not reply[0] and each in reply[1]
+                    refusal = reply[1] if reply[0] else "lease_lost" if stale else ""
+                    self._on_report(command.base + each, "result", refusal)
             case _:
                 pass
 
@@ -108,10 +109,10 @@ class Leases:
         self._by_token[grant.token] = Lease(grant, session, self._names.get(session, "worker"), self._now_ns)
         earlier.append(self._by_token[grant.token])
 
-    def _on_report(self, token: int, what: str, *, is_accepted: bool) -> None:
+    def _on_report(self, token: int, what: str, refusal: str) -> None:
         if lease := self._by_token.get(token):
-            lease.reports.append(Report(self._now_ns, what, is_accepted))
-            if is_accepted:
+            lease.reports.append(Report(self._now_ns, what, refusal.replace("_", " ")))
+            if not refusal:
                 lease.end(self._now_ns)
 
     def of(self, job_id: str | None) -> list[Lease]:
@@ -129,7 +130,7 @@ class Leases:
 
 
 def _interest(leases: Sequence[Lease]) -> tuple[bool, ...]:
-    refused = [report.what for lease in leases for report in lease.reports if not report.is_accepted]
+    refused = [report.what for lease in leases for report in lease.reports if report.refusal]
     return "result" in refused, bool(refused), any(lease.ending for lease in leases), len(leases) > 1
 
 
@@ -178,9 +179,9 @@ def _draw_bar(axes: c.Drawing, lease: Lease, y: float, char_ms: float, *, is_las
 def _draw_reports(axes: c.Drawing, lease: Lease, y: float, char_ms: float) -> None:
     """Mark each report, and label it unless the next mark is in the way."""
     for report, following in zip(lease.reports, [*lease.reports[1:], None], strict=False):
-        x, color = report.at_ns / MS, c.GREEN if report.is_accepted else c.RED
-        text = f"{report.what} accepted" if report.is_accepted else f"{report.what} refused: old token"
-        marker = "o" if report.is_accepted else "X"
+        x, color = report.at_ns / MS, c.RED if report.refusal else c.GREEN
+        text = f"{report.what} refused: {report.refusal}" if report.refusal else f"{report.what} accepted"
+        marker = "X" if report.refusal else "o"
         axes.plot([x], [y], marker, color=color, markersize=12, markeredgecolor="white", zorder=6)
         if following is None or (following.at_ns / MS - x) / char_ms > len(text) + 6:
             c.write(axes, x, y, text, (10, 0), color=color, weight="bold")

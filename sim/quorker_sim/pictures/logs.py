@@ -14,6 +14,7 @@ from quorker_sim.stories.spans import StorySpan, spans_of
 from quorker_sim.stories.story import Story
 
 COLUMNS: Final = 28
+COLUMNS_MIN: Final = 14  # Fewer boxes are not stretched over the whole width.
 BEFORE: Final = 6  # how many entries are shown before the first difference
 INSTANTS_MAX: Final = 8
 HEADING: Final = 1.3  # the rows between the logs of two instants
@@ -39,7 +40,7 @@ def draw_logs(
         )
     spans, lanes = spans_of(story), c.members_in(story)
     end_ns = story.events[-1].at_ns
-    instants = [min(at_ns, end_ns) for at_ns in instants] or _around_first_fault(spans, end_ns)
+    instants = [min(at_ns, end_ns) for at_ns in instants] or _around_first_fault(story, spans)
     moments = [[_log_at(story, spans, lane, at_ns) for lane in lanes] for at_ns in instants]
     logs = [log for moment in moments for log in moment]
     longest = max(1, *(len(log.terms) for log in logs))
@@ -48,11 +49,12 @@ def draw_logs(
         raise InvalidInput(f"first is {first!r}: at these instants, the logs have the entries 1 to {longest}")
     shown = range(first, min(first + COLUMNS, longest + 1))
     axes = c.axes_of(figure, title, len(moments) * (len(lanes) + HEADING), 0.29)
-    axes.set_xlim(first - 0.5, first + COLUMNS - 0.5)
+    axes.set_xlim(first - 0.5, first + max(len(shown), COLUMNS_MIN) - 0.5)
     for position, (at_ns, moment) in enumerate(zip(instants, moments, strict=True)):
         top = position * (len(lanes) + HEADING) + HEADING - 0.4
         c.write_left(axes, top, f"at {c.ms_text(at_ns)}", weight="bold")
-        for index in shown[:: 1 if shown.stop < 1_000 else 2]:
+        count = max(0, max(len(log.terms) for log in moment) + 1 - first)
+        for index in shown[: count : 1 if shown.stop < 1_000 else 2]:
             c.write(axes, index, top, str(index), ha="center", color=c.GREY, size=7.5)
         for row, log in enumerate(moment):
             _draw_log(axes, log, top + row + 0.85, shown)
@@ -62,9 +64,9 @@ def draw_logs(
     c.legend(axes, below_points=10)
 
 
-def _around_first_fault(spans: Sequence[StorySpan], end_ns: int) -> list[int]:
+def _around_first_fault(story: Story, spans: Sequence[StorySpan]) -> list[int]:
     """Return the instants just before the first fault, just before its end, and at the end."""
-    fault = next((span for span in spans if span.kind == "fault"), None)
+    fault, end_ns = next(c.faults_among(story, spans), None), story.events[-1].at_ns
     return sorted({max(0, fault.from_ns - 1), max(0, fault.to_ns - 1), end_ns} if fault else {end_ns})
 
 

@@ -61,7 +61,7 @@ def _fault_rows(story: Story, spans: Iterable[StorySpan], char_ns: float) -> lis
     last row."""
     rows: list[list[StorySpan]] = []
     free_from: list[float] = []
-    for span in (replace(each, text=c.fault_words(story, each)) for each in spans if each.kind == "fault"):
+    for span in c.faults_among(story, spans):
         row = next((row for row, at_ns in enumerate(free_from) if at_ns <= span.from_ns), len(rows))
         if row == len(rows):
             rows.append([])
@@ -79,8 +79,7 @@ def _draw_faults(axes: c.Drawing, rows: list[list[StorySpan]]) -> None:
         y = (row + 0.5) * FAULT_ROW
         for span in spans:
             left, right = span.from_ns / MS, span.to_ns / MS
-            c.box(axes, left, right, y, 0.85 * FAULT_ROW, color=c.tint(c.RED, 0.16))
-            axes.vlines(left, y - FAULT_ROW * 0.42, y + FAULT_ROW * 0.42, color=c.RED, linewidth=1.5)
+            c.box(axes, left, right, y, 0.85 * FAULT_ROW, color=c.tint(c.RED, 0.16), linewidth=1)
             c.write(axes, left, y, span.text, (4, 0), color=c.RED)
     if rows:
         c.write_left(axes, FAULT_ROW / 2, "faults", color=c.RED)
@@ -92,13 +91,12 @@ def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> No
     if span.kind == "life" and span.term:
         color = c.tint(c.term_color(span.term), STRENGTHS.get(span.text, 0.18))
         c.box(axes, left, right, y, BAR, color=color)
-        texts = (f"{span.text}, term {span.term}", span.text, str(span.term))
+        texts = (f"{span.text}, term {span.term}", span.text, f"term {span.term}")
         ink = "white" if span.text == "leader" else c.INK
         c.write(axes, middle, y, c.fitting(texts, chars), ha="center", color=ink)
     elif span.kind == "down":
         axes.plot([left, right], [y, y], ":", color=c.RED, linewidth=1.5)
-        axes.plot([left], [y], "x", color=c.RED, markeredgewidth=2, zorder=6, label="crash")
-        c.write(axes, middle, y, c.fitting(["down"], chars), (0, 7), ha="center", color=c.RED)
+        c.write(axes, left, y, c.fitting(["down"], chars - 1), (8, 7), color=c.RED)
     elif span.kind == "frozen":
         style = {"facecolor": "none", "edgecolor": c.GREY, "hatch": "/////", "label": "frozen"}
         c.box(axes, left, right, y - BAR * 0.72, BAR * 0.4, **style)
@@ -113,7 +111,10 @@ def _draw_events(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, f
         )
         axes.plot(times, heights, "|", color=c.INK, markersize=4, label="commits an entry")
     for event in events:
-        if event.kind is EventKind.VIOLATION:
+        if event.kind is EventKind.CRASH and event.lane in rows and event.at_ns < events[-1].at_ns:
+            style = {"color": c.RED, "markeredgewidth": 2, "zorder": 6, "label": "crash"}
+            axes.plot([event.at_ns / MS], [rows[event.lane]], "x", **style)
+        elif event.kind is EventKind.VIOLATION:
             label = "a guarantee breaks"
             axes.axvline(event.at_ns / MS, color=c.RED, linewidth=3, clip_on=False, zorder=7, label=label)
 

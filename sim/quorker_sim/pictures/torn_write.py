@@ -15,6 +15,7 @@ from quorker_sim.stories.facts import TornWrite
 from quorker_sim.stories.story import EventKind, Story
 
 STAGES: Final = ("before the write", "written, but not synced", "after the power cut", "after the restart")
+CUT: Final = 2  # the stage after the power cut
 BAR: Final = 0.5
 TOP: Final = 0.35  # the room for the names of the sectors, in rows
 
@@ -35,19 +36,20 @@ def draw_torn_write(figure: c.Drawing, story: Story, title: str, number: int) ->
     left, right = sectors.start * SECTOR_BYTES, sectors.stop * SECTOR_BYTES
     records = [record for record in _records(torn) if record.end > left and record.start < right]
     heading = f"{title}: the log file of n{torn.member} at {c.ms_text(torn.at_ns)}"
-    axes = c.axes_of(figure, heading, TOP + len(STAGES) + 0.15, 0.62)
+    last_index, caption = _recovery(story, torn)
+    stages = [[each for each in records if not each.is_new], records, records]
+    if last_index is not None:
+        stages.append(
+            [each for each in records if 0 < each.index <= last_index or not (each.index or each.is_new)]
+        )
+    axes = c.axes_of(figure, heading, TOP + len(stages) + 0.4, 0.62)
     axes.set_xlim(left, right)
-    last_index, verdict = _recovery(story, torn)
-    old = [record for record in records if not record.is_new]
-    recovered = (
-        [each for each in records if not each.is_new or 0 < each.index <= last_index] if last_index else []
-    )
-    rows = [TOP + row + 0.5 for row in range(len(STAGES))]
-    for stage, y, shown in zip(STAGES, rows, (old, records, records, recovered), strict=True):
-        c.write_left(axes, y, stage, weight="bold")
-        _draw_records(axes, shown, y, range(left, right), torn.lost if stage == STAGES[2] else ())
-    _draw_sectors(axes, torn, sectors, rows[2])
-    c.write(axes, left, rows[3] + 0.5, verdict)
+    for row, shown in enumerate(stages):
+        y, lost = TOP + row + 0.5, torn.lost if row == CUT else ()
+        c.write_left(axes, y, STAGES[row], weight="bold")
+        _draw_records(axes, shown, y, range(left, right), lost)
+    _draw_sectors(axes, torn, sectors, len(stages))
+    c.write(axes, left, TOP + len(stages) + 0.2, caption)
     c.legend(axes, below_points=6)
 
 
@@ -74,13 +76,13 @@ def _records(torn: TornWrite) -> Iterator[_Record]:
         start = end
 
 
-def _recovery(story: Story, torn: TornWrite) -> tuple[int, str]:
-    """Return the last index of the member's log at its next start, or 0, and a caption."""
+def _recovery(story: Story, torn: TornWrite) -> tuple[int | None, str]:
+    """Return the last index of the member's log at its next start, or None, and a caption."""
     lane = f"n{torn.member}"
     later = (event for event in story.events if event.lane == lane and event.at_ns >= torn.at_ns)
     start = next((event for event in later if event.kind is EventKind.START), None)
     if start is None:
-        return 0, f"The run ends before {lane} starts again."
+        return None, f"The run ends before {lane} starts again."
     last_index = len(story.facts.log_at(torn.member, start.at_ns)[0])
     return (
         last_index,
@@ -105,17 +107,16 @@ def _draw_records(
         missing = [(low, high) for low, high in parts if low < high]
         for low, high in missing:
             c.box(axes, low, high, y, BAR, facecolor="white", edgecolor=c.RED, hatch="////", label="lost")
-        chars = (end - start) / len(shown) * c.WIDTH / c.CHAR_INCHES
-        if record.index and not missing:
-            text = c.fitting([f"entry {record.index}", str(record.index)], chars + 0.5)
+            # The label goes into the larger part that is left.
+            start, end = max((start, low), (high, end), key=lambda part: part[1] - part[0])
+        if record.index:
+            text = c.fitting([str(record.index)], (end - start) / len(shown) * c.WIDTH / c.CHAR_INCHES + 0.5)
             c.write(axes, (start + end) / 2, y, text, ha="center", color="white")
 
 
-def _draw_sectors(axes: c.Drawing, torn: TornWrite, sectors: range, y: float) -> None:
+def _draw_sectors(axes: c.Drawing, torn: TornWrite, sectors: range, rows: int) -> None:
     borders = [sector * SECTOR_BYTES for sector in (*sectors, sectors.stop)]
-    axes.vlines(
-        borders, 0.1, TOP + len(STAGES) - 0.2, color=c.INK, linewidth=0.7, linestyle=":", clip_on=False
-    )
+    axes.vlines(borders, 0.1, TOP + rows - 0.2, color=c.INK, linewidth=0.7, linestyle=":", clip_on=False)
     chars = c.WIDTH / len(sectors) / c.CHAR_INCHES
     for sector in sectors:
         middle = (sector + 0.5) * SECTOR_BYTES
@@ -128,4 +129,4 @@ def _draw_sectors(axes: c.Drawing, torn: TornWrite, sectors: range, y: float) ->
                 if sector in torn.lost
                 else (["reached the disk", "kept"], c.GREEN)
             )
-            c.write(axes, middle, y + 0.42, c.fitting(texts, chars), ha="center", color=color)
+            c.write(axes, middle, TOP + CUT + 0.92, c.fitting(texts, chars), ha="center", color=color)

@@ -64,6 +64,7 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
         story = self.world.trace.story
         if story is not None:
             self.jobs.on_event = story.decide
+            self.jobs.on_first_applied = story.facts.on_applied
         self._builds = Builds() if has_upgrades(self.case) else None
 
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> ReplicaNode:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker_core.disk.filesystem import SECTOR_BYTES
+from quorker_core.disk.wal import parse_segment_name
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
@@ -94,12 +95,16 @@ class Facts:
         unsynced: Mapping[str, tuple[bytes, bytes]],
         left: Mapping[str, bytes | None],
     ) -> None:
-        """Record the torn writes of a crash. `unsynced` has the synced and the written contents of
-        files before the crash, and `left` has the files after it."""
-        for path, (synced, written) in unsynced.items():
+        """Record the torn write of a crash, if any. `unsynced` has the synced and the written
+        contents of files before the crash, and `left` has the files after it."""
+        # Recovery ignores what an earlier crash left at the end of an older segment.
+        segments = {name: path for path in left if (name := parse_segment_name(path.rpartition("/")[2]))}
+        path = segments[max(segments)] if segments else ""
+        if path in unsynced:
+            synced, written = unsynced[path]
             changed, missing = _differing(synced, written), _differing(left.get(path) or b"", written)
             kept, lost = tuple(sorted(changed - missing)), tuple(sorted(changed & missing))
-            if path.endswith(".wal") and kept and lost:
+            if kept and lost:
                 torn = TornWrite(self._now(), member, directory_id, path, synced, written, kept, lost)
                 self.torn_writes.append(torn)
 

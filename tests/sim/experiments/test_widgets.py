@@ -2,11 +2,12 @@
 
 import html
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import run
+from quorker_sim import Run, run
 from quorker_sim.cases.scenario import parse
 from quorker_sim.stories.diagram import read_story
 
@@ -31,10 +32,11 @@ def crash():
     return run(parse(CRASH))
 
 
-def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, crash, monkeypatch):
-    plotted = []
-    monkeypatch.setattr(widgets, "_as_png", lambda shown: plotted.append(shown.case) or b"picture")
-    panel, verdict, picture = widgets.explore(crash).children
+def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, crash):
+    plotted, drawn = [], SimpleNamespace(png=lambda: b"picture")
+    panel, verdict, picture = widgets.explore(
+        crash, lambda shown: plotted.append(shown.case) or drawn
+    ).children
     for control, value in zip(panel.children, (7, 80, 15, "pause", "follower", 100, 20), strict=True):
         control.value = value
     case, (fault,) = plotted[-1], plotted[-1].plan
@@ -48,6 +50,26 @@ def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, cras
     controls["Heartbeat, ms"].value = 100
     assert "heartbeat" in verdict.value
     assert not picture.value
+
+
+def test_explore_starts_with_the_given_values_and_says_why_a_picture_is_missing(widgets, crash):
+    panel, verdict, picture = widgets.explore(crash, Run.plot_lease, fault="pause", for_ms=7).children
+    assert [control.value for control in panel.children][3:] == ["pause", "leader", 150, 7]
+    assert "no worker got a job" in verdict.value
+    assert not picture.value
+
+
+@pytest.mark.parametrize(
+    ("start", "message"),
+    [
+        ({"speed": 1}, "no control 'speed'"),
+        ({"seed": 101}, "from 0 to 100"),
+        ({"fault": "moth"}, "one of crash"),
+    ],
+)
+def test_explore_refuses_a_start_that_its_controls_cannot_show(widgets, crash, start, message):
+    with pytest.raises(InvalidInput, match=message):
+        widgets.explore(crash, **start)
 
 
 def test_explore_widget_refuses_a_run_without_a_fault(widgets, crash):

@@ -1,0 +1,240 @@
+"""The pictures of a run show what happened in it, and keep users' text as text."""
+
+import sys
+import time
+from functools import cache
+from itertools import combinations
+from xml.etree import ElementTree
+
+import pytest
+
+from quorker import App
+from quorker.machines import StateMachine
+from quorker_core.errors import InvalidInput
+from quorker_sim import Simulation, Workload, run
+from quorker_sim.cases.scenario import parse
+from quorker_sim.stories.facts import IN_SNAPSHOT
+
+pytestmark = pytest.mark.slow
+
+MARKUP = r"$\frac{$ <script>--></script>"
+SCENARIOS = {
+    "partition": """
+        seed = 3
+        chaos = "500ms"
+        ops = [{ kind = "propose", node = 0, at = "150ms", every = "25ms", times = 12 }]
+        plan = [{ kind = "isolate", target = "leader", at = "220ms", for = "200ms" }]
+    """,
+    "freeze": """
+        seed = 1
+        chaos = "3.5s"
+        raft = { election = "200ms", heartbeat = "50ms" }
+        jobs = { clients = 2, colocated = 0, ttl = "1s", work = "1.6s", reliable = true }
+        ops = [{ kind = "enqueue", node = 1, at = "600ms" }]
+        plan = [{ kind = "client-pause", node = 2, at = "900ms", for = "1s" }]
+    """,
+    "power cut": """
+        seed = 29
+        chaos = "400ms"
+        disk = { files = true, latency = "constant", median = "10ms", segment_bytes = 8192 }
+        ops = [{ kind = "propose", node = 0, count = 6, at = "200ms", every = "50ms", times = 3 }]
+        plan = [{ kind = "power-cut", at = "305ms", for = "40ms" }]
+    """,
+}
+
+
+class Echo(StateMachine):
+    def apply(self, command):
+        return command
+
+    def snapshot(self):
+        return None
+
+    def restore(self, state):
+        pass
+
+
+class Marks(Workload):
+    requests = 2
+
+    def request(self, client, draw):
+        self.cluster.log(f"{MARKUP}\n\x1b[0m")
+        yield client.submit(MARKUP)
+        raise AssertionError(MARKUP)
+
+
+@cache
+def ran(name):
+    if name == "simulation":
+        return Simulation(Echo, Marks, faults=[]).run(0)
+    return run(parse(SCENARIOS[name], name=MARKUP) if name in SCENARIOS else name)
+
+
+def labels(picture):
+    (axes,) = picture.figure.axes
+    return [each for each in axes.texts if each.get_text()]
+
+
+def texts(picture):
+    return [each.get_text() for each in labels(picture)]
+
+
+def rows(picture):
+    """Return the texts of each row from left to right, for the rows from top to bottom."""
+    found = {}
+    for label in sorted(labels(picture), key=lambda label: label.xy[::-1]):
+        found.setdefault(label.xy[1], []).append(label.get_text())
+    return list(found.values())
+
+
+@pytest.mark.parametrize("name", ["partition", "snapshot-during-partition", "rejoin-after-wipe"])
+def test_recorded_logs_equal_those_of_the_run_when_it_is_stopped(name):
+    finished = ran(name)
+    for fault in finished.case.plan[:2]:
+        at_ns = fault.at_ns + fault.for_ns + 40_000_000
+        for node in finished.at(at_ns).nodes:
+            terms, commit_index = finished.story.facts.log_at(node.id, at_ns)
+            assert (len(terms), commit_index) == (node.last_index, node.commit_index)
+            assert [terms[entry.index - 1] for entry in node.log] == [entry.term for entry in node.log]
+
+
+def test_logs_show_the_tail_of_a_deposed_leader_and_its_truncation():
+    finished = ran("partition")
+    old = finished.at("219ms").leader.id
+    drawn = [row for row in rows(finished.plot_logs()) if row[0].endswith(f"  n{old}")]
+    for row, instant in zip(drawn, ("219ms", "419ms", "1h"), strict=True):
+        assert row[1:] == ["S", *(str(entry.term) for entry in finished.at(instant).node(old).log)]
+    assert drawn[0][0].startswith("leader")
+    assert drawn[1][1:] != drawn[2][1 : len(drawn[1])]
+
+
+def test_logs_of_a_long_run_begin_shortly_before_their_first_difference():
+    finished = ran("partition-leader")
+    cut_off = min(finished.at("899ms").nodes, key=lambda node: node.commit_index)
+    heading = next(row for row in rows(finished.plot_logs()) if row[0] == "at 900 ms")
+    assert heading[1] != "1"
+    assert str(cut_off.commit_index + 1) in heading
+
+
+def test_lease_shows_the_freeze_the_refused_token_and_the_accepted_result():
+    shown = texts(ran("freeze").plot_lease())
+    story = ["worker c1", "lease expires", "result refused: lease lost", "the worker is frozen"]
+    story += ["worker c2", "result accepted"]
+    assert [text for text in shown if text in story] == story
+    held = [str(row["details"]["token"]) for row in ran("freeze").table("hold")[:2]]
+    assert [text for text in shown if text.startswith("token")] == [f"token …{each[-6:]}" for each in held]
+
+
+def test_torn_write_shows_the_lost_sectors_and_what_the_recovery_kept():
+    finished = ran("power cut")
+    (torn,) = finished.story.facts.torn_writes
+    drawn = {row[0]: row[1:] for row in rows(finished.plot_torn_write())}
+    last_index = finished.at("345ms").node(torn.member).last_index
+    assert drawn["after the restart"] == drawn["before the write"]
+    assert set(drawn["after the power cut"]) < set(drawn["written, but not synced"])
+    assert f"n{torn.member} starts at 345 ms, with a log that ends at entry {last_index}." in drawn
+    assert texts(finished.plot_torn_write()).count("never reached the disk") == len(torn.lost)
+
+
+def test_calls_show_each_request_with_its_result_and_the_violation():
+    finished = ran("simulation")
+    drawn = rows(finished.plot_calls())
+    assert [f"c{finished.history[0].client} submits {MARKUP!r}", repr(MARKUP)] in drawn
+    assert [MARKUP + r"\n\x1b[0m"] in drawn
+    assert drawn[-1] == [f"breaks Marks: {MARKUP}"]
+
+
+def test_run_of_an_app_on_the_real_stack_has_members_logs_and_leases():
+    app = App("pictures")
+
+    @app.task
+    def nap():
+        time.sleep(0.1)
+
+    class Naps(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield client.call(nap.enqueue)
+
+    finished = Simulation(app, Naps, faults=[]).run(0).check()
+    assert any(text.startswith("leader, term") for text in texts(finished.plot_members()))
+    assert "result accepted" in texts(finished.plot_lease())
+    assert {"worker c1", "worker c2"} & set(texts(finished.plot_lease()))
+    assert sum(row[0].startswith(("leader", "follower")) for row in rows(finished.plot_logs())) == 3
+    assert set(finished.story.facts.log_at(1, finished.report.true_ns)[0]) > {IN_SNAPSHOT}
+
+
+@pytest.mark.parametrize(
+    ("name", "method"),
+    [
+        ("partition", "plot_members"),
+        ("partition", "plot_logs"),
+        ("freeze", "plot_lease"),
+        ("power cut", "plot_torn_write"),
+        ("simulation", "plot_calls"),
+        ("simulation", "plot_explanation"),
+    ],
+)
+def test_markup_in_the_text_of_a_user_is_drawn_as_it_is(name, method, tmp_path):
+    picture = getattr(ran(name), method)()
+    assert any(MARKUP in text for text in texts(picture))
+    picture.save(tmp_path / "picture.svg")  # As a formula, this text would raise an error.
+    assert not [each for each in ElementTree.parse(tmp_path / "picture.svg").iter() if "script" in each.tag]
+
+
+@pytest.mark.parametrize(
+    ("name", "method"),
+    [("torn-writes", "plot_members"), ("torn-writes", "plot_logs"), ("freeze", "plot_lease")],
+)
+def test_no_two_labels_overlap(name, method):
+    picture = getattr(ran(name), method)()
+    picture.figure.draw_without_rendering()
+    boxes = [(label.get_text(), label.get_window_extent().padded(-1)) for label in labels(picture)]
+    assert [(one, other) for (one, a), (other, b) in combinations(boxes, 2) if a.overlaps(b)] == []
+
+
+@pytest.mark.parametrize(
+    ("name", "draw", "message"),
+    [
+        ("partition", lambda r: r.plot_lease(), "no worker got a job"),
+        ("simulation", lambda r: r.plot_lease(), "no worker got a job"),
+        ("freeze", lambda r: r.plot_lease("nope"), r"no worker got the job 'nope' in this run: try \w+"),
+        ("partition", lambda r: r.plot_torn_write(), "no torn write to draw.*files = true"),
+        ("power cut", lambda r: r.plot_torn_write(2), "has the torn writes 1 to 1"),
+        ("partition", lambda r: r.plot_calls(), "no calls to draw"),
+        ("simulation", lambda r: r.plot_calls("1h"), "no call begins from"),
+        ("partition", lambda r: r.plot_explanation(), "kept every guarantee"),
+        ("simulation", lambda r: r.plot_explanation(0), "limit is 0"),
+        ("partition", lambda r: r.plot_members("300ms", "200ms"), "nothing happens from 300 ms to 200 ms"),
+        ("partition", lambda r: r.plot_members("soon"), "'soon' is not a duration"),
+        ("partition", lambda r: r.plot_logs(first=500), "first is 500"),
+        ("partition", lambda r: r.plot_logs(*range(9)), "pass at most 8"),
+        ("partition", lambda r: r.plot_logs().save("logs.txt"), "end the name with .png"),
+    ],
+)
+def test_picture_without_its_subject_says_what_is_missing(name, draw, message):
+    with pytest.raises(InvalidInput, match=message):
+        draw(ran(name))
+
+
+def test_picture_without_matplotlib_names_the_package(monkeypatch):
+    monkeypatch.setitem(sys.modules, "matplotlib.figure", None)
+    with pytest.raises(ImportError, match="pip install matplotlib"):
+        ran("partition").plot_logs()
+
+
+def test_released_functions_of_figures_return_their_axes():
+    import matplotlib.pyplot as plt  # slow to import, so not during the collection
+
+    from quorker_sim.experiments.figures import detection, members_over_time
+
+    plt.switch_backend("agg")
+    zoomed, searches = (
+        members_over_time(ran("partition"), 50, 150, messages=True),
+        detection({"a": [3, None]}),
+    )
+    plt.close("all")
+    assert zoomed.get_xlim() == (50, 150)
+    assert "pre-vote" in [each.get_text() for each in zoomed.get_legend().texts]
+    assert searches.lines[0].get_xydata().tolist() == [[1, 0], [3, 0.5]]

@@ -7,16 +7,34 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import ACTIONS, DRAW_MAX, Case, Fault, FaultKind, JobsKnobs, Op, OpKind, by_time
+from quorker_sim.cases.case import (
+    ACTIONS,
+    DRAW_MAX,
+    Case,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    MachineKnobs,
+    Op,
+    OpKind,
+    by_time,
+)
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.real_stack import FAULTS, LIKELY_FAULTS, draw_fault, moment, with_changes_of_members
+from quorker_sim.cases.real_stack import (
+    FAULTS,
+    LIKELY_FAULTS,
+    READY_NS,
+    draw_fault,
+    moment,
+    with_changes_of_members,
+)
 from quorker_sim.cases.real_stack import drawn as drawn_for_commands
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 F, K = FaultKind, OpKind
 EVERYTHING: Final = (
-    *ACTIONS,
+    *(action for action in ACTIONS if action != "fill"),
     *3 * ("enqueue", "workflow"),
     *2 * ("revise", "change"),
     "chain",
@@ -25,6 +43,16 @@ EVERYTHING: Final = (
     "hand-over",
     "storage-api",
     "retain",
+    *3 * ("api",),
+)
+API: Final = (
+    *8 * ("api",),
+    *2 * ("enqueue", "batch", "schedule"),
+    "workflow",
+    "chain",
+    "limit",
+    "bulk",
+    "search",
 )
 WORKFLOWS: Final = (
     *8 * ("workflow",),
@@ -45,14 +73,15 @@ HISTORY: Final = (
 )  # fmt: skip
 KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
 EVENTS_MAX: Final = 60_000
+FILL_EVERY: Final = 16  # One in this many seeds keeps the default sizes, and fills whole chunks.
 
 
 def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> Case:
     """Return a random case whose clients run an App, with the seed, the size and the duration of
-    `case`. Each seed leaves some of the `actions` out, and one seed in four has no faults, which
-    allows stricter checks."""
+    `case`. Each seed leaves some of the `actions` out, and at least one seed in four has no faults,
+    which allows stricter checks."""
     draw, case = Stream(case.seed, "application"), drawn_for_commands(case, 2, 0)
-    is_quiet, changes_members = not draw.below(4), not draw.below(3)
+    is_quiet, changes_members = not draw.below(2 if actions == API else 4), not draw.below(3)
     jobs = JobsKnobs(
         clients=2,
         colocated=0 if changes_members else draw.below(2),
@@ -63,6 +92,8 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     machine = replace(case.machine, snapshot_every=every, snapshot_failure_ppm=draw.choice((0, 300_000)))
     case = replace(case, jobs=jobs, machine=machine, events_max=EVENTS_MAX, application=True)
     ops = [*_uses(draw, case, actions, ops_max)]
+    if actions in (API, HISTORY) and not Stream(case.seed, "fill").below(FILL_EVERY):
+        return _filled(draw, case, ops[:4])
     if is_quiet:
         case = _without_faults(case, ops)
         return with_changes_of_members(draw, case) if changes_members else case
@@ -82,6 +113,24 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
     return without_idle_faults(with_changes_of_members(draw, case) if changes_members else case)
 
 
+def _filled(draw: Stream, case: Case, ops: list[Op]) -> Case:
+    """Return a case with the default sizes, in which more jobs are enqueued and deleted than any
+    chunk holds. Then a backup is taken, and a member may lose its disk and copy everything."""
+    late_ns = 3 * case.chaos_ns // 4
+    ops += [
+        Op(READY_NS + 400 * MS, K.USE, 1, action="fill", draw=draw.below(DRAW_MAX)),
+        Op(late_ns, K.USE, 1, action="back-up"),
+    ]
+    jobs, machine = (
+        JobsKnobs(clients=2, colocated=draw.below(2)),
+        MachineKnobs(snapshot_every=0, keep_entries=0),
+    )
+    case = _without_faults(replace(case, jobs=jobs, machine=machine), ops)
+    plan = [Fault(late_ns, F.SNAPSHOT, MS, node=node) for node in case.nodes]
+    plan.append(Fault(late_ns + 200 * MS, F.WIPE if case.voters >= 3 else F.CRASH, 100 * MS, node=1))
+    return replace(case, plan=by_time(plan)) if draw.below(3) else case
+
+
 def _without_faults(case: Case, ops: list[Op]) -> Case:
     """Return the case without faults and with fast networks and disks, so that delays can be
     checked. Each `restore` or `hand-over` action is replaced by a burst of jobs, because
@@ -98,7 +147,7 @@ def _without_faults(case: Case, ops: list[Op]) -> Case:
 
 
 def _uses(draw: Stream, case: Case, actions: Sequence[str], count: int) -> Iterator[Op]:
-    left_out = draw.sample(ACTIONS[2:], draw.below(8))
+    left_out = draw.sample(ACTIONS[2 : ACTIONS.index("api")], draw.below(8))
     # Half of the seeds never damage the history. After damage the oracles accept gaps in the
     # history, so they would miss gaps that a bug causes.
     left_out += draw.below(2) * ["damage-history"]

@@ -189,6 +189,9 @@ WORKFLOWS: Final = replace(
 STEPS: Final = replace(WORKFLOWS, name="steps", sizes=(1,), actions=application.STEPS)
 """These runs have one member, so that their time is spent on running the code of durable tasks."""
 HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=application.HISTORY)
+API: Final = replace(
+    PRODUCT, name="api", sizes=(1, 1, 1, 3), faults_max=4, ops_max=20, actions=application.API
+)
 STORE: Final = Profile("store", (1,), (0, 0), 0, 300, 0, store_alone=True)
 PROFILES: Final = {
     profile.name: profile
@@ -213,6 +216,7 @@ PROFILES: Final = {
         PRODUCT,
         WORKFLOWS,
         HISTORY,
+        API,
         STORE,
     )
 }

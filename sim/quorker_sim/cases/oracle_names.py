@@ -116,6 +116,7 @@ ORACLES: Final[dict[str, str]] = {
     "jobs end as declared": "a job is retried, fails, is deleted or starts after its parent only as its options say",
     "workers keep their bounds": "a worker runs no more jobs than it has slots, and stops those that time out or are deleted",
     "readers get what was stored": "results, searches and counts show each job as it is, in memory or on disk",
+    "the API does what is asked": "a call of the App sends what its arguments ask for, and returns what the store has replied",
     "finished jobs are kept [D6]": "a finished job is found until its retention ends, unless a gap is reported",
     "members change as asked": "an acknowledged change of the members is in the log",
     "raised when all support it": "a leader raises the level only if it is connected to all members, and all support it",
@@ -180,6 +181,7 @@ _BY_LOSS: Final = {
     ),
     "A job could run that nobody asked for, or with wrong arguments.": (
         "no job from nowhere", "tasks get what was sent", "newest arguments run", "only slots of its schedule",
+        "the API does what is asked",
     ),
     "Two workers could run one job, or hold one lock, at the same time.": (
         "one holder", "no overlap", "started once",

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from quorker.recurring import TimingOptions
 from quorker.task_options import TaskOptions, UsingOptions
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import (
@@ -24,7 +23,7 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
-from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features, timing_of
+from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features
 from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
 from quorker_sim.real.application.timeline import name_of
@@ -32,7 +31,6 @@ from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.application.workload import AppWorkload
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.randomness import Stream
 
 GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
 
@@ -52,25 +50,23 @@ def using(*actions, seed=0, voters=1, every_ms=60, **more):
     return case
 
 
-def test_seeds_generate_every_option_of_tasks_calls_and_schedules():
-    of_tasks, of_calls, of_schedules, pairs = set(), set(), set(), set()
+def test_seeds_generate_every_option_of_tasks_and_calls():
+    of_tasks, of_calls, pairs = set(), set(), set()
     for seed in range(40):
         features = Features(seed)
         of_tasks.update(*declarations(features).values())
-        of_schedules.update(timing_of(Stream(seed, "timing")))
         for number, task in enumerate(10 * (*PLAIN_TASKS, *DURABLE_TASKS)):
             call = features.call(f"call{number}", task)
             of_calls.update(call.using)
             pairs.update((call.is_durable, one, other) for one in call.options for other in call.options)
     assert of_calls | GIVEN_BY_ACTIONS == UsingOptions.__optional_keys__
     assert of_tasks | of_calls >= TaskOptions.__optional_keys__
-    assert of_schedules >= TimingOptions.__optional_keys__
     assert {(True, "tenant", "ordered"), (True, "debounce", "ordered"), (False, "expires", "rate")} <= pairs
 
 
 def test_seeds_generate_every_client_action_membership_change_and_upgrade():
     cases = [expand(seed, PRODUCT) for seed in range(60)]
-    assert {op.action for case in cases for op in case.ops} == {*ACTIONS}
+    assert {op.action for case in cases for op in case.ops} == {*ACTIONS} - {"fill"}
     assert {op.kind for case in cases for op in case.ops} >= {OpKind.ADD_MEMBER, OpKind.REMOVE, OpKind.SWAP}
     assert {fault.kind for case in cases for fault in case.plan} >= {FaultKind.UPGRADE, FaultKind.DISK_STALL}
     assert any(case.machine.snapshot_failure_ppm for case in cases)
@@ -79,7 +75,7 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
 @pytest.mark.slow
 def test_run_with_every_action_is_reproducible_without_a_real_connection(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect", None)
-    case = using(*ACTIONS, "workflow", "restore", restores=True)
+    case = using(*(each for each in ACTIONS if each != "fill"), "workflow", "restore", restores=True)
     report = run_case(case)
     assert report.violation is None
     assert report.sometimes["cluster restored again"]

@@ -6,6 +6,9 @@ operator would. All of them report to the `ledger`, whose `timeline` and `workfl
 oracles. After each recovery, `audit` reads everything back. `workload` connects these parts with
 the run.
 
+`api_user` calls any operation that `public_api` finds, with what `arguments` draws from its
+signature. `answers` says what each read must return, and `effects` checks each change.
+
 The oracles do not predict replies, as the reference model does. They compare what callers asked
 for with what tasks experienced and with what readers are told.
 """

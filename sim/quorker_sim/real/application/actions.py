@@ -19,6 +19,8 @@ from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application import audit
+from quorker_sim.real.application.api_user import UNDONE_BY, ApiUser
+from quorker_sim.real.application.arguments import NOT_FOR_FOLLOWERS
 from quorker_sim.real.application.audit import check_calendar
 from quorker_sim.real.application.bodies import APPROVAL, SIGNALS
 from quorker_sim.real.application.calls import (
@@ -29,19 +31,19 @@ from quorker_sim.real.application.calls import (
     SHARED,
     TAGS,
     TaskCall,
-    timing_of,
 )  # fmt: skip
 from quorker_sim.real.application.connections import recall_slowly
+from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
+from quorker_sim.real.application.locks import LockUser
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import HOUR_MS, use_storage_api
-from quorker_sim.real.application.timeline import ENDED, HEADER, KEPT, JobTimeline, require
+from quorker_sim.real.application.timeline import ENDED, KEPT, JobTimeline, require
 from quorker_sim.real.application.workflows import SentSignal
+from quorker_sim.real.threads import run_in_thread
 from quorker_sim.world.randomness import Stream
 
 ACTOR: Final = "simulation"
-TENANTS: Final = (*KEYS, "acme", "*")
-LIMITS: Final = ("pool/a", "line/a", "line/b", "plain")
 STORE_LIMITS: Final = {"max_jobs": 1_000_000, "piece": 500}
 
 
@@ -59,6 +61,7 @@ class Actions:
         self._program, self._app, self._ledger = program, program.app, program.ledger
         self._intents = program.ledger.intents
         self._name, self._draw, self._calls = name, draw, 0
+        self._user = ApiUser(program, draw, self._call)
 
     def _call(
         self, tasks: Sequence[str] = PLAIN_TASKS, without: Collection[str] = (), **given: Any
@@ -78,7 +81,7 @@ class Actions:
     def _follower(self, on: str, tasks: Sequence[str]) -> TaskCall:
         """Return a call for a continuation with the condition `on`. The chain or batch that it is
         put into supplies its parent."""
-        call = self._call(tasks, (*SHARED, "delay", "at", "enqueue_timeout"))
+        call = self._call(tasks, NOT_FOR_FOLLOWERS)
         return replace(call, options={**call.options, "on": on})
 
     async def _enqueue(self, *calls: TaskCall) -> Sequence[AnyHandle]:
@@ -146,22 +149,27 @@ class Actions:
     async def batch(self) -> None:
         program, without = self._program, (*SHARED, "enqueue_timeout")
         event, on = self._draw.choice((("then", "success"), ("on_failure", "failure"), ("finally_", "any")))
-        callback = self._follower(on, PLAIN_TASKS)
+        callbacks = [self._follower(on, PLAIN_TASKS) for _ in range(self._draw.between(1, 2))]
         calls = [self._call((*PLAIN_TASKS, "workflow"), without) for _ in range(self._draw.between(1, 5))]
-        when: dict[str, Any] = {event: program.prepare(callback)}
+        when: dict[str, Any] = {event: [*map(program.prepare, callbacks)]}
         batch = self._app.batch(self._name, **when)
+        tasks = [program.task_for(call, batch=batch) for call in calls]
+
+        def send_blocking() -> list[AnyHandle]:
+            with batch:
+                jobs = [task.enqueue(*call.arguments) for task, call in zip(tasks, calls, strict=True)]
+            return [*batch.callbacks, *jobs]
 
         async def send() -> list[AnyHandle]:
             async with batch:
-                return [await program.task_for(call, batch=batch).aenqueue(*call.arguments) for call in calls]
+                jobs = [await task.aenqueue(*call.arguments) for task, call in zip(tasks, calls, strict=True)]
+            return [*batch.callbacks, *jobs]
 
-        await program.enqueue([callback, *calls], send)
+        await program.enqueue(
+            [*callbacks, *calls], self._draw.choice((send, partial(run_in_thread, send_blocking)))
+        )
         await self._pause(300)
-        if not self._draw.below(4):
-            self._intents.deleted.add(batch.id)
-            await batch.acancel()
-        await batch.await_ended(0.3)
-        await batch.aresults(0.3, return_exceptions=True)
+        await self._user.use_some(3, "BatchHandle", target=batch)
 
     async def workflow(self) -> None:
         """Enqueue a durable job. Then send it signals, and perhaps cancel it or run it again."""
@@ -204,17 +212,22 @@ class Actions:
             self._program.record(on_cancelled)
 
     async def schedule(self) -> None:
-        """Let a schedule run for a while, and then pause, trigger or remove it."""
-        draw, schedules, name = self._draw, self._app.schedules, f"schedule-{self._name}"
-        without = (*SHARED, "delay", "at", "enqueue_timeout", "headers", "expires")
-        call = replace(
-            self._ledger.features.call(name, "plain", without), is_large=False, waits_for_child=False
-        )
-        await schedules.aset(name, self._program.prepare(call, headers={HEADER: name}), **timing_of(draw))
-        for act in draw.sample((schedules.apause, schedules.aresume, schedules.atrigger, schedules.anext), 3):
+        await self._user.use("Schedules.set")
+        for _ in range(3):
             await self._pause(500)
-            await act(name)
-        await check_calendar(self._program, f"{name}-rare", draw)
+            await self._user.use_some(2, "Schedules")
+        await check_calendar(self._program, f"schedule-{self._name}-rare", self._draw)
+
+    async def fill(self) -> None:
+        await fill(self._program, self._user, self._name, self._draw)
+
+    async def api(self) -> None:
+        """Call any operations of the public API, and meanwhile hold locks."""
+        async with trio.open_nursery() as nursery:
+            for _ in range(self._draw.below(3)):
+                user = LockUser(self._program, Stream(self._draw.below(1 << 32), "lock"))
+                nursery.start_soon(_ignoring_errors, user.hold)
+            await _ignoring_errors(partial(self._user.use_some, 16, ""))
 
     # ------------------------------------------------------------------ changing
 
@@ -274,10 +287,10 @@ class Actions:
     async def bulk(self) -> None:
         """Purge a queue and restore its jobs, or requeue all jobs in a final state."""
         if self._draw.below(2):
-            self._intents.deleted.add("other")
-            await self._app.queues.apurge("other", state=("Enqueued", "Scheduled"))
+            queue = self._draw.choice(QUEUES)
+            await self._user.use("Queues.purge", name=queue)
             await self._pause(300)
-            await self._app.queues.arestore("other", within="1h")
+            await self._user.use("Queues.restore", name=queue)
         else:
             state = self._draw.choice((FAILED, QUARANTINED, DELETED, SUCCEEDED)).lower()
             search = search_of([("state", state), *([("tag", TAGS[0])] if state == "succeeded" else [])], 0)
@@ -285,20 +298,7 @@ class Actions:
 
     async def limit(self) -> None:
         """Hold jobs back for a while."""
-        app, draw = self._app, self._draw
-        tenant, limit, queue = draw.choice(TENANTS), draw.choice(LIMITS), draw.choice(QUEUES)
-        of_tenant: Any = draw.choice(({"weight": 3}, {"concurrency": 1}, {"waiting_max": draw.between(2, 6)}))
-        of_limit: Any = draw.choice(({"concurrency": 1}, {"rate": "20/s"}, {"paused": True}))
-        holds: Sequence[tuple[Work, Work]] = (
-            *2 * [(partial(app.tenants.aset, tenant, **of_tenant), partial(app.tenants.areset, tenant))],
-            (partial(app.limits.aset, limit, **of_limit), partial(app.limits.areset, limit)),
-            (partial(app.queues.apause, queue), partial(app.queues.aresume, queue)),
-            (partial(app.workers.apause, "c2"), partial(app.workers.aresume, "c2")),
-        )
-        begin, end = draw.choice(holds)
-        await begin()
-        await trio.sleep(draw.between(100, 1_200) / 1000)
-        await end()
+        await self._user.use_some(2, *UNDONE_BY)
 
     async def retain(self) -> None:
         """Change the limits of the store or of the history."""
@@ -332,27 +332,18 @@ class Actions:
             await audit.read_job(self._program, job)
 
     async def search(self) -> None:
-        await audit.search_while_running(self._program, self._draw)
+        await self._user.use_some(3, "Monitoring.jobs")
 
     async def storage_api(self) -> None:
         await use_storage_api(self._program, self._name, self._draw.below(1 << 32))
 
     async def monitor(self) -> None:
-        """Send the queries of a dashboard. Their answers are not checked: each query must only
-        return or raise an error of quorker."""
-        app, connection = self._app, self._program.connection
-        gateway: Any = app.gateway()
-        monitoring = app.monitoring
-        reads: list[Work] = [
-            monitoring.astatistics, monitoring.aqueues, monitoring.ascheduled_jobs, monitoring.aawaiting_jobs,
-            monitoring.abatches, monitoring.alimits, monitoring.atasks, monitoring.aaudit, monitoring.astaleness,
-            app.tenants.alist, app.limits.aheld, app.limits.alist, app.schedules.alist,
-            partial(monitoring.atask, "plain"), partial(read_log, connection, 0, 10),
-            partial(read_findings, connection, gateway.clients), partial(run, connection, history.status()),
-        ]  # fmt: skip
-        waiting = [job.id for job in self._program.timeline.jobs.values() if job.state not in ENDED]
-        for job_id in self._draw.sample(waiting, 8):
-            await connection.query("job_blockers", {"job_id": job_id})
-        for read in self._draw.sample(reads, 12):
-            await read()
+        """Send the queries of a dashboard. Those that the App does not offer must only return or
+        raise an error of quorker."""
+        connection = self._program.connection
+        gateway: Any = self._app.gateway()
+        await self._user.use_some(10, "Monitoring", "JobHandle.blockers")
+        await read_log(connection, 0, 10)
+        await read_findings(connection, gateway.clients)
+        await run(connection, history.status())
         await read_workers(connection, await read_reports(connection, gateway.clients))

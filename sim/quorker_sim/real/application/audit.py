@@ -111,17 +111,6 @@ async def read_published(program: Program, job: AnyHandle) -> None:
             flow.on_read(value, outdated)
 
 
-async def search_while_running(program: Program, draw: Stream) -> None:
-    """Search while jobs change. Without faults, a job that does not change must be found."""
-    ledger, search = program.ledger, draw.choice(SEARCHES)
-    await program.connection.query("clock", {}, consistency="linearizable")
-    began = ledger.site.seconds() - 0.1
-    found = await _search(program, search, draw.choice((3, 20)))
-    if ledger.intents.is_quiet and not ledger.may_have_gaps:
-        unchanged = [job for job in program.timeline.jobs.values() if ledger.changed_at[job.id] < began]
-        _check_found(program, search, found, unchanged)
-
-
 def _check_found(
     program: Program, search: dict[str, str], found: dict[str, str], jobs: Collection[Job]
 ) -> None:
@@ -194,9 +183,24 @@ async def _check_details(program: Program, job: Job) -> None:
         labels = details.summary.priority, [*details.summary.tags]
         asked = call.options.get("priority", 0), call.options.get("tags", [])
         require(labels == asked, RIGHT, f"{job.id} has {labels}, not {asked}")
+    if (
+        job.state == SUCCEEDED
+        and not call.is_durable
+        and call.work_ms > 2
+        and program.ledger.intents.is_quiet
+    ):
+        await _check_log(program.app.job(job.id), call, dict(job.states[-1].data)["token"])
     if job.state == SUCCEEDED and call.is_durable:
         steps = await program.app.job(job.id).asteps()
         require(steps or not timeline.workflows[job.id].has_records, RIGHT, f"{job.id} has no step records")
+
+
+async def _check_log(job: AnyHandle, call: TaskCall, token: object) -> None:
+    """Check that the lines and the progress of a job's last attempt have reached the store."""
+    lines, progress = [each.text for each in (await job.alog()).lines], await job.aprogress()
+    got = lines[-3:], progress and (progress.done, progress.total, progress.message)
+    wrote = [f"works for {call.name}", f"ends {call.name}", f"as {token}"], (2, 2, call.name)
+    require(got == wrote, RIGHT, f"{job.id} has the log and progress {got}, not {wrote}")
 
 
 async def check_drained(program: Program) -> None:

@@ -5,9 +5,9 @@ Each seed turns some options on, and each call gets a random combination of thos
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
 from typing import Any, Final, TypeAlias
@@ -60,13 +60,23 @@ def instant_in(ms: int) -> datetime:
     return datetime.fromtimestamp((wall_ms() + ms) / 1000, UTC)
 
 
-def timing_of(draw: Stream) -> Options:
-    """Return the timing of a schedule that fires each second."""
-    return {
-        **draw.choice(({"every": 1}, {"cron": "* * * * * *", "tz": draw.choice((UTC, "Europe/Berlin"))})),
-        **draw.choice(({"misfire": "once"}, {"misfire": "skip", "grace": 1})),
-        **draw.choice(({}, {"start_date": instant_in(200), "end_date": instant_in(2_500)})),
-    }
+def wt_of(instant: datetime | None) -> int | None:
+    return instant and round(1000 * instant.timestamp())
+
+
+def written(ms: int, style: int) -> float | timedelta | str:
+    """Return a duration in one of the four styles in which users write it."""
+    return (ms / 1000, timedelta(milliseconds=ms), f"{ms}ms", f"{ms / 1000}s")[style]
+
+
+def ms_of(duration: float | timedelta | str) -> int:
+    if isinstance(duration, str):
+        return int(duration[:-2]) if duration.endswith("ms") else ms_of(float(duration[:-1]))
+    return round(1000 * (duration.total_seconds() if isinstance(duration, timedelta) else duration))
+
+
+def states_of(given: str | Sequence[str]) -> tuple[str, ...]:
+    return (given,) if isinstance(given, str) else tuple(given)
 
 
 def _seconds(draw: Stream) -> float:
@@ -79,7 +89,8 @@ OPTIONS: Final[Mapping[str, Callable[[Stream], Any]]] = {
     "timeout": lambda draw: draw.choice((0.05, 0.3, 5)),
     "retry": lambda draw: draw.choice(
         (Retry(max=0), Retry(max=1, base=0.05, cap=0.1), Retry(max=1, delays=[0.1], on_exceed="delete"),
-         Retry(max=2, delays=[0.02], not_on=[LookupError]))
+         Retry(max=2, delays=[0.02], not_on=[LookupError]), Retry(max=1, delays=[0.02], on=[OSError]),
+         Retry(max=2, delays=[0.02, 0.05], on=[OSError, LookupError], jitter=True))
     ),
     "retention": lambda draw: draw.choice((BRIEF_SECONDS, {"Succeeded": BRIEF_SECONDS}, 7200)),
     "unique": lambda _: "job:{key}",
@@ -108,6 +119,7 @@ EXCLUSIVE: Final = (
 NEED_A_KEY: Final = ("unique_for", "unique_while", "debounce")
 SHARED: Final = ("unique", *NEED_A_KEY)
 """With these options, one job may stand for several calls."""
+DURATIONS: Final = ("timeout", "retention", "unique_for", "debounce", "expires", "delay", "enqueue_timeout")
 KEPT_BY_MERGE: Final = ("retry", "timeout", "retention")
 """A debounced job keeps these options of its first call, so all such calls have the same values."""
 
@@ -115,7 +127,7 @@ KEPT_BY_MERGE: Final = ("retry", "timeout", "retention")
 @dataclass(frozen=True, slots=True)
 class TaskCall:
     """Describes one call of a task. `using` has the call's own options, and `options` has those
-    together with the task's options.
+    together with the task's options. In a chain, the option `behind` names the call before it.
 
     The first `failures` attempts of its job raise. A filter deletes the job if `is_vetoed` is true.
     """
@@ -143,6 +155,15 @@ class TaskCall:
         return self.name, self.key, self.parcel
 
     @property
+    def as_written(self) -> Options:
+        """Return `using`, with its durations in a style that depends on the name of the call."""
+        style = crc32(self.name.encode()) % 4
+        return {
+            name: written(ms_of(value), style) if name in DURATIONS and type(value) in (int, float) else value
+            for name, value in self.using.items()
+        }
+
+    @property
     def is_durable(self) -> bool:
         return self.task in DURABLE_TASKS
 
@@ -155,6 +176,11 @@ class TaskCall:
     def retry(self) -> Retry:
         retry: Retry = self.options.get("retry", RETRY)
         return retry
+
+    @property
+    def is_retried(self) -> bool:
+        """Return whether its `Retry` allows a retry after a planned failure."""
+        return not self.retry.not_on and (not self.retry.on or LookupError in self.retry.on)
 
     @property
     def limit(self) -> tuple[str, int] | None:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Generator, Sequence
+from contextlib import contextmanager
 from typing import Final, NamedTuple, TypeAlias
 
 import trio
@@ -27,7 +28,7 @@ from quorker_sim.real.application.timeline import (
     name_of,
     require,
 )
-from quorker_sim.real.devices import Site
+from quorker_sim.real.devices import Process, Site
 
 FAST_NS: Final = 1_000_000
 HELD_SECONDS: Final = 0.3  # twice as long as a worker holds a prefetched job
@@ -56,6 +57,7 @@ class Ledger:
         case = site.case
         self.site = site
         self.features = Features(case.seed)
+        self.has_default_sizes = any(op.action == "fill" for op in case.ops)
         self.intents = Intents(
             is_quiet=not case.plan and not case.spares and not case.machine.snapshot_failure_ppm
         )
@@ -85,6 +87,7 @@ class Ledger:
             {f"{host}{op.node}" for op in case.ops if op.kind is OpKind.CLOSE for host in "cn"}
         )
         self._facts: Facts = []
+        self._watchers: list[Callable[[], None]] = []
         self._order = self._lt = self._wt = 0
 
     def record(self, fact: Fact) -> None:
@@ -126,6 +129,22 @@ class Ledger:
         if not store.history.max_bytes and (purged := [*self.timeline.on_disk.values()]):
             self.record(lambda timeline: timeline.purged.update(each.number for each in purged))
         self.changed_at |= dict.fromkeys((job.id for job in changed), self.site.seconds())
+        for look in self._watchers:
+            look()
+
+    @contextmanager
+    def watching(self, process: Process, look: Callable[[], None]) -> Generator[None]:
+        """Call `look` now, and after each log entry that is committed during the block."""
+        if not process.is_dead:
+            process.on_io()
+        look()
+        self._watchers.append(look)
+        try:
+            yield
+        finally:
+            if not process.is_dead:
+                process.on_io()
+            self._watchers.remove(look)
 
     def on_level_raised(self, store: JobStore) -> None:
         """Record what a raise from format level 3 does to delayed jobs. The raise adds `due_lt` to

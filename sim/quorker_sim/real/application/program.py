@@ -13,6 +13,7 @@ import trio
 from quorker import App, Call, NotApplied, Rejected, current_job
 from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
+from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_sim.real.application.calls import Parcel, TaskCall
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
@@ -33,7 +34,8 @@ class Program:
         self.app, self.process, self.connection, self.ledger = app, process, connection, ledger
         self.running: dict[int, str] = {}  # job ids, by token
         self.slots = 0
-        self.has_lent_slots = False
+        self.has_lent_slots = self.is_working = False
+        self.inside_hook: set[int] = set()  # the tokens of the jobs that the hook `around_job` wraps
 
     @property
     def timeline(self) -> JobTimeline:
@@ -63,7 +65,7 @@ class Program:
         """Announce a call to the oracles, and return its task with its options."""
         self.ledger.intents.calls[call.name] = call
         self.record(lambda timeline: timeline.on_asked(call.name))
-        return self.app.tasks[call.task].using(**{**call.using, **using})
+        return self.app.tasks[call.task].using(**{**call.as_written, **using})
 
     def prepare(self, call: TaskCall, **using: object) -> Call[object]:
         """Announce a call, and return it in the form that the App enqueues."""
@@ -135,6 +137,17 @@ class Attempt:
             own_headers,
         )
         require(got == sent, AS_SENT, f"{self.job_id} gets {got}, but {call.name} has sent {sent}")
+
+    def check_context(self) -> None:
+        """Check what the task reads about its job, and that the hooks of the App surround it."""
+        program, job = self.program, self.program.timeline.jobs.get(self.job_id)
+        is_wrapped = self.token in program.inside_hook or not program.app.job_hooks
+        require(program.is_working and is_wrapped, IN_BOUNDS, f"{self.job_id} starts outside of its hooks")
+        if job is not None and job.token == self.token:
+            parent = current_job.parent_id or current_job.parent_batch_id or ""
+            got = current_job.attempt, current_job.batch_id or "", parent
+            stored = job.failures + 1, job.spec.batch_id, job.spec.parent_id.removeprefix(BATCH_REFERENCE)
+            require(got == stored, AS_SENT, f"{self.job_id} reads {got} about itself, not {stored}")
 
     def check_slots(self) -> None:
         slots = self.program.slots
@@ -217,6 +230,7 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
     try:
         with program.process.judging():
             attempt.check_arguments(key, parcel)
+            attempt.check_context()
             attempt.check_slots()
             attempt.check_start()
             attempt.check_still_allowed()

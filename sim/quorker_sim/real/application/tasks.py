@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Generator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from types import SimpleNamespace
@@ -10,9 +10,8 @@ from typing import Any, Final
 
 import trio
 
-from quorker import App, Applied, Enqueuing, Filter, Performing, QuorkerError, current_job
+from quorker import App, Applied, Enqueuing, Filter, Performing, QuorkerError, TaskGroup, current_job
 from quorker.admin.declared_schedules import declaring
-from quorker.client.gateway import LoopGateway
 from quorker.options import WorkerSettings
 from quorker.tasks import result_limit
 from quorker.worker.executor import Executor
@@ -39,6 +38,7 @@ from quorker_sim.real.application.program import (
     this_program,
 )
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, name_of, require
+from quorker_sim.real.application.uses import RecordingGateway
 from quorker_sim.real.devices import Process
 from quorker_sim.real.worker import GRACE_SECONDS, Members
 from quorker_transport.connection import Connection
@@ -61,6 +61,9 @@ async def plain(name: str, key: str, parcel: Parcel) -> Parcel:
         await attempt.work(call.work_ms)
         if current_job.attempt <= call.failures:
             raise Planned(name)
+        if call.work_ms > 2:
+            current_job.log(f"ends {name}\nas {attempt.token}")
+            current_job.progress(2, 2, name)
         result = parcel_of(f"{name} as {attempt.token}", is_large=call.is_large)
         attempt.returns(result)
         return result
@@ -125,11 +128,34 @@ def declarations(features: Features) -> dict[str, Options]:
     return tasks
 
 
+async def _on_worker_start() -> None:
+    this_program.get().is_working = True
+
+
+async def _on_worker_stop() -> None:
+    this_program.get().is_working = False
+
+
+def _around_job() -> Generator[None]:
+    inside, token = this_program.get().inside_hook, current_job.fence
+    inside.add(token)
+    try:
+        yield
+    finally:
+        inside.discard(token)
+
+
 def make_app(ledger: Ledger) -> App:
-    app = App("default", payload_bytes_max=PAYLOAD_BYTES_MAX, large_values=FOLDER, runs_in="trio")
+    sizes: Options = {} if ledger.has_default_sizes else {"payload_bytes_max": PAYLOAD_BYTES_MAX}
+    app, group = App("default", large_values=FOLDER, runs_in="trio", **sizes), TaskGroup()
     app.add_filter(Labelling())
+    app.on_worker_start(_on_worker_start, runs_in="trio")
+    app.on_worker_stop(_on_worker_stop, runs_in="trio")
+    if ledger.site.case.seed % 5 == 1:
+        app.around_job(_around_job)
     for name, options in declarations(ledger.features).items():
-        app.task(**options)(workflow if name in DURABLE_TASKS else plain)
+        (group if name == "fancy" else app).task(**options)(workflow if name in DURABLE_TASKS else plain)
+    app.include(group)
     if ledger.site.case.seed % 3 == 0:
         call = ledger.intents.calls[DECLARED.name] = DECLARED
         app.recurring(every=1, id="in-code", args=call.arguments, headers={HEADER: call.name})(
@@ -144,7 +170,9 @@ async def open_program(process: Process, connection: Connection, ledger: Ledger)
     program = Program(make_app(ledger), process, connection, ledger)
     this_program.set(program)
     async with trio.open_nursery() as nursery:
-        program.app.add_gateway(LoopGateway(connection, nursery, Members(), cluster=program.app.name))
+        gateway = RecordingGateway(connection, nursery, Members(), cluster=program.app.name)
+        gateway.program = program
+        program.app.add_gateway(gateway)
         yield program
         nursery.cancel_scope.cancel()
 
@@ -158,6 +186,7 @@ async def working(program: Program, slots: int) -> AsyncGenerator[None]:
     gateway: Any = app.gateway()
     executor = Executor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
     async with (
+        app.during_worker(),
         serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, GRACE_SECONDS)),
         declaring(app, program.connection),
     ):

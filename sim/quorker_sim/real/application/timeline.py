@@ -14,12 +14,19 @@ from typing import Any, Final, NamedTuple
 
 from quorker import Debounce
 from quorker_core.jobs.commands.bounds import UNTIL_START
-from quorker_core.jobs.commands.new_job import BATCH_REFERENCE, NewJob, RetryPolicy, StartOptions
+from quorker_core.jobs.commands.new_job import (
+    BATCH_REFERENCE,
+    NewJob,
+    RetentionByEnd,
+    RetryPolicy,
+    StartOptions,
+)
+from quorker_core.jobs.queries.jobs import last_error
 from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.application.calls import SHARED, TaskCall
+from quorker_sim.real.application.calls import SHARED, TaskCall, ms_of
 from quorker_sim.real.application.workflows import UNDONE, Workflow
 
 HEADER: Final = "call"
@@ -30,6 +37,7 @@ AS_SENT: Final = "tasks get what was sent"
 IN_BOUNDS: Final = "workers keep their bounds"
 RIGHT: Final = "readers get what was stored"
 AS_DECLARED: Final = "jobs end as declared"
+AS_ASKED: Final = "the API does what is asked"
 IN_ORDER: Final = "in the order of its key [F3]"
 ROUNDING_MS: Final = 2
 
@@ -250,7 +258,7 @@ class JobTimeline:
                 AS_DECLARED,
                 f"{job.id} has {job.failures} failures, but raised {raised}",
             )
-        is_final = call.retry.not_on and "timeout" not in call.options and not call.is_durable
+        is_final = not call.is_retried and "timeout" not in call.options and not call.is_durable
         require(
             job.failures <= (1 if is_final else call.retry.max + 1),
             AS_DECLARED,
@@ -272,6 +280,9 @@ class JobTimeline:
             alike = (each for each in merged if (each.task, each.key) == (call.task, call.key))
             is_merged = any(not difference(each, job.spec) for each in alike)
             require(is_merged, AS_SENT, f"{job.id} of {call.name} has the {problem}")
+        if behind := call.options.get("behind"):
+            is_linked = job.spec.parent_id in self._ids[behind]
+            require(is_linked, AS_SENT, f"{job.id} waits for {job.spec.parent_id!r} instead of {behind}")
 
     def has_started(self, token: int) -> bool:
         return token in self._tokens
@@ -340,7 +351,11 @@ class JobTimeline:
             )
             require(is_once, AS_DECLARED, f"{job.id} has returned {len(runs)} times without a fault")
         elif job.state == FAILED:
-            gives_up = job.failures > call.retry.max or call.retry.not_on or call.is_durable
+            gives_up = job.failures > call.retry.max or not call.is_retried or call.is_durable
+            gives_up = gives_up or bool(call.retry.on and "timeout" in call.options)
+            kind, message = last_error(job) or ("", "")
+            is_own = call.is_durable or "Planned" not in kind or message == call.name
+            require(is_own, AS_SENT, f"{job.id} of {call.name} fails with the message {message!r}")
             require(gives_up, AS_DECLARED, f"{job.id} fails after {job.failures} attempts of {call.retry}")
         elif job.state == DELETED:
             has_cause = is_deleted or job.id in intents.cancelled or _may_be_deleted(job, call)
@@ -405,8 +420,26 @@ def _may_be_deleted(job: Job, call: TaskCall) -> bool:
 # ---------------------------------------------------------------------- options of a call
 
 
-def _ms(seconds: float) -> int:
-    return round(seconds * 1000)
+def _further_pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
+    """Like `_pairs`, for the options in which a debounced job can mix several calls."""
+    options, retry, asked = call.options, spec.retry or RetryPolicy(), call.retry
+    delays, kept = tuple(map(ms_of, asked.delays)), options.get("retention", 0)  # type: ignore[arg-type]
+    backoff = ms_of(asked.base or 0), ms_of(asked.cap or 0), bool(asked.base or asked.jitter)
+    yield "retries", (retry.attempts, retry.delays_ms), (asked.max, delays)
+    yield "backoff", (retry.base_ms, retry.cap_ms, retry.jitter), backoff
+    yield (
+        "retention",
+        spec.retention_ms,
+        RetentionByEnd(ms_of(kept[SUCCEEDED])) if type(kept) is dict else ms_of(kept),
+    )
+    yield "timeout", spec.timeout_ms, ms_of(options.get("timeout", 0))
+    yield "queue", spec.queue, options.get("queue", "default")
+    yield "tags", [*spec.tags], options.get("tags", [])
+    yield "unique", spec.unique_key, options.get("unique", "").format(key=call.key)
+    yield "on", spec.on, options.get("on", "success")
+    yield "parent", spec.parent_id, options.get("after", spec.parent_id)
+    if call.limit:
+        yield "limit key", spec.start and spec.start.key, call.limit[0]
 
 
 def _pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
@@ -420,19 +453,20 @@ def _pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]
     yield "tenant", start.tenant or None, call.tenant
     yield "ordered", start.ordered, ordered.on_failure if ordered else ""
     yield "rate", start.rate and (start.interval_us, start.burst), (25_000, rate.burst) if rate else 0
-    yield "expires", start.within_ms, _ms(options.get("expires", 0))
-    yield "debounce", (start.debounce, start.debounce_max_ms), ("debounce" in options, _ms(at_most))
-    yield "delay", spec.delay_ms, _ms(options.get("delay", wait))
+    yield "expires", start.within_ms, ms_of(options.get("expires", 0))
+    yield "debounce", (start.debounce, start.debounce_max_ms), ("debounce" in options, ms_of(at_most))
+    yield "delay", spec.delay_ms, ms_of(options.get("delay", wait))
     yield "unique", bool(spec.unique_key), "unique" in options
     if call.limit and not ordered:
         yield "concurrency", start.limit, call.limit[1]
     if "timeout" in options:
-        yield "timeout", spec.timeout_ms, _ms(options["timeout"])
+        yield "timeout", spec.timeout_ms, ms_of(options["timeout"])
     if "at" in options:
-        yield "at", spec.at_wt, _ms(options["at"].timestamp())
+        yield "at", spec.at_wt, ms_of(options["at"].timestamp())
     if "debounce" not in options:
         until_start = UNTIL_START if options.get("unique_while") == "queued" else 0
-        yield "unique_for", spec.unique_ms, _ms(options.get("unique_for", 0)) or until_start
+        yield "unique_for", spec.unique_ms, ms_of(options.get("unique_for", 0)) or until_start
+        yield from _further_pairs(call, spec)
 
 
 def difference(call: TaskCall, spec: NewJob) -> str:

@@ -25,7 +25,7 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.records.jobs import Job, number_of
-from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED, WAITING
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import level_in
 from quorker_core.raft.messages import Entry
@@ -34,7 +34,9 @@ from quorker_sim.real.application import audit, histories
 from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.real.application.bodies import APPROVAL
 from quorker_sim.real.application.connections import broadcast, misconnect
+from quorker_sim.real.application.filling import IDLE
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES, Facts, Ledger, position_of
+from quorker_sim.real.application.locks import LOCKS
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.tasks import FOLDER, open_program, working
@@ -85,11 +87,12 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
     """Yield the workload of a run, and remove its large values afterwards."""
     files, root = import_module("fsspec").url_to_fs(FOLDER)
     with ExitStack() as undo:
-        for target, replacement in replacements().items():
-            undo.enter_context(patch(target, replacement))
-        undo.enter_context(patch("quorker.worker.backlog.STREAK_MIN", STREAK_MIN))
-        undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
         workload = AppWorkload(deployment, operator)
+        patches = replacements() | {"quorker.worker.backlog.STREAK_MIN": STREAK_MIN}
+        for target, replacement in patches.items():
+            if not (workload.has_default_sizes and isinstance(replacement, int)):
+                undo.enter_context(patch(target, replacement))
+        undo.callback(lambda: files.exists(root) and files.rm(root, recursive=True))
         undo.enter_context(patch.object(Jobs, "remove", workload.noting_removals(Jobs.remove)))
         yield workload
 
@@ -133,6 +136,7 @@ class AppWorkload(RealWorkload):
         self._deployment, self._operator, self._site = deployment, operator, deployment.site
         self._ledger = Ledger(self._site)
         self._ledger.may_have_gaps |= _harms_disks(self._site.case)
+        self.has_default_sizes = self._ledger.has_default_sizes
         self._clients: dict[int, _Served] = {}
         # This maps each backup to the number of earlier restores, and to the ledger's facts and the
         # store as they were at the backup's log index.
@@ -341,6 +345,8 @@ class AppWorkload(RealWorkload):
             return f"the jobs {[f'{job.id} {job.state} {job.current and job.current.data}' for job in unfinished[:3]]} do not end"
         if chores:
             return f"{chores[0]} has no effect"
+        if held := [name for name in LOCKS if name in store.locks]:
+            return f"the locks {held} are not released"
         if any(client.program.running for client in self._clients.values()):
             return "a task is not stopped"
         return self._missing_copies()
@@ -380,6 +386,8 @@ class AppWorkload(RealWorkload):
             yield partial(run, program.connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
         if store.history.max_bytes < UNLIMITED_BYTES:
             yield partial(run, program.connection, history.set_limits(ACTOR, max_bytes=UNLIMITED_BYTES))
+        if any(job.spec.queue == IDLE and job.state in WAITING for job in store.jobs.values()):
+            yield partial(app.queues.apurge, IDLE, state=WAITING)  # type: ignore[arg-type]
         for row in _rows(store, "held_keys"):
             if row["state"] == FAILED:
                 yield partial(self._delete, program, row["job_id"])

@@ -1,0 +1,180 @@
+"""Calls operations of the public API with drawn arguments, and judges their outcomes.
+
+Other processes change the store during a read. So the expected answer is computed again after each
+log entry, and a read is judged only if that answer has stayed the same. A wait is also judged if
+its job or batch has finished meanwhile.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
+from functools import partial
+from typing import Any, Final
+
+import trio
+
+from quorker import InvalidInput, QuorkerError, Rejected
+from quorker.errors import OperationError
+from quorker.records import Page
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.application.answers import ANSWERS, UNSURE, disagreement, expected_answer, is_error
+from quorker_sim.real.application.arguments import Arguments
+from quorker_sim.real.application.calls import TaskCall, ms_of
+from quorker_sim.real.application.effects import CHECKS
+from quorker_sim.real.application.program import Program
+from quorker_sim.real.application.public_api import OPERATIONS
+from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, require
+from quorker_sim.real.application.uses import Use, this_use
+from quorker_sim.real.threads import run_in_thread
+from quorker_sim.world.randomness import Stream
+from quorker_transport.clock import wall_ms
+
+LEVEL_MIN: Final = 6  # Below this format level, the App falls back to other commands.
+LATE_SECONDS: Final = 0.25  # Without faults, a wait ends within this time after its reason.
+PAGES_MAX: Final = 12  # Further pages are large, to save time.
+UNDONE_BY: Final[Mapping[str, str]] = {
+    "Queues.pause": "Queues.resume",
+    "Workers.pause": "Workers.resume",
+    "Tenants.set": "Tenants.reset",
+    "Limits.set": "Limits.reset",
+}
+"""Maps each operation that holds jobs back to the one that lets them run again."""
+INTENTS: Final[Mapping[str, str]] = {
+    "JobHandle.cancel": "cancelled",
+    "JobHandle.delete": "deleted",
+    "JobHandle.requeue": "moved",
+    "JobHandle.reschedule": "moved",
+    "BatchHandle.cancel": "deleted",
+}
+"""Maps an operation to the set of `Intents` that gets the id of its target."""
+
+
+class ApiUser:
+    """Makes drawn calls for one action, one after the other."""
+
+    def __init__(self, program: Program, draw: Stream, new_call: Callable[..., TaskCall]) -> None:
+        self._program, self._ledger, self._draw, self._new_call = program, program.ledger, draw, new_call
+
+    async def use_some(self, count: int, *prefixes: str, target: object = None) -> None:
+        """Call `count` of the operations whose names begin with one of the prefixes. Then end the
+        pauses and remove the rules that they have made."""
+        names = [name for name in OPERATIONS if name.startswith(prefixes)]
+        uses = [await self.use(self._draw.choice(names), target) for _ in range(count)]
+        for use in (each for each in uses if each and each.operation.name in UNDONE_BY):
+            await trio.sleep(self._draw.log_uniform(20, 600) / 1000)
+            await self.use(UNDONE_BY[use.operation.name], name=use["name"])
+
+    async def use(self, operation: str, target: object = None, /, **given: object) -> Use | None:
+        """Call an operation, and judge it. A timeout or another failure of the cluster is no error
+        here, and neither is a refusal, because the oracles of the log judge those."""
+        if self._ledger.level < LEVEL_MIN:
+            return None
+        use = Use(self._program, OPERATIONS[operation], target, given)
+        Arguments(use, self._draw, self._new_call).fill()
+        if operation in INTENTS:
+            getattr(self._ledger.intents, INTENTS[operation]).add(use.target.id)
+        connection = self._program.connection
+        before = self._ledger.era, connection.session_id
+        use.before = dict(self._program.timeline.jobs)
+        with self._expected_answers(use) as answers:
+            await connection.query("clock", {}, consistency="linearizable")  # The member catches up.
+            began = trio.current_time()
+            await self._perform(use)
+        if before == (self._ledger.era, connection.session_id) and not _has_failed(use):
+            with self._program.process.judging():
+                self._judge(use, answers, began)
+        return use
+
+    @contextmanager
+    def _expected_answers(self, use: Use) -> Generator[Sequence[tuple[float, object]]]:
+        """Collect each expected answer of a read during the block, with the time since which it
+        holds."""
+        answers: list[tuple[float, object]] = []
+
+        def look() -> None:
+            if use.operation.name in ANSWERS and len(answers) <= 2:
+                answer = expected_answer(use)
+                if not answers or answer != answers[-1][1]:
+                    answers.append((trio.current_time(), answer))
+
+        with self._ledger.watching(self._program.process, look):
+            yield answers
+
+    async def _perform(self, use: Use) -> None:
+        is_sync = bool(self._draw.below(2))
+        self._program.tell(f"calls {use}")
+        use.began_wt, token = wall_ms(), this_use.set(use)
+        try:
+            use.outcome = await self._all_pages(use, partial(self._call, use, is_sync=is_sync))
+        except QuorkerError as error:
+            use.outcome = error
+        finally:
+            this_use.reset(token)
+        self._program.tell(f"is told {use.outcome!r:.200}")
+
+    async def _call(self, use: Use, *, is_sync: bool, **more: object) -> Any:
+        method, args, kwargs = use.operation.method, list[object](), use.given | more
+        if use.operation.owner == "Task":
+            name, key, parcel = use.calls[0].arguments
+            args, kwargs = self._draw.choice(
+                (([name, key, parcel], {}), ([name], {"parcel": parcel, "key": key}))
+            )
+        call = partial(getattr(use.target, method if is_sync else f"a{method}"), *args, **kwargs)
+        send: Callable[[], Awaitable[Any]] = partial(run_in_thread, call) if is_sync else call
+        if not use.calls or use.operation.owner == "Schedules":
+            return await send()
+        if method == "enqueue_many":
+            return await self._program.enqueue(use.calls, send)
+
+        async def send_one() -> list[Any]:
+            return [await send()]
+
+        return (await self._program.enqueue(use.calls, send_one))[0]
+
+    async def _all_pages(self, use: Use, call: Callable[..., Awaitable[Any]]) -> object:
+        """Return the result of a call. If it is a page, return the items of all pages."""
+        page = await call()
+        if type(page) is not Page:
+            return page
+        items, limit = list[object](), use["limit"]
+        for number in range(1, 10 * PAGES_MAX):
+            require(len(page) <= limit, RIGHT, f"{use} returns a page of {len(page)}")
+            items += page
+            if not page.after:
+                return items
+            limit = limit if number < PAGES_MAX else 700
+            page = await call(after=page.after, limit=limit)
+        raise Violation(RIGHT, f"the pages of {use} do not end")
+
+    def _judge(self, use: Use, answers: Sequence[tuple[float, object]], began: float) -> None:
+        require(not isinstance(use.outcome, InvalidInput), AS_ASKED, f"{use} raises {use.outcome!r}")
+        if not answers:
+            CHECKS[use.operation.name](use)
+            return
+        expected = [answer for _, answer in answers]
+        has_finished = len(expected) == 2 and is_error(expected[0], TimeoutError)
+        if any(each is UNSURE for each in expected) or (expected[1:] and not has_finished):
+            return
+        self._ledger.site.note("answer of the API judged")
+        problems = [disagreement(use.outcome, each) for each in expected]
+        require(not all(problems), RIGHT, f"{use} returns {problems[-1]}")
+        if "timeout" in use.given:
+            self._check_wait(use, began, answers[-1][0] if has_finished and not problems[-1] else None)
+
+    def _check_wait(self, use: Use, began: float, finished: float | None) -> None:
+        """Check that a wait ends neither before its timeout nor long after its reason."""
+        intents, now, due = self._ledger.intents, trio.current_time(), began + ms_of(use["timeout"]) / 1000
+        if not intents.is_quiet or not intents.is_fast or self._ledger.site.slow_readers:
+            return
+        is_early = isinstance(use.outcome, TimeoutError) and now < due - 0.01
+        # A wait for several jobs may wait for the last one after the first one has failed.
+        reason = due if finished is None or use.operation.method == "results" else min(due, finished)
+        require(not is_early and now <= reason + LATE_SECONDS, RIGHT, f"{use} ends after {now - began:.3f} s")
+
+
+def _has_failed(use: Use) -> bool:
+    """Return whether the cluster has failed to answer, or has refused for a reason that the App
+    passes on as it is."""
+    is_translated = isinstance(use.outcome, Rejected) and use.outcome.reason in ("not_found", "wrong_state")
+    return isinstance(use.outcome, OperationError) and not is_translated

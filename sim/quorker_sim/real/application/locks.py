@@ -1,0 +1,95 @@
+"""Holds locks of the App, and compares what their holders believe with the committed log."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+import trio
+
+from quorker.errors import LockLost, LockTimeout
+from quorker.locks import HeldLock
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.real.application.calls import written
+from quorker_sim.real.application.program import Program
+from quorker_sim.real.application.timeline import AS_ASKED, require
+from quorker_sim.world.randomness import Stream
+
+LOCKS: Final = ("door", "gate")
+EXCLUSIVE: Final = "no overlap [T3]"
+NOTICE_SECONDS: Final = 0.3  # Without faults, `on_lost` is called within this time.
+
+
+class LockUser:
+    """Takes one lock with drawn options, and holds it for a while."""
+
+    def __init__(self, program: Program, draw: Stream) -> None:
+        self._program, self._ledger, self._draw = program, program.ledger, draw
+        self._name = draw.choice((*LOCKS, LOCKS[0]))
+        self._ttl_ms, self._timeout_ms = draw.choice((0, 0, 200, 900)), draw.choice((None, 0, 300, 1_200))
+        self._era, self._began = self._ledger.era, trio.current_time()
+        self._losses: list[str] = []
+        self._was_taken = False
+
+    async def hold(self) -> None:
+        draw, timeout_ms = self._draw, self._timeout_ms
+        ttl: Any = written(self._ttl_ms, draw.below(4)) if self._ttl_ms else None
+        timeout: Any = None if timeout_ms is None else written(timeout_ms, draw.below(4))
+        self._program.tell(f"asks for the lock {self._name} with ttl={ttl} and timeout={timeout}")
+        lock = self._program.app.lock(self._name, ttl, timeout=timeout, on_lost=self._losses.append)
+        try:
+            with self._ledger.watching(self._program.process, self._look):
+                async with lock as held:
+                    is_lost = await self._work(held)
+        except LockTimeout:
+            is_due = timeout_ms is not None and self._elapsed_ms() >= timeout_ms - 10
+            self._require_without_faults(
+                is_due and self._was_taken, f"times out after {self._elapsed_ms()} ms"
+            )
+        except LockLost:
+            self._check_loss()
+        else:
+            require(not is_lost, AS_ASKED, f"the block of the lost lock {self._name} ends without an error")
+            row = self._row()
+            self._require_without_faults(not row or row["token"] != held.fence, "is held after its block")
+
+    async def _work(self, held: HeldLock) -> bool:
+        """Check the lock from time to time, and return whether it is lost."""
+        for _ in range(self._draw.between(1, 4)):
+            if not held.is_lost:
+                held.check()
+                self._check_held(held)
+            await trio.sleep(self._draw.choice((0, 0.02, 0.15)))
+        if held.is_lost:
+            await trio.sleep(NOTICE_SECONDS)
+            self._require_without_faults(len(self._losses) == 1, f"is lost, and on_lost got {self._losses}")
+        return held.is_lost
+
+    def _check_held(self, held: HeldLock) -> None:
+        kinds = {fault.kind for fault in self._ledger.site.case.plan}
+        if self._era != self._ledger.era or kinds & {FaultKind.CLOCK_RATE, FaultKind.CLIENT_CLOCK_RATE}:
+            return
+        row = self._row()
+        require(row and row["token"] == held.fence, EXCLUSIVE, f"{held} is not lost, but the log has {row}")
+        left_ms, ttl_ms = row["expires_in_ms"], self._ttl_ms
+        require(bool(ttl_ms) != (left_ms is None) and (left_ms or 0) <= ttl_ms, AS_ASKED, f"{held} is {row}")
+
+    def _check_loss(self) -> None:
+        has_expired = self._ttl_ms and self._elapsed_ms() >= self._ttl_ms / 2
+        self._require_without_faults(has_expired, f"is lost after {self._elapsed_ms()} ms")
+
+    def _look(self) -> None:
+        self._was_taken |= self._name in self._ledger.store.locks
+
+    def _row(self) -> Any:
+        if not self._program.process.is_dead:
+            self._program.process.on_io()
+        return self._ledger.store.query("lock", {"resource": self._name})
+
+    def _elapsed_ms(self) -> int:
+        return round(1000 * (trio.current_time() - self._began))
+
+    def _require_without_faults(self, holds: object, problem: str) -> None:
+        intents = self._ledger.intents
+        require(
+            holds or not (intents.is_quiet and intents.is_fast), AS_ASKED, f"the lock {self._name} {problem}"
+        )

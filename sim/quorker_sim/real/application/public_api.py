@@ -1,0 +1,82 @@
+"""Finds the public operations of an App and of the objects that it hands out, by introspection."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Mapping
+from typing import Any, Final, NamedTuple
+
+from quorker import App, Call
+from quorker.batches import Batch, BatchHandle
+from quorker.jobs import JobHandle
+from quorker.locks import HeldLock, Lock
+from quorker.monitoring import Monitoring
+from quorker.queues import Queues, Workers
+from quorker.rules import Limits, Tenants
+from quorker.schedules import Schedules
+from quorker.tasks import Task
+
+OWNERS: Final[tuple[type, ...]] = (
+    App, Task, Call, JobHandle, BatchHandle, Batch, Lock, HeldLock, Schedules, Queues, Workers, Tenants, Limits,
+    Monitoring,
+)  # fmt: skip
+ENTERING: Final = ("__enter__", "__aenter__")
+NOT_SIMULATED: Final[Mapping[str, str]] = {
+    **dict.fromkeys(
+        ("App.node", "App.connect", "App.lifespan", "App.remove_gateway", "App.leave_gateways"),
+        "it opens or closes a connection with real threads and sockets; a run makes its connections itself",
+    ),
+    **dict.fromkeys(
+        ("App.on_process_start", "App.on_process_stop", "App.load_imports"), "a run has no worker processes"
+    ),
+    "App.testing": "it replaces the cluster with a store in memory",
+    "App.loop_of": "it chooses between asyncio and trio, and all tasks of a run name trio",
+    "Lock.__enter__": "its thread would wait for the event loop, which stands still while a thread runs",
+}
+"""Maps each public method that no run calls to the reason."""
+
+
+def public_methods() -> dict[str, Callable[..., Any]]:
+    """Return the methods that some run must call, by names such as "JobHandle.cancel"."""
+    return {
+        f"{owner.__name__}.{name}": method
+        for owner in OWNERS
+        for base in reversed(owner.__mro__[:-1])
+        if base is owner or base not in OWNERS
+        for name, method in vars(base).items()
+        if inspect.isfunction(method) and (name in ENTERING or not name.startswith("_"))
+    }
+
+
+class Operation(NamedTuple):
+    """Describes a method that asks the cluster, and so has a second form for async code."""
+
+    owner: str
+    method: str
+    signature: inspect.Signature
+    options: tuple[str, ...]  # the names that its `**options` accept
+
+    @property
+    def name(self) -> str:
+        return f"{self.owner}.{self.method}"
+
+
+def _options_of(method: Callable[..., Any]) -> tuple[str, ...]:
+    for annotation in inspect.get_annotations(method).values():
+        if annotation.startswith("Unpack["):
+            return tuple(sorted(method.__globals__[annotation[len("Unpack[") : -1]].__optional_keys__))
+    return ()
+
+
+def _operations() -> dict[str, Operation]:
+    methods = public_methods()
+    return {
+        name: Operation(owner, method, inspect.signature(function), _options_of(function))
+        for name, function in methods.items()
+        for owner, method in [name.split(".")]
+        if f"{owner}.a{method}" in methods
+    }
+
+
+OPERATIONS: Final = _operations()
+"""Holds the operations that runs draw, by the names of their sync forms."""

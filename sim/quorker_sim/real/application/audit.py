@@ -133,7 +133,7 @@ async def check_searches(program: Program, draw: Stream, lt: int) -> None:
     gone = {job_id for job_id, record in timeline.on_disk.items() if record.expires_lt + TRIM_MS < lt}
     gone |= {job_id for job_id, record in timeline.on_disk.items() if record.number in timeline.purged}
     for search in (SEARCHES[0], *draw.sample(SEARCHES[1:], 2)):
-        found = await _search(program, search, draw.choice((7, 100)))
+        found = await _search(program, search, draw.choice((7, 100)) + len(timeline.jobs) // 500 * 200)
         _check_found(program, search, found, timeline.jobs.values())
         ghosts = [job_id for job_id in found if job_id in gone or job_id not in timeline.jobs]
         require(not ghosts, KEPT, f"the search {search} finds {ghosts}, which should be gone")

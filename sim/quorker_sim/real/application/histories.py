@@ -124,9 +124,17 @@ def _queries(
     if all(job.current and job.created_wt <= job.current.at_wt for job in whole.jobs.values()):
         # A search of the history on disk assumes that no clock went back.
         criteria["changed_until"] = some[1].created_wt + 100
+    scale = 1 + len(records) // 200 * 4  # A full history would need too many small pages.
     for _ in range(6):
         args = {name: criteria[name] for name in draw.sample([*criteria], draw.below(3))}
-        yield "search_jobs", {**args, "count": draw.between(4, 20), "examine": draw.choice((15, 1000))}
+        yield (
+            "search_jobs",
+            {
+                **args,
+                "count": min(500, scale * draw.between(4, 20)),
+                "examine": draw.choice((min(1000, 15 * scale), 1000)),
+            },
+        )
 
 
 async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream) -> None:
@@ -155,9 +163,12 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
     await trio.sleep(TRIM_SECONDS)
     for node, records in before.items() if last == program.timeline.last_record else ():
         limited = sorted(filter(is_limited, records), key=lambda each: each.changed if scope else each.number)
-        while sum(map(size_of, limited)) > most:
-            records.remove(limited.pop(0))
-        left, expected = ([each.number for each in part] for part in (_records(node), records))
+        excess, removed = sum(map(size_of, limited)) - most, set[int]()
+        while excess > 0:
+            removed.add((oldest := limited.pop(0)).number)
+            excess -= size_of(oldest)
+        left = [each.number for each in _records(node)]
+        expected = [each.number for each in records if each.number not in removed]
         require(
             left == expected,
             KEPT,

@@ -140,6 +140,7 @@ nav:
       - Tutorial: simulation-tutorial.md
       - state-machines.md
       - your-own-simulation.md
+      - pictures.md
       - playground.md
       - simulated-run.md
       - scenarios.md
@@ -154,3 +155,4 @@ nav:
           - project/notebooks/5_searching_for_bugs.ipynb.md
           - project/notebooks/6_another_protocol.ipynb.md
           - project/notebooks/7_break_your_own_job.ipynb.md
+          - project/notebooks/8_your_own_state_machine.ipynb.md

@@ -17,6 +17,7 @@ PAGES = {
     *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {
+    "pictures.md",
     "simulation-tutorial.md",
     "state-machines.md",
     "your-own-simulation.md",

@@ -12,26 +12,28 @@ from quorker_sim.pictures import canvas as c
 from quorker_sim.stories.diagram import lanes_of
 from quorker_sim.stories.explain import chosen
 from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
+from quorker_sim.stories.subjects import events_about
 
 LIMIT_MAX: Final = 200
 COLUMN_INCHES: Final = 0.62
 K = EventKind
-MARKS: Final = {
-    K.VIOLATION: ("*", c.RED, 14),
-    K.CRASH: ("X", c.RED, 9),
-    K.DISK_FAILED: ("X", c.RED, 9),
-    K.FAULT: ("v", c.RED, 7),
-    K.PAUSE: ("v", c.RED, 7),
-    K.START: ("o", c.GREEN, 7),
-    K.PERSIST: ("s", c.AMBER, 6),
-    K.DURABLE: ("s", c.GREEN, 6),
-    K.SEND: ("o", c.BLUE, 4),
+MARKS: Final = {  # the marker, its color and size, and its name in the legend
+    K.VIOLATION: ("*", c.RED, 14, ""),
+    K.CRASH: ("X", c.RED, 9, "crash"),
+    K.DISK_FAILED: ("D", c.RED, 7, "disk error"),
+    K.FAULT: ("v", c.RED, 7, ""),
+    K.PAUSE: ("v", c.RED, 7, "freeze"),
+    K.START: ("o", c.GREEN, 7, "start"),
+    K.PERSIST: ("s", c.AMBER, 6, "disk write"),
+    K.DURABLE: ("s", c.GREEN, 6, "synced"),
+    K.SEND: ("o", c.BLUE, 4, ""),
 }
-USUAL_MARK: Final = ("o", c.INK, 5)
+USUAL_MARK: Final = ("o", c.INK, 5, "")
 
 
 def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) -> None:
-    """Draw at most `limit` of the events that `explain` lists. A message is one row."""
+    """Draw at most `limit` of the events that `explain` lists. A message is one row, and key
+    events are bold."""
     violation = c.violation_in(story)
     if violation is None:
         raise InvalidInput("this run has nothing to explain, because it kept every guarantee")
@@ -43,6 +45,7 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     used = {_process(lane) for event in events for lane in (event.lane, str(event.details.get("to", RUN)))}
     lanes = [lane for lane in lanes_of(story) if lane in used - {NEMESIS, RUN}]
     columns = {lane: (position + 0.4) * COLUMN_INCHES for position, lane in enumerate(lanes)}
+    keys = {violation.number, *events_about(story, violation.number)}
     axes = c.axes_of(figure, title, len(events) + 1.2, 0.215)
     axes.set_xlim(0, c.WIDTH)
     for lane, x in columns.items():
@@ -51,9 +54,10 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     for row, event in enumerate(events):
         if not row or c.ms_text(event.at_ns) != c.ms_text(events[row - 1].at_ns):
             c.write_left(axes, row + 1.5, c.ms_text(event.at_ns), color=c.GREY, size=8)
-        _draw_event(axes, event, row + 1.5, columns)
+        _draw_event(axes, event, row + 1.5, columns, is_key=event.number in keys)
         if event.kind is K.SEND:
             _draw_message(axes, events, row, arrivals.get(event.number), columns)
+    c.legend(axes, below_points=8)
 
 
 def _sent(event: StoryEvent) -> int:
@@ -66,16 +70,18 @@ def _process(lane: str) -> str:
     return f"n{lane[1:]}" if lane[0] == "d" and lane[1:].isdigit() else lane
 
 
-def _draw_event(axes: c.Drawing, event: StoryEvent, y: float, columns: Mapping[str, float]) -> None:
-    marker, color, size = MARKS.get(event.kind, USUAL_MARK)
+def _draw_event(
+    axes: c.Drawing, event: StoryEvent, y: float, columns: Mapping[str, float], *, is_key: bool
+) -> None:
+    marker, color, size, label = MARKS.get(event.kind, USUAL_MARK)
     lane, text_x = _process(event.lane), (len(columns) + 0.1) * COLUMN_INCHES
     if lane in columns:
-        axes.plot([columns[lane]], [y], marker, color=color, markersize=size, zorder=6)
+        axes.plot([columns[lane]], [y], marker, color=color, markersize=size, zorder=6, label=label)
     if color == c.RED:
         axes.axhspan(y - 0.5, y + 0.5, color=c.tint(c.RED, 0.08), linewidth=0, zorder=0)
     text = f"{lane} {event.text}" if lane in columns else event.text
     ink = color if color in (c.RED, c.BLUE) else c.INK
-    weight = "bold" if event.kind is K.VIOLATION else "normal"
+    weight = "bold" if is_key else "normal"
     c.write(axes, text_x, y, text.replace("->", "→", event.kind is K.SEND), color=ink, weight=weight)
 
 
@@ -93,7 +99,9 @@ def _draw_message(
         return
     if arrival is None:
         middle = start + (end - start) * 0.4
-        axes.plot([start, middle], [row + 1.5, row + 1.8], ":", color=c.BLUE)
+        axes.plot(
+            [start, middle], [row + 1.5, row + 1.8], ":", color=c.BLUE, label="message that has not arrived"
+        )
         return
     after = bisect_left(events, arrival.number, key=lambda event: event.number)
     c.arrow(axes, (start, row + 1.5), (end, after + 1.1), c.BLUE)

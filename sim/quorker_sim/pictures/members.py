@@ -89,7 +89,7 @@ def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> No
     left, right = span.from_ns / MS, span.to_ns / MS
     middle, chars = (left + right) / 2, (right - left) / char_ms
     if span.kind == "life" and span.term:
-        color = c.tint(c.term_color(span.term), STRENGTHS.get(span.text, 0.18))
+        color = c.tint(c.term_color(span.term), STRENGTHS.get(span.text, 0.22))
         c.box(axes, left, right, y, BAR, color=color)
         texts = (f"{span.text}, term {span.term}", span.text, f"term {span.term}")
         ink = "white" if span.text == "leader" else c.INK

@@ -110,11 +110,14 @@ def _having(row: Mapping[str, Any], fields: str, **more: object) -> Having:
 
 
 def stored_job(use: Use, job_id: str) -> Job | None:
-    """Return a job that every reader must find, or None."""
+    """Return a job that every reader must find, or None. With faults, a member may lack records of
+    the history for a while."""
     ledger = use.program.ledger
     if not ledger.timeline.must_exist(job_id):
         return None
-    return ledger.store.jobs.get(job_id) or (None if ledger.may_have_gaps else ledger.timeline.jobs[job_id])
+    return ledger.store.jobs.get(job_id) or (
+        ledger.timeline.jobs[job_id] if ledger.is_history_whole else None
+    )
 
 
 def _job(use: Use, job_id: str = "") -> Job:

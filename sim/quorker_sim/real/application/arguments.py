@@ -253,7 +253,7 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
     "tag": _among(*TAGS),
     "error": _among("planned", "TIMEOUT", "call1"),
     "where": lambda a: {"key": a.draw.choice(KEYS)},
-    "search": _among("tenant:a", "-queue:other", "tag:red,blue", "-task:plain"),
+    "search": _among("tenant:a", "-queue:other", "task:plain,fancy", "-task:plain"),
     "created": Arguments.span,
     "changed": Arguments.span,
     "longer": lambda a: a.duration(100, 600),

@@ -183,20 +183,21 @@ async def _check_details(program: Program, job: Job) -> None:
         labels = details.summary.priority, [*details.summary.tags]
         asked = call.options.get("priority", 0), call.options.get("tags", [])
         require(labels == asked, RIGHT, f"{job.id} has {labels}, not {asked}")
-    if (
-        job.state == SUCCEEDED
-        and not call.is_durable
-        and call.work_ms > 2
-        and program.ledger.intents.is_quiet
-    ):
-        await _check_log(program.app.job(job.id), call, dict(job.states[-1].data)["token"])
+    if job.state == SUCCEEDED and not call.is_durable and call.work_ms > 2:
+        await _check_log(program, call, job)
     if job.state == SUCCEEDED and call.is_durable:
         steps = await program.app.job(job.id).asteps()
         require(steps or not timeline.workflows[job.id].has_records, RIGHT, f"{job.id} has no step records")
 
 
-async def _check_log(job: AnyHandle, call: TaskCall, token: object) -> None:
+async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     """Check that the lines and the progress of a job's last attempt have reached the store."""
+    if not program.ledger.intents.is_quiet or any(
+        op.action == "retain" for op in program.ledger.site.case.ops
+    ):
+        return  # A full store refuses them.
+    job = program.app.job(stored.id)
+    token = stored.current and dict(stored.current.data)["token"]
     lines, progress = [each.text for each in (await job.alog()).lines], await job.aprogress()
     got = lines[-3:], progress and (progress.done, progress.total, progress.message)
     wrote = [f"works for {call.name}", f"ends {call.name}", f"as {token}"], (2, 2, call.name)

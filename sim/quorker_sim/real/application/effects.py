@@ -145,7 +145,7 @@ def _check_enqueue(use: Use) -> None:
     """Check `existed`. The timeline checks the jobs themselves and their ids."""
     if isinstance(use.outcome, Exception):
         parent_id = use.calls[0].options.get("after")
-        may_be_gone = parent_id and not stored_job(use, parent_id)
+        may_be_gone = parent_id and not (use.program.ledger.is_history_whole and stored_job(use, parent_id))
         require(
             may_be_gone and isinstance(use.outcome, JobNotFound), AS_ASKED, f"{use} raises {use.outcome!r}"
         )
@@ -209,6 +209,10 @@ def _may_be_in_queue(use: Use, job_id: str) -> bool:
 
 def _check_purge(use: Use) -> None:
     states, sent = states_of(use["state"]), _changes(use)
+    if not all(isinstance(each.command, c.DeleteJobs) for each in sent):
+        refusals = [each for each in sent if isinstance(each.reply, Rejected)]
+        require(refusals, AS_ASKED, f"{use} sends {sent[:4]}")  # Only then does it delete one by one.
+        return
     for command, _ in sent:
         wrong = [job_id for job_id in command.job_ids if not _may_be_in_queue(use, job_id)]
         is_right = not wrong and command.expected_states and {*command.expected_states} <= {*states}
@@ -232,18 +236,12 @@ def _check_restore_of_queue(use: Use) -> None:
     _require_continuations(use)
     restored = sum(_is_accepted(reply) for _, reply in sent)
     _require_outcome(use, restored, is_audited=restored)
-    for job in _unchanged(use) if _finds_everything(use) else ():
+    for job in _unchanged(use) if use.program.ledger.is_history_whole else ():
         matches = job.state == DELETED and _is_in_queue(use, job) and was_deleted(job)
         require(job.id in tried or not matches, AS_ASKED, f"{use} leaves {job.id}")
 
 
 # ---------------------------------------------------------------------- searches
-
-
-def _finds_everything(use: Use) -> bool:
-    """Return whether a search must be complete. It assumes that no clock went back."""
-    ledger = use.program.ledger
-    return ledger.intents.is_quiet and not ledger.may_have_gaps
 
 
 def _is_within(span: Any, wt: int) -> bool:
@@ -258,7 +256,7 @@ def _changed_wt(job: Job) -> int:
 TERMS: Final[Mapping[str, Callable[[Job], object]]] = {
     "tenant:a": lambda job: job.spec.start and job.spec.start.tenant == "a",
     "-queue:other": lambda job: job.spec.queue != "other",
-    "tag:red,blue": lambda job: job.spec.tags,
+    "task:plain,fancy": lambda job: job.spec.task in ("plain", "fancy"),
     "-task:plain": lambda job: job.spec.task != "plain",
 }
 CRITERIA: Final[Mapping[str, Callable[[Use, Job, Any], object]]] = {
@@ -279,7 +277,7 @@ def _check_search(use: Use) -> None:
     require(not isinstance(use.outcome, Exception), RIGHT, f"{use} raises {use.outcome!r}")
     found, counts = {each.id: each for each in use.outcome}, Counter(each.id for each in use.outcome)
     criteria = [(CRITERIA[name], use[name]) for name in use.operation.options if name in use.given]
-    for job in _unchanged(use) if _finds_everything(use) else ():
+    for job in _unchanged(use) if use.program.ledger.is_history_whole else ():
         matches = all(holds(use, job, value) for holds, value in criteria)
         if job.id in found:
             why = disagreement(found[job.id], summary_of(summary(job)))

@@ -90,6 +90,11 @@ class Ledger:
         self._watchers: list[Callable[[], None]] = []
         self._order = self._lt = self._wt = 0
 
+    @property
+    def is_history_whole(self) -> bool:
+        """Return whether each member has all records of the history, and no clock went back."""
+        return self.intents.is_quiet and not self.may_have_gaps
+
     def record(self, fact: Fact) -> None:
         """Apply a fact to the timeline, which checks it, and keep the fact. A violation ends the
         run, without passing through the code under test."""

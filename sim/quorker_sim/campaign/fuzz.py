@@ -26,11 +26,13 @@ from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.course import found_in
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import code_hash, replay_line, seed_line
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.score.functions import function_probe
+from quorker_sim.world.violation import plain_name
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -384,10 +386,11 @@ def write_failure(folder: Path, failure: FailedSeed) -> Path:
     case = expand(failure.seed, PROFILES[failure.profile])
     name = blake2b(replay_line(case).encode(), digest_size=6).hexdigest()
     description = (
-        f"Seed {failure.seed} of profile {failure.profile} breaks {failure.oracle}: {failure.detail}\n"
+        f"Seed {failure.seed} of profile {failure.profile} breaks {plain_name(failure.oracle)}: {failure.detail}\n"
         f"{seed_line(failure.seed, failure.profile)}\n"
     )
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{name}.toml"
-    path.write_text(dump(Scenario(name, case, description)), encoding="utf-8")
+    found = found_in(run_case(case), failure.profile)
+    path.write_text(dump(Scenario(name, case, description, found=found)), encoding="utf-8")
     return path

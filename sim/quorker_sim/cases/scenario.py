@@ -26,10 +26,11 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.simulation_files import moved
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
+from quorker_sim.world.violation import plain_name
 
 SUFFIX: Final = ".toml"
 REPEATED: Final = ("plan", "ops", "custom")
-SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds"})
+SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds", "guarantees", "found"})
 """These keys describe no fault, operation or setting, so a file with only these keys is refused."""
 REPEATS_MAX: Final = 10_000
 COPIES_MAX: Final = 100_000  # the most items that `times` may add to one list
@@ -50,6 +51,22 @@ class Expect:
     oracle: str = ""  # the oracle of the violation; `quorker sim ls` lists them
     mutant: str = ""  # a planted bug that this scenario must find
 
+    def names(self, oracle: str) -> bool:
+        """Return whether this is the expected oracle, named with or without its code."""
+        return self.oracle in (oracle, plain_name(oracle))
+
+
+@dataclass(frozen=True, slots=True)
+class Found:
+    """Says how a saved failure went when it was found. A replay warns if another version takes
+    another course."""
+
+    version: str = ""  # of quorker
+    sources: str = ""  # a hash of the simulator and the core
+    digest: str = ""  # of all events of the run
+    oracle: str = ""  # the oracle that reported the failure
+    profile: str = ""  # the profile of the campaign that found it
+
 
 @dataclass(frozen=True, slots=True)
 class Seeds:
@@ -68,6 +85,8 @@ class Heading:
     sometimes: tuple[str, ...] = ()  # situations that at least one seed must reach
     seeds: Seeds = field(default_factory=Seeds)
     expect: Expect = field(default_factory=Expect)
+    guarantees: tuple[str, ...] = ()  # the oracles that the scenario is about; its story ends with them
+    found: Found = field(default_factory=Found)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,6 +100,8 @@ class Scenario:
     seeds: int = 1
     expect: Expect = field(default_factory=Expect)
     sometimes: tuple[str, ...] = ()
+    guarantees: tuple[str, ...] = ()
+    found: Found = field(default_factory=Found)
 
     def cases(self) -> list[Case]:
         """Return one case for each seed."""
@@ -160,13 +181,30 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
     if not {*table} - SAYS_NOTHING:
         raise InvalidInput(f"{where}: this scenario tests nothing: add `[[plan]]`, `[[ops]]` or other keys")
     count, expect = heading.seeds.count, heading.expect
-    return Scenario(heading.name, case, heading.description, count, expect, heading.sometimes)
+    return Scenario(
+        heading.name,
+        case,
+        heading.description,
+        count,
+        expect,
+        heading.sometimes,
+        heading.guarantees,
+        heading.found,
+    )
 
 
 def dump(scenario: Scenario) -> str:
     """Return the text of a file with this scenario."""
     seeds = Seeds(count=scenario.seeds)
-    heading = Heading(scenario.name, scenario.description, scenario.sometimes, seeds, scenario.expect)
+    heading = Heading(
+        scenario.name,
+        scenario.description,
+        scenario.sometimes,
+        seeds,
+        scenario.expect,
+        scenario.guarantees,
+        scenario.found,
+    )
     table = {**to_table(heading), **to_table(scenario.case)}
     return tomli_w.dumps(dict(sorted(table.items(), key=_shape)), multiline_strings=True)
 
@@ -175,7 +213,11 @@ def _shape(item: tuple[str, object]) -> int:
     """Return a sort key that puts simple values first, then tables, then lists of tables, as TOML
     requires."""
     key, value = item
-    return 1 if isinstance(value, dict) else 2 * (isinstance(value, list) and key != "sometimes")
+    return (
+        1
+        if isinstance(value, dict)
+        else 2 * (isinstance(value, list) and key not in ("sometimes", "guarantees"))
+    )
 
 
 def _problems(heading: Heading, *, has_own_oracles: bool) -> Iterator[str]:
@@ -187,8 +229,12 @@ def _problems(heading: Heading, *, has_own_oracles: bool) -> Iterator[str]:
         yield 'expect: an oracle goes with outcome = "violation" or a mutant, and a mutant with an oracle'
     if fails and expect.mutant:
         yield 'expect: a mutant goes with outcome = "pass", which is that of runs without it'
-    if expect.oracle and expect.oracle not in ORACLES and not has_own_oracles:
-        yield f"expect.oracle: {expect.oracle!r} is not allowed; one of: {', '.join(ORACLES)}"
+    names = dict.fromkeys(map(plain_name, ORACLES))
+    if expect.oracle and not any(map(expect.names, ORACLES)) and not has_own_oracles:
+        yield f"expect.oracle: {expect.oracle!r} is not allowed; one of: {', '.join(names)}"
+    for name in heading.guarantees:
+        if name not in names:
+            yield f"guarantees: {name!r} is not allowed; one of: {', '.join(names)}"
     for what in heading.sometimes:
         if what not in NOTED:
             near = ", ".join(sorted(get_close_matches(what, NOTED, n=3, cutoff=0.4))) or "nothing"
@@ -206,8 +252,12 @@ def judge(scenario: Scenario, report: RunReport) -> str:
     if expect.outcome is ExpectedOutcome.PASS:
         return "" if violation is None else f"breaks {violation}"
     if violation is None:
-        return f"breaks nothing, but was expected to break {expect.oracle}"
-    return "" if violation.oracle == expect.oracle else f"breaks {violation}; expected was {expect.oracle}"
+        return f"breaks nothing, but was expected to break {plain_name(expect.oracle)}"
+    return (
+        ""
+        if expect.names(violation.oracle)
+        else f"breaks {violation}; expected was {plain_name(expect.oracle)}"
+    )
 
 
 def unreached(scenario: Scenario, reports: list[RunReport]) -> list[str]:

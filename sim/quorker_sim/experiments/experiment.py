@@ -19,11 +19,13 @@ from typing import Final
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.effects import Role
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.course import warn_of_another_course
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.cases.scenario import Scenario, judge, load
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import duration_text, instant_ns
+from quorker_sim.experiments.narration.summary import summary
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.pictures.methods import Pictures
@@ -94,6 +96,7 @@ class Run(Pictures):
         """Return this run if it passed. Otherwise raise its error, with the command that repeats
         it."""
         wrong = judge(self.scenario, self.report)
+        warn_of_another_course(self.scenario, self.report)
         if not wrong:
             return self
         error = self.violation or AssertionError(f"{self.title}, {wrong}")
@@ -101,6 +104,10 @@ class Run(Pictures):
         if note not in getattr(error, "__notes__", []):
             error.add_note(note)
         raise error
+
+    def tell(self) -> str:
+        """Return the story of the run in plain sentences, as `quorker sim replay` prints it."""
+        return "\n".join(summary(self.scenario, self.case))
 
     @cached_property
     def story(self) -> Story:

@@ -130,7 +130,9 @@ class MemberHost(ABC):
     def start(self) -> None:
         """Starts a process from the disk, if it is readable."""
         now = self._kernel.now
-        if not self.disk.open():
+        is_open = self.disk.open()
+        self.observer.on_disk_used()
+        if not is_open:
             self._kernel.after(20 * MS, self._restart, self.incarnation)
             return
         self.now_ms = self.clock.monotonic_ms(now)

@@ -24,9 +24,14 @@ from quorker_sim.world.violation import Violation
 
 FLUSHED: Final = int(What.DURABLE)
 ROLE_CODES: Final = {role: code for code, role in enumerate(e.Role)}
-FORGOTTEN: Final = {
-    DataLoss.NOTHING: "has caught up, and votes again",
-    DataLoss.HARD_STATE: "may have forgotten its votes and entries, so it does not vote for now",
+REJOINS: Final = "may have forgotten something, so it does not vote until it has caught up"
+STORAGE_WORDS: Final = {
+    "recovery interrupted": "crashes again while it reads its files",
+    "recovery refused": "finds the damage, and refuses to start until an operator allows it to rejoin",
+    "began anew": "sets its damaged files aside, and begins with an empty log",
+    "older snapshot taken": "cannot read its newest snapshot, and uses the one before",
+    "torn tail cut": "finds a torn write at the end of its log, and cuts it off",
+    "found no room": "finds no space on its disk for a write",
 }
 AT_ONCE_NS: Final = 5 * MS  # No other member notices a restart that is this fast.
 
@@ -40,6 +45,7 @@ class Observer:
         self.has_story = world.trace.story is not None
         self._seen = world.oracles.seen[node_id]
         self._thorough = world.case.thorough
+        self._told = 0  # how many of the disk's rare situations the story has
         self._view: invariants.MemberView | None = None
         # This maps the context of each open read to the commit index at which the read began.
         self._read_floors: dict[int, int] = {}
@@ -54,6 +60,13 @@ class Observer:
 
     # ------------------------------------------------------------------ the process
 
+    def on_disk_used(self) -> None:
+        """Add to the story what the real storage has run into since the last call."""
+        if self._story is not None and isinstance(self._disk, FileDisk):
+            happened, self._told = self._disk.happened[self._told :], len(self._disk.happened)
+            for what in filter(STORAGE_WORDS.__contains__, dict.fromkeys(happened)):
+                self._story.add(self._lane, EventKind.NOTE, STORAGE_WORDS[what])
+
     def on_started(self, raft: Raft, applied_index: int) -> None:
         self._oracles.on_started(self._id, raft, applied_index)
         self._record(What.STARTED, raft.term, raft.last_index)
@@ -61,6 +74,8 @@ class Observer:
             text = f"starts in term {raft.term} with a log to {raft.last_index}"
             self._story.recovered(self._id, text, raft.term, raft.commit_index)
             self._story.facts.on_log(raft)
+            if raft.rejoining is not None:
+                self._story.add(self._lane, EventKind.NOTE, REJOINS)
 
     def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None) -> None:
         self._view = None
@@ -107,6 +122,7 @@ class Observer:
     def on_drained(self, raft: Raft) -> None:
         if self._story is not None:
             self._story.observe(self._id, raft.term, raft.commit_index)
+            self.on_disk_used()
 
     def _check_invariants(self, raft: Raft) -> None:
         now = invariants.view(raft)
@@ -152,7 +168,7 @@ class Observer:
         self._world.note("has its say again" if effect.forgotten is DataLoss.NOTHING else "rejoins")
         self.tell(
             EventKind.NOTE,
-            FORGOTTEN.get(effect.forgotten, "may have lost entries, so it does not vote for now"),
+            "has caught up, and votes again" if effect.forgotten is DataLoss.NOTHING else REJOINS,
         )
 
     def on_fatal(self, effect: e.Fatal) -> None:
@@ -219,6 +235,8 @@ class Observer:
 
     def on_disk_broke(self) -> None:
         self._world.note("disk broke")
+        self.on_disk_used()
+        self.tell(EventKind.NOTE, "dies in the middle of a write")
 
     def _record(self, what: What, first: int, second: int = 0) -> None:
         self._trace.record(self._world.kernel.now, what, self._id, first, second)

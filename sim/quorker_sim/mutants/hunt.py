@@ -14,11 +14,13 @@ from enum import StrEnum
 
 from quorker_sim.campaign.determinism import Interpreter, ask
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import Mutant, planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.world.violation import plain_name
 
 
 class HuntResult(StrEnum):
@@ -83,11 +85,14 @@ def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[RunReport])
     `expect.mutant` names the scenario's bug, `expect.oracle` the oracle that must report it.
     """
     expect = scenario.expect
-    wanted = (expect.oracle,) if expect.mutant == mutant.name else mutant.oracles
+    wanted = (
+        [expect.oracle, *filter(expect.names, ORACLES)] if expect.mutant == mutant.name else mutant.oracles
+    )
     seen = list(dict.fromkeys(report.violation.oracle for report in reports if report.violation is not None))
     if any(oracle in wanted for oracle in seen):
         return ""
-    return f"{mutant.name} must break {' or '.join(wanted)}; broken: {', '.join(seen) or 'nothing'}"
+    names, broken = (dict.fromkeys(map(plain_name, oracles)) for oracles in (wanted, seen))
+    return f"{mutant.name} must break {' or '.join(names)}; broken: {', '.join(broken) or 'nothing'}"
 
 
 # ---------------------------------------------------------------------- replaying

@@ -17,6 +17,7 @@ from quorker_sim.campaign.shrink import shrink
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, run_fingerprint
 from quorker_sim.mutants.mutant import Mutant, planted
+from quorker_sim.world.violation import plain_name
 
 SHRINK_RUNS: Final = 200
 QUIET_RUNS: Final = 60  # runs of a bug that changes no behavior, in which no oracle may report anything
@@ -109,7 +110,7 @@ HEADER: Final = f"{'planted bug':45} {'area':12} {'verdict':24} {'runs':>5} {'CP
 
 def line_of(row: Row) -> str:
     faults = "" if row.faults is None else str(row.faults)
-    where = f"{row.found_by} ({row.case}, {row.seed})" if row.found_by else ""
+    where = f"{plain_name(row.found_by)} ({row.case}, {row.seed})" if row.found_by else ""
     return f"{row.name:45} {row.area:12} {row.verdict:24} {row.runs:5} {row.cpu_s:6.1f} {faults:>6}  {where}"
 
 

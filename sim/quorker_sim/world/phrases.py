@@ -14,6 +14,11 @@ def listed(items: Sequence[object]) -> str:
     return f"{', '.join(others)} and {last}" if others else last
 
 
+def counted(count: int, one: str, many: str = "") -> str:
+    """Return "no jobs", "1 job" or "2 jobs"."""
+    return f"{count or 'no'} {one if count == 1 else many or f'{one}s'}"
+
+
 def members_words(nodes: Sequence[int]) -> str:
     return listed([f"n{node}" for node in nodes])
 

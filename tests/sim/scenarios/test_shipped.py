@@ -11,13 +11,20 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
+from quorker_sim.experiments.narration.summary import summary
 from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.mutants.hunt import overlooked, run_with
 from quorker_sim.runs.cluster import run_case
+from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow
 
 FILES = shipped()
+TOLD = {
+    "partition-leader": "steps down as the leader, because it hears no majority.",
+    "bit-rot": "finds the damage, and refuses to start",
+    "worker-frozen-past-its-lease": "is out of date.",
+}
 WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
 
 
@@ -41,6 +48,7 @@ def test_scenario_has_a_description_and_states_its_purpose(path: Path) -> None:
     assert re.fullmatch(r"[a-z0-9-]+", scenario.name)
     assert len(scenario.description.split()) >= 15
     assert scenario.sometimes
+    assert scenario.guarantees
     assert any(not what.startswith("fault ") for what in scenario.sometimes), (
         "a fault that struck showed nothing"
     )
@@ -54,6 +62,22 @@ def test_a_scenario_finds_the_planted_bug_that_it_names(path: Path) -> None:
     mutant = mutant_named(scenario.expect.mutant, str(path))
     reports = run_with(mutant, scenario.cases())
     assert overlooked(scenario, mutant, reports) == ""
+
+
+@pytest.mark.parametrize(
+    "path",
+    [pytest.param(path, marks=() if path.stem in TOLD else pytest.mark.sim_self_test) for path in FILES],
+    ids=lambda path: path.stem,
+)
+def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> None:
+    scenario = load(path)
+    lines = summary(scenario, scenario.case)
+    text = "\n".join(lines)
+    assert 5 <= len(lines) <= 42
+    assert_plain(text)
+    assert not re.search(r"\b[ncd]\d+\b|\d{6}|nemesis|with the old token", text)
+    assert "Every guarantee held, above all:" in text
+    assert TOLD.get(path.stem, "wins the election") in text
 
 
 def test_at_least_five_scenarios_name_a_planted_bug() -> None:

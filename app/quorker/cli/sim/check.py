@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_result
-from quorker.cli.sim.runs import Bug, Output, check_writable, with_bug, writing
+from quorker.cli.sim.runs import Bug, Output, check_writable, consequences_of, with_bug, writing
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.shrink import describe
@@ -58,7 +58,13 @@ def run_tests(
         {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},
         f"seed {seed} breaks {found.failure.violation}",
         f"shrunk to {describe(smallest.case)}:",
-        *("", *story, *_traceback_of(smallest), ""),
+        *(
+            "",
+            *story,
+            *consequences_of(smallest.violation.oracle if smallest.violation else ""),
+            *_traceback_of(smallest),
+            "",
+        ),
         f"written: {to} (quorker sim replay {to})",
     )
     return EXIT_REFUSED

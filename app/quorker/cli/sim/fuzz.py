@@ -14,7 +14,7 @@ from typing import Annotated, Final
 from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
-from quorker.cli.sim.runs import Output, writing
+from quorker.cli.sim.runs import Output, consequences_of, writing
 from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
@@ -32,6 +32,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
 from quorker_sim.score.functions import EXCUSES, function_probe
+from quorker_sim.world.violation import plain_name
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
 LINE_EVERY_S: Final = 10.0
@@ -212,7 +213,11 @@ def _print(totals: Totals, missing: dict[str, str], files: Sequence[Path]) -> No
     for what, description in missing.items():
         print(f"never came up: {what}: {description}")
     for failure in totals.failures:
-        print(f"\n{failure.profile} seed {failure.seed} breaks {failure.oracle}: {failure.detail}")
+        print(
+            f"\n{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}"
+        )
+        for line in consequences_of(failure.oracle):
+            print(line)
         print(failure.raised, end="")
         print(f"  {seed_line(failure.seed, failure.profile)}")
         print(f"  {replay_line(expand(failure.seed, PROFILES[failure.profile]))}")

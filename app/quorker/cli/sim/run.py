@@ -11,6 +11,7 @@ from typing import Annotated, Final
 from quorker.cli.output import Format, print_json, print_note, print_result, print_table
 from quorker.cli.sim.runs import (
     Bug,
+    Counts,
     Judged,
     Output,
     Source,
@@ -18,9 +19,12 @@ from quorker.cli.sim.runs import (
     WhichRun,
     document_of,
     exit_code_of,
+    note_course,
+    print_counts,
     print_documents,
-    print_runs,
+    print_problems,
     print_sometimes,
+    print_story,
     run_traced,
     warn_unused,
 )
@@ -34,12 +38,14 @@ from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_stack import converted, unused_settings
-from quorker_sim.cases.scenario import Expect, Scenario, judge, load, shipped, unreached
+from quorker_sim.cases.scenario import Expect, Found, Scenario, judge, load, shipped, unreached
 from quorker_sim.mutants import matrix
 from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named
 from quorker_sim.mutants.hunt import overlooked, replay, run_with
 from quorker_sim.mutants.matrix import Row
 from quorker_sim.mutants.mutant import Mutant
+from quorker_sim.world.phrases import counted
+from quorker_sim.world.violation import plain_name
 
 DESCRIPTION_WIDTH: Final = 90
 SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
@@ -52,9 +58,10 @@ def run(
     real: Annotated[bool, option("Run it on the real members, clients and workers.", negative="")] = False,
     mutant: Bug = "",
     trace: Trace = False,
+    counts: Counts = False,
     output: Output = "table",
 ) -> int:
-    """Run a scenario over its seeds. Exit code 1 means an unexpected outcome.
+    """Run a scenario over its seeds, and tell one run. Exit code 1 means an unexpected outcome.
 
     With a planted bug, it succeeds if one of the seeds shows the bug.
     """
@@ -67,18 +74,27 @@ def run(
     reports = [run_traced(case, trace=trace, output=output) for case in cases]
     runs = [Judged(report, judge(scenario, report)) for report in reports]
     missed = unreached(scenario, reports) if seed is None else []
+    change = note_course(scenario, reports)
     if output != "table":
-        print_documents(runs, {"scenario": scenario.name, "unreached": missed}, output)
+        print_documents(runs, {"scenario": scenario.name, "unreached": missed, "course": change}, output)
     else:
-        print(scenario.name)
-        if scenario.description:
-            print(scenario.description.strip())
-        print()
-        print_runs(runs)
-        print_sometimes(runs)
-        for what in missed:
-            print(f"never came up, though the scenario is for it: {what}")
+        _print_runs(scenario, runs, missed, counts=counts or trace)
     return EXIT_REFUSED if missed else exit_code_of(runs)
+
+
+def _print_runs(scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str], *, counts: bool) -> None:
+    """Tell the first wrong run, or else the one that reaches most of what the scenario is about."""
+    if counts:
+        print(f"{scenario.name}\n{scenario.description.strip()}".strip(), end="\n\n")
+        print_counts(runs)
+        print_sometimes(runs)
+    else:
+        told = min(runs, key=lambda each: -1 if each.wrong else len(unreached(scenario, [each.report])))
+        print_story(scenario, told.report.case)
+        print(f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected.")
+    print_problems(runs)
+    for what in missed:
+        print(f"never came up, though the scenario is for it: {what}")
 
 
 def _for_real_stack(scenario: Scenario) -> Scenario:
@@ -93,7 +109,7 @@ def _for_real_stack(scenario: Scenario) -> Scenario:
         f"on the real stack, the chaos takes {real.chaos_ns // case.chaos_ns} times as long, and each run must pass"
         + (f"; these settings do not apply: {unused}" if unused else "")
     )
-    return replace(scenario, case=real, expect=Expect(), sometimes=())
+    return replace(scenario, case=real, expect=Expect(), sometimes=(), guarantees=(), found=Found())
 
 
 def _run_with(
@@ -101,6 +117,7 @@ def _run_with(
 ) -> int:
     reports = run_with(mutant, cases, lambda case: run_traced(case, trace=trace, output=output))
     missed = overlooked(scenario, mutant, reports)
+    note_course(scenario, reports, mutant.name)
     if output != "table":
         about = {"scenario": scenario.name, "mutant": mutant.name, "overlooked": missed}
         print_documents([Judged(report, "") for report in reports], about, output)
@@ -141,7 +158,7 @@ def ls(*, output: Output = "table") -> int:
     ]
     print_table(("SCENARIO", "EXPECTED", "WHAT HAPPENS"), rows)
     print()
-    print_table(("ORACLE", "CHECKS"), list(ORACLES.items()))
+    print_table(("ORACLE", "CHECKS"), [(plain_name(name), checks) for name, checks in ORACLES.items()])
     print()
     print(f"profiles:   {', '.join(PROFILES)}")
     print(f"faults:     {', '.join(FaultKind)}")

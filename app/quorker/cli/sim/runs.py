@@ -33,26 +33,33 @@ from quorker_sim.campaign.shrink import (
 )
 from quorker_sim.campaign.shrink import shrink as smallest
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.course import change_of_course, found_in
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
+from quorker_sim.cases.oracle_names import LOSSES, ORACLES
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
 from quorker_sim.custom.simulation import simulation_at
+from quorker_sim.experiments.narration.summary import summary
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
+from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain, consequences
 from quorker_sim.stories.explain import explain as explanation
 from quorker_sim.stories.story import Story
+from quorker_sim.world.violation import plain_name
 
 COLUMNS: Final = ("recording", "member", "inputs", "ends_because", "outcome")
 Output: TypeAlias = Annotated[
     Format, option("A table, one JSON document, or one JSON document a line.", "--output", "-o")
 ]
 Trace: TypeAlias = Annotated[bool, option("Print every event.", "--trace", negative="")]
+Counts: TypeAlias = Annotated[
+    bool, option("Print counts and digests instead of the story.", "--counts", negative="")
+]
 Bug: TypeAlias = Annotated[str, option("Plant this bug first. `quorker sim ls` lists them.", "--mutant")]
 Source: TypeAlias = Annotated[str | None, option("A replay token (rs1:..., in single quotes) or a scenario.")]
 
@@ -198,8 +205,8 @@ def print_documents(runs: Sequence[Judged], about: Mapping[str, object], output:
         print_json(document, output)
 
 
-def print_runs(runs: Sequence[Judged]) -> None:
-    """Print a table of the runs, followed by their problems."""
+def print_counts(runs: Sequence[Judged]) -> None:
+    """Print a table with the counts and the digest of each run."""
     rows = [
         (
             judged.report.case.seed,
@@ -212,6 +219,30 @@ def print_runs(runs: Sequence[Judged]) -> None:
         for judged in runs
     ]
     print_table(("SEED", "OUTCOME", "EVENTS", "COMMITTED", "TIME", "DIGEST"), rows)
+
+
+def print_story(scenario: Scenario, case: Case) -> None:
+    """Print the heading of a scenario, and the story of one of its runs."""
+    print(f"{scenario.name}, seed {case.seed}")
+    if scenario.description:
+        print(scenario.description.strip())
+    print("", *summary(scenario, case), sep="\n")
+
+
+def consequences_of(oracle: str) -> list[str]:
+    return consequences(ORACLES.get(oracle, ""), LOSSES.get(oracle, ""))
+
+
+def note_course(scenario: Scenario, reports: Sequence[RunReport], mutant: str = "") -> str:
+    """Warn if a saved failure takes another course than when it was found, and return the warning.
+    The course of a planted bug is compared only if that bug is planted."""
+    change = change_of_course(scenario, reports[0]) if mutant == scenario.expect.mutant else ""
+    if change:
+        print_note(change)
+    return change
+
+
+def print_problems(runs: Sequence[Judged]) -> None:
     for judged in runs:
         if judged.wrong:
             _print_wrong(judged)
@@ -221,6 +252,8 @@ def _print_wrong(judged: Judged) -> None:
     """Print a problem, its traceback if it has one, and the command that repeats it."""
     print(f"\nseed {judged.report.case.seed} {judged.wrong}")
     violation = judged.report.violation
+    for line in consequences_of(violation.oracle) if violation else ():
+        print(line)
     if violation is not None and violation.__cause__ is not None:
         print("".join(traceback.format_exception(violation.__cause__)), end="")
     print(f"  {replay_line(judged.report.case, judged.mutant)}")
@@ -250,21 +283,29 @@ def replay(
     which: WhichRun = WhichRun(),
     mutant: Bug = "",
     trace: Trace = False,
+    counts: Counts = False,
     output: Output = "table",
 ) -> int:
-    """Repeat one run exactly. Exit code 1 means that it breaks a guarantee.
+    """Repeat one run exactly, and tell its story. Exit code 1 means that it breaks a guarantee.
 
     For a scenario, this command runs only the first seed, or --seed. `quorker sim run` runs all
     seeds, and compares them with what the scenario expects.
     """
     case = which.case(source, mutant)
+    is_file = source is not None and not source.startswith(PREFIX)
+    scenario = load(source or "") if is_file else Scenario(which.simulation or "a replayed run", case)
     with with_bug(mutant):
         report = run_traced(case, trace=trace, output=output)
+        if output == "table" and not (counts or trace):
+            print_story(scenario, case)
     judged = Judged(report, f"breaks {report.violation}" if report.violation else "", mutant)
+    change = note_course(scenario, [report], mutant)
     if output != "table":
-        print_json(document_of(judged), output)
-    else:
-        print_runs([judged])
+        print_json(document_of(judged) | {"course": change}, output)
+        return exit_code_of([judged])
+    if counts or trace:
+        print_counts([judged])
+    print_problems([judged])
     return exit_code_of([judged])
 
 
@@ -355,7 +396,9 @@ def shrink(
         found, is_interrupted = end.found, True
     _print_found(found, to, output, mutant, is_interrupted)
     with writing(to):
-        save(_scenario(found, to.stem, mutant), to)
+        save(
+            replace(_scenario(found, to.stem, mutant), found=found_in(found.report, which.profile or "")), to
+        )
     if output == "table":
         print(f"written: {to} (quorker sim run {to}{f' --mutant {mutant}' if mutant else ''})")
     return EXIT_INTERRUPTED if is_interrupted else EXIT_REFUSED
@@ -373,7 +416,7 @@ def _scenario(found: Shrunk, name: str, mutant: str) -> Scenario:
     if found.case.simulation and not mutant:  # The scenario must pass once the user has fixed the bug.
         return Scenario(name, found.case, f"This case broke {violation}")
     outcome = ExpectedOutcome.PASS if mutant else ExpectedOutcome.VIOLATION
-    expect = Expect(outcome, violation.oracle, mutant)
+    expect = Expect(outcome, plain_name(violation.oracle), mutant)
     return Scenario(name, found.case, f"Breaks a guarantee: {violation}", expect=expect)
 
 

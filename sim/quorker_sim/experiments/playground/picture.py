@@ -10,9 +10,9 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.raft.messages import NORMAL, Entry
+from quorker_sim.experiments.narration.jobs import ShownJob, commands_in
+from quorker_sim.experiments.narration.sentences import Narration
 from quorker_sim.experiments.playground.controls import SENTENCES
-from quorker_sim.experiments.playground.jobs import ShownJob, commands_in
-from quorker_sim.experiments.playground.narration import Narration
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
 from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.replica_node import ReplicaNode

@@ -16,8 +16,8 @@ from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs, Raf
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.cases.sizes import resized
+from quorker_sim.experiments.narration.sentences import Narration
 from quorker_sim.experiments.playground.controls import SENTENCES, Controls
-from quorker_sim.experiments.playground.narration import Narration
 from quorker_sim.experiments.playground.picture import ends_of, picture_of
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
@@ -100,7 +100,7 @@ class Playground:
         with self._running():
             self.cluster = build(self.case, Trace(self.story))
             self.controls = Controls(self.cluster)
-            self.narration = Narration(self.cluster, self.story, self.controls.instants)
+            self.narration = Narration(self.case, self.story, self.cluster, self.controls.instants)
             self.cluster.start()
             self._perform_due()
 

@@ -18,6 +18,7 @@ from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.world.violation import plain_name
 
 pytestmark = pytest.mark.slow
 
@@ -38,8 +39,33 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
+def test_run_and_replay_tell_the_story_of_figure_8(capsys: Capture) -> None:
+    assert main(["sim", "run", "figure-8"]) == EXIT_OK
+    told = capsys.readouterr().out
+    assert main(["sim", "replay", "figure-8"]) == EXIT_OK
+    assert told == capsys.readouterr().out + "1 of 1 seed ended as expected.\n"
+    assert told.startswith("figure-8, seed 0\nFigure 8 of the Raft paper")
+    logs = [re.split(r" {2,}", line.strip())[1:] for line in re.findall(r"^   member .*", told, re.MULTILINE)]
+    a, b, c, d = zip(*logs, strict=True)
+    assert a == ("1 2", "1 2", "1", "1", "1")
+    assert b == ("1 2", "1 2", "1", "1", "1 3")
+    assert c == ("1 2 4", "1 2 4", "1 2", "1", "1 3")
+    assert set(d) == {"1 3 5"}
+    assert "  A new leader has every committed entry.\n" in told
+    assert not re.search("[0-9a-f]{32}", told)
+
+
+def test_replay_of_a_failure_ends_with_what_a_user_would_lose(capsys: Capture) -> None:
+    assert main(["sim", "replay", "figure-8", "--mutant", "commit-old-terms-by-counting"]) == EXIT_REFUSED
+    told = capsys.readouterr().out
+    assert "Member 1 wins the election, and leads term 4." in told
+    assert "n1 leads term 4 and commits entry 2, which is of the older term 2" in told
+    assert "In production: a write that was acknowledged" in told
+    assert "guarantee held" not in told
+
+
 def test_scenario_runs_over_its_seeds(capsys: Capture) -> None:
-    assert main(["sim", "run", "partition-leader"]) == EXIT_OK
+    assert main(["sim", "run", "partition-leader", "--counts"]) == EXIT_OK
     told = capsys.readouterr().out
     assert told.startswith("partition-leader\nThe leader is cut off ")
     assert len(re.findall(r"^ +\d  as expected +\d+ +\d+  [\d.]+s  [0-9a-f]{32}$", told, re.MULTILINE)) == 8
@@ -200,7 +226,7 @@ def test_replay_takes_a_scenario_file(capsys: Capture, tmp_path: Path) -> None:
     assert main(["sim", "run", str(file), "--seed", "4", "-o", "json"]) == EXIT_OK
     (ran,) = json.loads(capsys.readouterr().out)["runs"]
     assert main(["sim", "replay", str(file), "--seed", "4", "-o", "json"]) == EXIT_OK
-    assert json.loads(capsys.readouterr().out) == ran
+    assert json.loads(capsys.readouterr().out) == ran | {"course": ""}
 
 
 @pytest.mark.parametrize(
@@ -235,7 +261,7 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert main(["sim", "ls"]) == EXIT_OK
     told = capsys.readouterr().out
     for word in ("partition-leader", "power-cut", "short, churn, long, jobs", "persist-issued", *ORACLES):
-        assert word in told
+        assert plain_name(word) in told
     assert main(["sim", "ls", "-o", "json"]) == EXIT_OK
     document = json.loads(capsys.readouterr().out)
     assert document["oracles"] == ORACLES

@@ -108,10 +108,7 @@ class JobBoard:
     def _on_notice(self, notice: Notice) -> None:
         match notice.payload:
             case c.JobGrant() as grant:
-                row, session = self.by_id[grant.job_id], self.store.sessions.get(notice.session)
-                row.session, row.token = notice.session, self.token(grant.token)
-                row.worker = int(session.name[1:]) if session else 0
-                self._tell(f"Job {row.name} is leased to worker {row.worker} with token {row.token}.", "")
+                self._on_leased(self.by_id[grant.job_id], notice.session, grant.token)
             case Cancellation(_, job_id, reason) if job_id in self.by_id:
                 row = self.by_id[job_id]
                 self._tell(f"Job {row.name} is taken from worker {row.worker}: {reason}.", "warn")
@@ -120,6 +117,12 @@ class JobBoard:
                     self._on_lease_ended(row, reason)
             case _:
                 pass
+
+    def _on_leased(self, row: ShownJob, session_id: int, token: int) -> None:
+        session = self.store.sessions.get(session_id)
+        row.session, row.token = session_id, self.token(token)
+        row.worker = int(session.name[1:]) if session else 0
+        self._tell(f"Job {row.name} is leased to worker {row.worker} with token {row.token}.", "")
 
     def _on_lease_ended(self, row: ShownJob, reason: str) -> None:
         why = "has expired" if reason == "expired" else "has ended with its session"
@@ -133,6 +136,8 @@ class JobBoard:
         if job.token not in self.store.leases:
             self._tell_end(row, job.state)
             row.session = 0
+        elif self.token(job.token) != row.token:  # A worker that fetches a job gets no notice.
+            self._on_leased(row, self.store.leases[job.token].session, job.token)
         row.state, row.deliveries = job.state, job.deliveries
 
     def _tell_end(self, row: ShownJob, state: str) -> None:

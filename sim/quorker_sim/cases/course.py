@@ -1,0 +1,77 @@
+"""Notices when a saved failure no longer takes the course that showed its bug.
+
+A scenario fixes the faults and requests, but a later core may send other messages at other times.
+The run may then pass without ever reaching the bug, and a regression test would test nothing. So a
+saved failure records its version and its digest, in the table `[found]`.
+"""
+
+from __future__ import annotations
+
+import re
+import warnings
+from importlib.metadata import version
+from typing import Final
+
+from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.replay import code_hash
+from quorker_sim.cases.scenario import Found, Scenario
+from quorker_sim.world.violation import plain_name
+
+DESCRIPTION_OF_0_4: Final = re.compile(
+    r"This case broke |Breaks a guarantee: |Seed \d+ of profile \S+ breaks "
+)
+"""Failures that were saved up to version 0.4.0 have no `[found]`, and their description begins like
+this."""
+
+
+class CourseChanged(UserWarning):
+    """Warns that a saved failure passes, but may no longer reach its bug."""
+
+
+def found_in(report: RunReport, profile: str = "") -> Found:
+    """Return what a saved failure records about its run."""
+    if report.violation is None:
+        return Found()
+    return Found(version("quorker"), code_hash(), report.digest, plain_name(report.violation.oracle), profile)
+
+
+def change_of_course(scenario: Scenario, report: RunReport) -> str:
+    """Return a warning if this run of a saved failure may prove nothing, or else "".
+
+    With the same version of quorker, only the user's own code can have changed the course. That is
+    what a fix does, so it is no reason to warn.
+    """
+    found, violation = scenario.found, report.violation
+    if report.case.seed != scenario.case.seed or report.digest == found.digest:
+        return ""
+    if not found.digest:
+        if violation is not None or not DESCRIPTION_OF_0_4.match(scenario.description):
+            return ""
+        change = "was saved by quorker 0.4.0 or earlier, which did not record its course"
+    elif (found.version, found.sources) == (here := (version("quorker"), code_hash())):
+        return ""
+    else:
+        change = (
+            f"was saved by quorker {found.version} (sources {found.sources}), and takes another course "
+            f"with {here[0]} (sources {here[1]})"
+        )
+    if violation is not None and plain_name(violation.oracle) == found.oracle:
+        return f"{scenario.name} {change}, but it still breaks {found.oracle}"
+    return (
+        f"{scenario.name} {change}. It may no longer reach its bug. To check, undo the fix and replay it. "
+        f"If it passes then, find the failure again with {_search(scenario)}, and replace this file"
+    )
+
+
+def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:
+    """Issue `CourseChanged` if a saved failure passes, but may no longer reach its bug."""
+    if report.violation is None and (change := change_of_course(scenario, report)):
+        warnings.warn(change, CourseChanged, stacklevel=3)
+
+
+def _search(scenario: Scenario) -> str:
+    if scenario.case.simulation:
+        is_named = ".py" in scenario.case.simulation
+        return f"`quorker sim test {scenario.case.simulation}`" if is_named else "`simulation.search()`"
+    profile = scenario.found.profile
+    return f"`quorker sim fuzz --profile {profile}`" if profile else "`quorker sim fuzz`"

@@ -1,0 +1,211 @@
+"""Tells a finished run on about one screen: the faults, what the cluster did, and the outcome.
+
+Of many jobs, it follows the first two that a fault has hit. Of a long run, it tells the beginning
+in full, and after that only the first sentence of each sort. Short logs are shown side by side.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from itertools import groupby
+from string import ascii_lowercase
+from typing import Final
+
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.scenario import Scenario, unreached
+from quorker_sim.cases.sizes import resized
+from quorker_sim.experiments.narration.sentences import Narration, Sentence, sentence_of
+from quorker_sim.runs.cluster import BUGS, build, run_case
+from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.stories.explain import outline, outlined
+from quorker_sim.stories.logs import logs_at
+from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.violation import plain_name
+
+SENTENCES_MAX: Final = 26
+JOBS_FOLLOWED: Final = 2
+SHORT_LOG: Final = 6  # entries
+PANELS_MAX: Final = 6
+REPEATS_MAX: Final = 4  # of one sort of sentence, in a run that is too long to tell in full
+SITUATIONS: Final = {
+    "answer lost with its line": "A connection breaks, and a client never gets the answer to its command.",
+    "batch succeeded after it had failed": "A failed job of a batch is retried, and the batch succeeds.",
+    "callback of a batch granted": "All jobs of a batch have ended, so its callback starts.",
+    "client gives up on a member": "A client gets no answer, and connects to another member.",
+    "crashed while joint": "That crash happens between the old and the new configuration.",
+    "crashed while saving a snapshot": "A member dies while it writes its snapshot.",
+    "duplicate of AppendEntries": "The network delivers an append twice.",
+    "duplicate of VoteResponse": "The network delivers a vote twice.",
+    "grant learned too late": "A worker learns of a job when its lease may be over, and does not start it.",
+    "job granted to one who had given up": "A worker gets a job after it has stopped waiting, and gives it back.",
+    "lease not renewed in time": "A worker cannot renew its lease in time, so it stops its work.",
+    "lock granted to one who had given up": "A client gets a lock after it has stopped waiting, and releases it.",
+    "missed slots made up for": "A recurring job makes up for the slots that it has missed.",
+    "pre-vote rejected": "A member asks who would vote for it, and is refused.",
+    "retry applied once": "A client has repeated a command. It is in the log twice, and takes effect once.",
+    "slot fired by the next leader": "The new leader fires the next slot of a recurring job.",
+    "snapshot saved": "A member saves a snapshot, and deletes the entries that it covers.",
+    "strange command refused": "All members refuse a malformed command, with the same reason.",
+    "vote split": "The votes of a term were split, so it has no leader.",
+}
+"""Tells the situations that a scenario can be about, unless other sentences tell them."""
+_JOB: Final = re.compile(r"\b[Jj]ob ([A-Z]\d*)\b")
+_TROUBLE: Final = re.compile("lease of|old token|out of date|taken from|stops job|Quarantined")
+_PARTICULARS: Final = re.compile(
+    r"\b[Jj]ob [A-Z]\d*|[Mm]embers?|entr\w+|\(\d+ times\)|\b(?:no|and|to|m?s)\b|[\d., ]"
+)
+
+
+def summary(scenario: Scenario, case: Case) -> list[str]:
+    """Run a case of a scenario, and return the lines that tell it."""
+    story, clusters = Story(), list[AnyPhases]()
+
+    def build_and_keep(case: Case, trace: Trace) -> AnyPhases:
+        clusters.append(build(case, trace))
+        return clusters[0]
+
+    report = run_case(case, story=story, build=build_and_keep)
+    if case.simulation or case.store:
+        return [*outline(story), *_guarantees(scenario, report)]
+    narration = Narration(case, story, clusters[0] if clusters else None)
+    with resized(case.sizes), suppress(*BUGS if report.violation else ()):  # A store with a bug may raise.
+        narration.follow(_last_event(story))
+    sentences = sorted([*narration.sentences, *_situations(scenario, story)], key=lambda each: each.at_ns)
+    panels = _panels(story)
+    return [
+        *_timeline(_about_few_jobs(sentences), list(panels), is_failure=report.violation is not None),
+        *_logs(list(panels.values())),
+        *_outcome(narration, report),
+        *_guarantees(scenario, report),
+    ]
+
+
+def _last_event(story: Story) -> int:
+    """Return the last event before the power cut with which every run checks the disks."""
+    last = len(story.events)
+    for event in reversed(story.events):
+        if event.at_ns != story.events[-1].at_ns or story.events[-1].kind is EventKind.VIOLATION:
+            break
+        last = event.number - 1 if event.kind is EventKind.CRASH else last
+    return last
+
+
+def _situations(scenario: Scenario, story: Story) -> Iterator[Sentence]:
+    """Tell the first time that the run reaches each situation which the scenario is about."""
+    firsts = {mark.text: mark.at_ns for mark in reversed(story.marks)}
+    for name in scenario.sometimes:
+        if name in firsts and name in SITUATIONS:
+            yield Sentence(firsts[name], SITUATIONS[name], "warn")
+
+
+def _about_few_jobs(sentences: Sequence[Sentence]) -> list[Sentence]:
+    """Leave out all jobs but the few that have had the most kinds of trouble with their leases."""
+    troubles = {
+        (job, _sort_of(each)): None
+        for each in sentences
+        if (job := _job_in(each)) and _TROUBLE.search(each.text)
+    }
+    followed = ["", *(job for job, _ in Counter(job for job, _ in troubles).most_common(JOBS_FOLLOWED))]
+    return [each for each in sentences if _job_in(each) in followed]
+
+
+def _job_in(sentence: Sentence) -> str:
+    found = _JOB.search(sentence.text)
+    return found[1] if found else ""
+
+
+def _sort_of(sentence: Sentence) -> str:
+    return _PARTICULARS.sub("", sentence.text)
+
+
+def _timeline(sentences: Sequence[Sentence], panels: Sequence[int], *, is_failure: bool) -> Iterator[str]:
+    """Yield the sentences that fit, with a line for each gap."""
+    first = next((each for each in sentences if each.tone in ("lead", "action")), None)
+    if first is not None and first.tone == "lead":  # The first election met no fault.
+        sentences = [each for each in sentences if not each.is_minor or each.at_ns > first.at_ns]
+    sentences = [_once([*same]) for _, same in groupby(sentences, lambda each: each.text)]
+    if len(sentences) > SENTENCES_MAX:
+        sentences = [each for each in sentences if not each.is_minor]
+    labels = dict(zip(panels, ascii_lowercase, strict=False))
+    positions = _fitting(sentences, is_failure=is_failure) if not panels else range(len(sentences))
+    for before, position in zip([-1, *positions], positions, strict=False):
+        at_ns, text = sentences[position][:2]
+        label = f" See ({labels.pop(at_ns)})." if at_ns in labels else ""
+        yield f"{'…' if position > before + 1 else ' '}{at_ns / 1e6:7.0f} ms  {text}{label}"
+    if len(positions) < len(sentences):
+        yield f"{'':13}(Each … marks a gap: {len(sentences) - len(positions)} of {len(sentences)} events are left out.)"
+
+
+def _once(same: Sequence[Sentence]) -> Sentence:
+    """Return one sentence for equal ones that follow each other."""
+    times = len({each.at_ns for each in same})
+    return same[0]._replace(text=f"{same[0].text} ({times} times)") if times > 1 else same[0]
+
+
+def _fitting(sentences: Sequence[Sentence], *, is_failure: bool) -> Sequence[int]:
+    """Return the positions of the sentences to show. Of a failure, these are the last ones."""
+    if is_failure or len(sentences) <= SENTENCES_MAX:
+        return range(len(sentences))[-SENTENCES_MAX:]
+    kept = {*{(_sort_of(each), _job_in(each)): at for at, each in reversed([*enumerate(sentences)])}.values()}
+    sorts = Counter[str]()
+    for position, sentence in enumerate(sentences):
+        sorts[_sort_of(sentence)] += 1
+        if len(kept) >= SENTENCES_MAX or sorts[_sort_of(sentence)] > REPEATS_MAX:
+            break
+        kept.add(position)
+    return sorted(kept)
+
+
+def _panels(story: Story) -> dict[int, dict[int, list[int]]]:
+    """Return the logs at each crash and at the end of the faults, by time, if they are few and
+    short."""
+    moments = [each.at_ns for each in outlined(story) if each.kind in (EventKind.CRASH, EventKind.PHASE)]
+    panels = {at_ns: logs_at(story.facts, at_ns) for at_ns in moments[: PANELS_MAX + 1]}
+    lengths = [len(terms) for logs in panels.values() for terms in logs.values()]
+    return panels if 1 < len(panels) <= PANELS_MAX and 1 < max(lengths, default=0) <= SHORT_LOG else {}
+
+
+def _logs(panels: Sequence[dict[int, list[int]]]) -> Iterator[str]:
+    if not panels:
+        return
+    yield from ("", "The logs, with the term of each entry:")
+    rows = {"": [f"({letter})" for letter in ascii_lowercase[: len(panels)]]}
+    for member in panels[0]:  # Every log begins with an entry of term 1, in a snapshot.
+        rows[f"member {member}"] = [" ".join(str(term or 1) for term in logs[member]) for logs in panels]
+    width = 4 + max(len(cell) for cells in rows.values() for cell in cells)
+    for name, cells in rows.items():
+        yield f"   {name:<10}{''.join(cell.ljust(width) for cell in cells)}".rstrip()
+
+
+def _outcome(narration: Narration, report: RunReport) -> Iterator[str]:
+    if report.violation is not None:
+        return
+    yield ""
+    yield f"The cluster has recovered, and its members agree on {counted(report.committed, 'committed entry', 'committed entries')}."
+    if states := Counter(row.state or "without a state" for row in narration.board.by_id.values()):
+        ends = listed([f"{count} {state}" for state, count in states.most_common()])
+        yield f"Of {counted(states.total(), 'job')}, none is lost: {ends}."
+
+
+def _guarantees(scenario: Scenario, report: RunReport) -> Iterator[str]:
+    if report.violation is not None:
+        return
+    has_jobs = report.case.jobs is not None
+    promises = [each for name in scenario.guarantees for each in _promises_of(name, has_jobs=has_jobs)]
+    yield "Every guarantee held, above all:" if promises else "Every guarantee held."
+    yield from (f"  {sentence_of(promise)}" for promise in promises)
+    if missed := unreached(scenario, [report]):
+        yield f"This seed does not reach all that the scenario is about: {listed(missed)}."
+
+
+def _promises_of(name: str, *, has_jobs: bool) -> list[str]:
+    """Return what the oracles of this name promise. Some names stand for an oracle of bare Raft and
+    for one of the job store, which has a code."""
+    oracles = [oracle for oracle in ORACLES if plain_name(oracle) == name]
+    return [ORACLES[oracle] for oracle in [each for each in oracles if (each != name) == has_jobs] or oracles]

@@ -17,6 +17,7 @@ from typing import Final
 import pytest
 from hypothesis import HealthCheck, given, settings, strategies
 
+from quorker_core import self_checks
 from tests.support.chromium import open_chromium
 
 __all__ = ["open_chromium"]
@@ -36,6 +37,8 @@ def _reset_inherited_signals() -> None:
 
 _HANDLERS: Final = {signal.SIGINT: signal.default_int_handler, signal.SIGCHLD: signal.SIG_DFL}
 _reset_inherited_signals()
+
+self_checks.ON = True
 
 gc.set_threshold(20_000)  # With the default, the collector takes a fifth of the import time.
 

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from quorker_core.member.config import APPLY_BYTES, INFLIGHT_BYTES, KEEP_BYTES
 from quorker_core.raft.config import RaftConfig
-from quorker_sim.cases.case import Case, FieldValues, MachineKnobs, RaftKnobs, SizeKnobs, with_jobs
+from quorker_sim.cases.case import Case, FieldValues, MachineKnobs, OpKind, RaftKnobs, SizeKnobs, with_jobs
 from quorker_sim.world.randomness import Stream
 
 KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
@@ -19,6 +19,9 @@ KnobsT = TypeVar("KnobsT", RaftKnobs, MachineKnobs, SizeKnobs)
 # The share of runs without a job store that get the slow checks that members act in time.
 PROMPT_PPM: Final = 150_000
 PROMPT_JOBS_PPM: Final = 500_000
+# The share of runs without drawn jobs that compare the store after each entry. That takes much of a
+# run's time, and the store's fuzzer does it in every run. The reference model judges all replies.
+COMPARED_PPM: Final = 250_000
 SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
     RaftKnobs: {"max_inflight_bytes": (100, 4_000), "max_apply_bytes": (50, 2_000)},
     MachineKnobs: {
@@ -72,12 +75,20 @@ def with_settings(case: Case, *, may_fill_store: bool) -> Case:
         case,
         machine=_lowered(machine, draw, share_ppm // 2),
         sizes=_lowered(case.sizes, draw, share_ppm),
-        jobs=replace(case.jobs, compare_entries=True, expire_all=True),
     )
     assert case.jobs is not None
     if may_fill_store and draw.chance(60_000) and not case.jobs.durable_jobs:
-        return with_jobs(case, max_bytes=draw.between(6_000, 16_000))
-    return case
+        return with_jobs(compared(case), max_bytes=draw.between(6_000, 16_000))
+    return (
+        compared(case)
+        if draw.chance(COMPARED_PPM) or any(op.kind is OpKind.JOBS for op in case.ops)
+        else case
+    )
+
+
+def compared(case: Case) -> Case:
+    """Return the case with all checks of the job store."""
+    return with_jobs(case, compare_entries=True, expire_all=True)
 
 
 def small_sizes(seed: int) -> SizeKnobs:

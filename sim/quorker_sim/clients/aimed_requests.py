@@ -11,14 +11,12 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import FieldValues, Op, OpKind
-from quorker_sim.clients.drawn_requests import KINDS, DrawnRequests
-from quorker_sim.clients.job_requests import OF_CHAINS
-from quorker_sim.oracles.job_checks import EDITED, name_in
+from quorker_sim.cases.case import Op, OpKind
+from quorker_sim.clients.drawn_requests import DrawnRequests
+from quorker_sim.oracles.job_checks import name_in
 from quorker_sim.oracles.queries import SURVEY
 from quorker_sim.world.randomness import Stream
 
@@ -42,7 +40,7 @@ class AimedRequests(DrawnRequests):
 
     def aim(self, op: Op) -> None:
         """Wait briefly for a job that has just ended, is nearly due, or is named in an uncommitted
-        entry. Then act on that job."""
+        entry. Then send random commands about that job."""
         draw = self.draw(op, "aim")
         self._look_for(draw.choice((JUST_ENDED, NEARLY_DUE, IN_PROPOSAL)), draw, LOOKS_MAX)
 
@@ -51,9 +49,7 @@ class AimedRequests(DrawnRequests):
         jobs = self._jobs_in(situation, oracles.current_store())
         if targets := [job for job in jobs if name_in(job.spec.args) in oracles.orders]:
             self.client.note(situation)
-            target = draw.choice(targets)
-            for _ in range(draw.between(1, 2)):
-                self._act_on(target, draw)
+            self.send_commands(draw.choice(targets), draw)
         elif looks:
             self.client.later(LOOK_EVERY_MS, partial(self._look_for, situation, draw, looks - 1))
 
@@ -69,29 +65,6 @@ class AimedRequests(DrawnRequests):
             return [job for job in jobs if _is_nearly_due(store, job)]
         proposed = self.client.oracles.proposed()
         return [job for job in jobs if job.id.encode() in proposed] if proposed else []
-
-    def _act_on(self, job: Job, draw: Stream) -> None:
-        """Change the job, or enqueue another job that refers to it."""
-        spec, expected = job.spec, draw.choice(((), (job.state,)))
-        changes: tuple[tuple[c.Command, ...], ...] = (
-            (c.DeleteJob(job.id, expected),),
-            (c.DeleteJobs((job.id,), expected), c.RestoreJob(job.id)),
-            (c.RequeueJob(job.id, expected),),
-            (c.RescheduleJob(job.id, delay_ms=draw.below(60), expected_states=expected),),
-            (c.RequeueJob(job.id) if spec.unique_key else c.EditJob(job.id, name_in(spec.args) + EDITED),),
-            (c.CancelBatch(spec.batch_id, 0) if spec.batch_id else c.RestoreJob(job.id),),
-        )
-        references: tuple[FieldValues, ...] = (
-            {"parent_id": job.id, "on": draw.choice(OF_CHAINS)},
-            {"unique_key": spec.unique_key, "unique_ms": spec.unique_ms, "batch_id": spec.batch_id},
-        )
-        if draw.chance(400_000):
-            other, order = self.drawn_job(draw, draw.below(KINDS))
-            order.shared = True
-            self.enqueue((other._replace(**draw.choice(references)), order))
-            return
-        for command in draw.choice(changes):
-            self.submit(command)
 
 
 def _is_nearly_due(store: JobStore, job: Job) -> bool:

@@ -20,7 +20,6 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, BadCommand
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, SCHEDULED
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
@@ -33,9 +32,6 @@ from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.world.randomness import MILLION, Stream, key
 
 KINDS: Final = 4
-LENDINGS: Final = 5
-LEND_EVERY_MS: Final = 15
-INTERFERE_AFTER_MS: Final = 20
 NEWEST_OPTIONS: Final = 4
 POISON_PPM: Final = 100_000
 TRIES_MAX: Final = 10  # attempts to draw a command whose fields fit together
@@ -169,48 +165,8 @@ class DrawnRequests(Requests):
             self.enqueue(*[make() for _ in range(count)])
         for position in range(count if pause_ms else 0):
             self.client.later(position * pause_ms, lambda: self.enqueue(make()))
-        for position in range(1, LENDINGS + 1) if self._swarm.level >= c.LendPlace.LEVEL else ():
-            self.client.later(position * LEND_EVERY_MS, partial(self._lend_place, self.draw(op, "lend")))
-        self.client.later(INTERFERE_AFTER_MS, partial(self._interfere, self.draw(op, "interfere")))
 
     blend = jobs
-
-    def _interfere(self, draw: Stream) -> None:
-        """Perhaps delete a waiting job or pause its queue, and undo that a little later. Commands
-        with random values rarely come in such pairs. The job's parent may be deleted for good."""
-        store, commands = self.client.oracles.current_store(), self._swarm.commands
-        waiting = [job for job in store.jobs.values() if job.state in (ENQUEUED, SCHEDULED, AWAITING)]
-        special = [job for job in waiting if job.id in store.start_by or job.state == AWAITING]
-        if not waiting or draw.below(2):
-            return
-        job = draw.choice(special or waiting)
-        family = (job.id, job.spec.parent_id) if job.spec.parent_id in store.jobs else (job.id,)
-        pairs: Sequence[tuple[c.Command, c.Command]] = (
-            (c.DeleteJobs(draw.choice((family, family[:1]))), c.RestoreJob(job.id)),
-            (c.SetQueuePaused(job.spec.queue, paused=True), c.SetQueuePaused(job.spec.queue, paused=False)),
-        )
-        change, undo = draw.choice(pairs)
-        if type(undo) in commands:
-            self.submit(change)
-            self.client.later(draw.choice((1, 30, 200)), partial(self.submit, undo))
-
-    def _lend_place(self, draw: Stream) -> None:
-        """Send a `LendPlace` command that lets a queued job start in the place of a running job
-        with the same tenant or limit key. A command with random values would hardly ever name such
-        a pair."""
-        store = self.client.oracles.current_store()
-        queued = [
-            store.jobs.get(job_id) for queue in store.queues.values() for *_, job_id in queue.limited_rows
-        ]
-        commands = [
-            c.LendPlace(lease.job_id, lease.token, job.id)
-            for lease in store.leases.values()
-            for job in queued
-            if job and (options := job.spec.start)
-            if lease.tenant == options.tenant != "" or lease.limit_key == options.key != ""
-        ]
-        if commands:
-            self.submit(draw.choice(commands))
 
     def tenant(self, op: Op) -> None:
         self.jobs(op, "start.tenant")
@@ -249,12 +205,15 @@ class DrawnRequests(Requests):
             self.enqueue(*((job._replace(start=c.StartOptions(tenant=tenant)), order) for job, order in made))
 
     def command(self, op: Op) -> None:
+        draw = self.draw(op, "command")
+        self.send_commands(self.some_job(draw), draw)
+
+    def send_commands(self, job: Job | None, draw: Stream) -> None:
         """Send up to three commands about one job, with short pauses. A command with more fields
         is drawn more often."""
-        draw, model = self.draw(op, "command"), self.client.oracles.model
+        model, pause_ms = self.client.oracles.model, draw.choice((0, 1, 30, 200))
         kinds = [kind for kind in self._swarm.commands if model is None or model.replays(kind)]
         weighted = [kind for kind in kinds for _ in fields_of(kind)]
-        job, pause_ms = self.some_job(draw), draw.choice((0, 1, 30, 200))
         for position in range(draw.between(1, 3) if kinds else 0):
             self.client.later(position * pause_ms, partial(self._send, draw.choice(weighted), draw, job))
 

@@ -1,12 +1,11 @@
 """Plants bugs in the history, in backups, in durable jobs and in the code of the App. Ordinary
-seeds of the profiles `product`, `workflows`, `history`, `features` and `steps` must find them."""
+seeds of the profiles `product`, `workflows`, `history`, `store` and `steps` must find them."""
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from importlib import import_module
-from itertools import count
 from typing import TYPE_CHECKING, Final
 
 from quorker_core.history.archive import Archive, Copy
@@ -24,7 +23,8 @@ from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.expansion import FEATURES, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
+from quorker_sim.cases.expansion import HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
+from quorker_sim.mutants.cases import store_alone
 from quorker_sim.mutants.mutant import Original, always, around, before, bug, instead
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
 from quorker_sim.world.kernel import MS
@@ -177,10 +177,7 @@ OF_THE_APP: Final = (
 # ---------------------------------------------------------------------- durable jobs
 
 
-def durable(seed: int) -> Case:
-    """Return a case of the `features` profile that has durable jobs."""
-    cases = (expand(each, FEATURES) for each in count(100 * seed))
-    return next(case for case in cases if case.jobs and case.jobs.durable_jobs)
+durable: Final = store_alone("steps")
 
 
 def with_bodies(seed: int) -> Case:

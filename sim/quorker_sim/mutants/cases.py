@@ -6,7 +6,7 @@ length of a lease. Without a planted bug, these cases break no guarantee.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
@@ -37,11 +37,13 @@ from quorker_sim.cases.expansion import (
     JOBS_CHURN,
     LONG_JOBS,
     SHORT,
+    STORE,
     Profile,
     expand_plain,
 )
 from quorker_sim.cases.fault_rules import HOUR_MS, YEAR_MS
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.store_moves import store_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -114,6 +116,16 @@ def busy(seed: int) -> Case:
 def bursting(seed: int) -> Case:
     """Return a short case with a job store, whose operations come in bursts."""
     return expand_plain(seed, JOBS)
+
+
+def store_alone(focus: str) -> Callable[[int], Case]:
+    """Return a function that makes the cases of the store's fuzzer with this focus."""
+
+    def store(seed: int) -> Case:
+        return store_case(seed, STORE.ops_max, focus)
+
+    store.__name__ = f"store with {focus}"
+    return store
 
 
 def on_files(seed: int) -> Case:

@@ -77,6 +77,6 @@ def _cost(mutant: Mutant) -> int:
     never cheap."""
     if mutant.case(0).real:
         return mutant.budget * FAST_RUNS
-    with_jobs = mutant.case(0).jobs is not None
+    with_jobs = (mutant.case(0).jobs or mutant.case(0).store) is not None
     spends_events = with_jobs and "event budget" in mutant.oracles
     return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)

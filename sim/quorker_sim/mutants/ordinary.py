@@ -46,9 +46,10 @@ from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 from quorker_core.session import ClientSession
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs, with_jobs
-from quorker_sim.cases.expansion import AIMED, CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
+from quorker_sim.cases.expansion import CHURN, FEATURES, JOBS, SHORT, TENANTS, expand, expand_plain
 from quorker_sim.cases.expansion_clients import after_warm_up
-from quorker_sim.mutants.cases import FILES_TRIO, bursting
+from quorker_sim.cases.expansion_settings import compared
+from quorker_sim.mutants.cases import FILES_TRIO, bursting, store_alone
 from quorker_sim.mutants.jobs import FENCED
 from quorker_sim.mutants.mutant import (
     COMMAND_HANDLERS,
@@ -80,11 +81,11 @@ def ordinary(seed: int) -> Case:
 
 
 def ordinary_jobs(seed: int) -> Case:
-    return expand(seed, JOBS)
+    return compared(expand(seed, JOBS))
 
 
 def small_store(seed: int) -> Case:
-    return with_jobs(expand(seed, JOBS), max_bytes=8_000)
+    return with_jobs(ordinary_jobs(seed), max_bytes=8_000)
 
 
 def small_pieces(seed: int) -> Case:
@@ -226,18 +227,14 @@ BURSTS: Final = (
 # ---------------------------------------------------------------------- bulk enqueues and surveys
 
 
-def aimed(seed: int) -> Case:
-    return expand_plain(seed, AIMED)
-
-
 BUSY_CLIENTS: Final = (
     bug("cursors-repeat-a-row", "The next page begins with the last row of the page before it.",
         around(Numbered, "before", lambda before, timeline, number: before(timeline, number + 1)),
-        oracles=("queries match the records",), budget=6, case=aimed),
+        oracles=("queries match the records",), budget=6, case=store_alone("operators")),
     bug("bulk-jobs-share-their-arguments", "Plain jobs of one command all get the arguments of the first.",
         around(enqueue, "place", lambda place, tables, ids, specs:
             place(tables, ids, specs if specs[0].retry else specs[:1] * len(specs))),
-        oracles=MODEL, budget=6, case=aimed),
+        oracles=(ACCOUNTED, *MODEL), budget=10, case=store_alone("operators")),
 )  # fmt: skip
 
 
@@ -260,7 +257,7 @@ def _lower_deliveries_on_a_copy(
 COMBINATIONS: Final = (
     bug("woken-jobs-leave-the-quota-twice", "Each wake-up of a durable job lowers its tenant's count of waiting jobs.",
         around(step_lifecycle, "begin_run", _lower_deliveries_on_a_copy),
-        oracles=("store invariant", "entries make sense"), budget=12, case=features, known="quorker 0.3.0"),
+        oracles=("store invariant", "entries make sense", CONTINUES), budget=12, case=store_alone("steps"), known="quorker 0.3.0"),
     bug("wake-ups-widen-the-quota", "A running store has a wider quota than one that is loaded from its snapshot.",
         keeping(step_lifecycle, "note_wake_up", "at_level", always(LEVEL_5)),
         oracles=(CONTINUES, "replicas are equal [C5]", "rules hold at once [F5]"), budget=100, case=features, known="quorker 0.3.0"),
@@ -270,17 +267,17 @@ COMBINATIONS: Final = (
         known="quorker 0.3.0"),
     bug("places-are-lent-at-any-time", "A job starts in the place of a waiting job although it is not its turn.",
         instead(lending, "_is_ready", lambda tables, job, rules: job.state == "Enqueued"),
-        oracles=("within its limit [J21]", IN_ORDER, *MODEL), budget=100, case=features),
+        oracles=("within its limit [J21]", IN_ORDER, *MODEL), case=store_alone("tenants")),
     bug("edits-change-no-arguments", "An edit of a job is acknowledged, and the job runs with its former arguments.",
         instead(control, "replace_call", lambda tables, job, call: job),
-        oracles=(ACCOUNTED, *MODEL), budget=12, case=features),
+        oracles=(ACCOUNTED, *MODEL), budget=12, case=store_alone("operators")),
     bug("requeues-skip-the-history", "A requeue does not look for its job on disk.",
         instead(recall, "CHECKED_FIRST", recall.CHECKED_FIRST - {c.RequeueJob}),
-        oracles=(SAME_ANSWERS,), budget=12, case=features),
+        oracles=(SAME_ANSWERS,), case=store_alone("operators")),
     bug("signal-keys-never-expire", "The unique key of a signal stays forever.",
         around(UniqueKeys, "add", lambda add, keys, key, job_id, expires_lt:
             add(keys, key, job_id, 0 if key.startswith("quorker:signal:") else expires_lt)),
-        oracles=(DRAINED,), budget=12, case=features),
+        oracles=(DRAINED,), budget=12, case=store_alone("steps")),
 )  # fmt: skip
 
 
@@ -296,7 +293,7 @@ def with_tenants(seed: int) -> Case:
 FAIRNESS: Final = (
     bug("turns-are-not-counted", "A tenant that starts a job keeps its turn.",
         instead(Turns, "serve_first", always(None)),
-        oracles=("tenants take turns [F1]",), budget=40, case=with_tenants),
+        oracles=("tenants take turns [F1]",), case=store_alone("tenants")),
     bug("weights-are-ignored", "A tenant's weight gives it no larger share of the slots.",
         around(turns, "rank_of", lambda rank, party, urgency, position, served, share:
             rank(party, urgency, position, served, share._replace(weight=1))),
@@ -304,18 +301,18 @@ FAIRNESS: Final = (
     bug("weights-are-limits", "A tenant runs no more jobs than its weight, although slots are free.",
         instead(Tenant, "is_blocked", property(lambda tenant:
             tenant.running >= (tenant.rule.concurrency or tenant.rule.weight or 1))),
-        oracles=(IDLE, "tenants take turns [F1]", *MODEL), budget=25, case=with_tenants),
+        oracles=(IDLE, "tenants take turns [F1]", *MODEL), case=store_alone("tenants")),
     bug("retries-lose-their-place", "An ordered job leaves its line while it waits for a retry.",
         around(ordered_keys, "keeps_place", lambda keeps, rules, state: state != "Scheduled" and keeps(rules, state)),
-        oracles=("in the order of its key [F3]", *MODEL), budget=40, case=with_tenants),
+        oracles=("in the order of its key [F3]", "store invariant", *MODEL), case=store_alone("tenants")),
     bug("debounce-keeps-the-first-arguments", "A debounced enqueue only delays the waiting job.",
         instead(debounce, "replace_call", lambda tables, job, call: job),
-        oracles=("newest arguments run [F4]",), budget=25, case=with_tenants),
+        oracles=("newest arguments run [F4]", *MODEL), case=store_alone("tenants")),
     bug("rules-miss-the-backlog", "A limit key that has jobs keeps its former rule.",
         instead(Limiters, "set_rule", always(None)),
-        oracles=("rules hold at once [F5]", IDLE, "store invariant", *MODEL), budget=80, case=with_tenants),
+        oracles=("rules hold at once [F5]", IDLE, "store invariant", *MODEL), case=store_alone("tenants")),
     bug("quotas-are-ignored", "A tenant gets new jobs beyond its quota.",
-        instead(enqueue_options, "check_quotas", always(None)), oracles=MODEL, budget=40, case=with_tenants),
+        instead(enqueue_options, "check_quotas", always(None)), oracles=("rules hold at once [F5]", *MODEL), case=store_alone("tenants")),
 )  # fmt: skip
 
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from simpy.events import ProcessGenerator
 
+from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.confchange import ConfigChange
@@ -113,6 +114,11 @@ def run_case(
         story.sink = sink
     trace = Trace() if trace is None else trace
     trace.story = story
+    with self_checks.switched(on=True):
+        return _report(case, trace, build)
+
+
+def _report(case: Case, trace: Trace, build: Callable[[Case, Trace], AnyPhases]) -> RunReport:
     if case.simulation:
         simulation = import_variable(case.simulation)
         if not isinstance(simulation, RunsCases):

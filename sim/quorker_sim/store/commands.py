@@ -72,9 +72,10 @@ class DrawnCommands(StateValues):
             c.StorageCall: lambda: self.record(self.draw.choice(STORAGE_CALLS)),
         }
 
-    def command(self, kind: type[c.Command]) -> c.Command | None:
-        """Return a well-formed command of this kind, or None if it has no subject."""
-        if not self._choose_subject(kind):
+    def command(self, kind: type[c.Command], *, is_repeated: bool = False) -> c.Command | None:
+        """Return a well-formed command of this kind, or None if it has no subject. A repeated
+        command has the subject of the previous one."""
+        if not is_repeated and not self._choose_subject(kind):
             return None
         for self._failures in range(TRIES_MAX):
             self._previous = None
@@ -89,7 +90,8 @@ class DrawnCommands(StateValues):
         names, store = {field.name for field in fields_of(kind)}, self.store
         self.job_id, self.lease = self.any_job_id(), None
         if kind is c.SignalJob and not self.is_rare():
-            self.job_id = self.pick([*store.steps], self.job_id)
+            running = [lease.job_id for lease in store.leases.values() if lease.job_id in store.steps]
+            self.job_id = self.pick(self.draw.choice((running, [*store.steps])), self.job_id)
         if "token" not in names or "resource" in names:
             return True
         if self.is_rare():  # The token is outdated, or belongs to another job.
@@ -221,7 +223,9 @@ class DrawnCommands(StateValues):
             return c.WriteStep(command.job_id, command.token, record)
         prefix = UNDO if bool(durable.progress.closing) != self.is_rare() else draw.choice(BRANCHES)
         place = KEEPS_CHILDREN if self.is_rare() else f"{prefix}call#{self.number()}"
-        kind = draw.choice((*get_args(StepKind), "step", "command", "command", "receive"))
+        kind = draw.choice(
+            (*get_args(StepKind), "step", "command", "command", *["receive"] * (1 + 2 * len(durable.mailbox)))
+        )
         children = [child for each in durable.records.values() for child in each.jobs]
         record = self._of_kind(StepRecord(place, kind, tries=1), children)
         if self.is_rare():

@@ -67,6 +67,7 @@ class Traffic:
         self._errors_ppm = draw.choice((0, 30_000, 150_000))
         self._revives_ppm = draw.choice((100_000, 500_000))  # after a command that found no subject
         self._revivals = 0  # since the last grant
+        self._series_ppm = draw.choice((0, 150_000, 300_000))
         self._backlog = 12 if self.drawn.is_crowded else draw.choice((1, 4))
         self._groups: list[bytes] = []  # of the next entry
         self._sent: list[bytes] = []
@@ -190,8 +191,10 @@ class Traffic:
             return
         if not session_id and issubclass(kind, FROM_MEMBERS) == self._errs():
             session_id = (drawn.lease and not drawn.is_rare() and drawn.lease.session) or drawn.session_id()
-        wire = c.encode(command)
-        self._add(session_id, spoiled(wire, drawn.draw) if self._errs() else wire)
+        while command is not None:  # Signals, renewals and merges pile up only in a series.
+            wire = c.encode(command)
+            self._add(session_id, spoiled(wire, drawn.draw) if self._errs() else wire)
+            command = drawn.command(kind, is_repeated=True) if drawn.draw.chance(self._series_ppm) else None
 
     def _errs(self) -> bool:
         """Return whether the sender makes a mistake, which the reference model would not know."""

@@ -8,7 +8,6 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, JobsKnobs, at_level
 from quorker_sim.cases.coverage import WITH_STEPS
 from quorker_sim.cases.limits import check_case
-from quorker_sim.mutants.application import durable
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.runs.cluster import run_case
@@ -17,10 +16,10 @@ ONE_MEMBER = Case(voters=1, jobs=JobsKnobs(durable_jobs=8))
 
 
 @pytest.mark.slow
-def test_random_durable_jobs_keep_the_guarantees_under_faults():
+def test_random_durable_jobs_keep_the_guarantees_in_a_cluster():
     busy = replace(ONE_MEMBER, jobs=JobsKnobs(durable_jobs=24, slots=8))
-    reports = [run_case(case) for case in (durable(0), durable(1), busy)]
-    assert [report.violation for report in reports] == [None] * 3
+    reports = [run_case(case) for case in (ONE_MEMBER, busy)]
+    assert [report.violation for report in reports] == [None] * 2
     assert {name for report in reports for name in report.sometimes} >= set(WITH_STEPS)
 
 
@@ -39,7 +38,7 @@ def test_random_durable_jobs_keep_the_guarantees_under_faults():
     ],
 )
 def test_planted_bug_in_durable_jobs_is_found_by_the_expected_oracle(bug, oracle):
-    finding = hunt(replace(MUTANTS[bug], case=lambda seed: replace(ONE_MEMBER, seed=seed)))
+    finding = hunt(MUTANTS[bug])
     assert finding.violation.oracle == oracle
 
 

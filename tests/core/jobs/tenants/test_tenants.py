@@ -394,19 +394,6 @@ def any_command(draw, store):
     return draw.choice(commands)
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("seed", range(3))
-def test_restored_store_behaves_like_the_original_after_any_commands(lone, monkeypatch, seed):
-    monkeypatch.setattr(run_rules, "SWEPT_MAX", 1)
-    draw = Random(seed)
-    lone.enqueue(*[any_job(draw) for _ in range(8)])
-    lone.worker("p", "q", slots=3)
-    for _ in range(50):
-        lone.advance(1)
-        lone.entry(*[(0, any_command(draw, lone.store)) for _ in range(2)])
-    assert lone.take_grants()
-
-
 @pytest.mark.parametrize("seed", range(3))
 def test_snapshot_that_is_read_slowly_shows_no_later_change(seed):
     lone, draw, readers = LoneStore(careful=False), Random(seed), []

@@ -1,31 +1,41 @@
 """Simulates a client whose worker sends drawn step records for durable jobs.
 
 The client runs no task code and replays nothing: only the real stack runs `quorker.durable`. This
-client lets steps, sleeps and signals meet the faults of a cluster, in runs that are much cheaper.
-All other rules of durable jobs are left to the store's fuzzer.
+client lets durable jobs meet the other features of the store, in runs that are much cheaper. Like
+other drawn commands, its records depend on the oracles' store, and include some that the store must
+refuse.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from quorker_core.errors import QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.steps.commands import StepRecord
+from quorker_core.jobs.steps.commands import ENCLOSABLE, StepRecord
 from quorker_core.replay import UNDO
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.drawn_values import DURABLE, SIGNALS
 from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS
+from quorker_sim.oracles.job_checks import EDITED, name_in
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
+# The first signal name is listed three times, so that a job often gets several signals of one name.
+NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])
+BRANCHES: Final = ("", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the ids of step records
 RECORDS_MAX: Final = 10  # the most step records of one job
 ENDS_PPM: Final = 200_000  # the chance that a job's run ends after it writes a step record
 INTERRUPTED_PPM: Final = 90_000
+DELETED_PPM: Final = 60_000
+REQUEUED_PPM: Final = 150_000  # the chance that a job is requeued after it has run
+RESUME_AFTER_MS: Final = 30  # Half of the jobs that fail or are cancelled are requeued after this time.
+CANCELLED_PPM: Final = 150_000  # the chance that a job is cancelled just before its outcome is reported
 
 
 class DurableClient(SimClient):
@@ -81,7 +91,7 @@ class DurableClient(SimClient):
         self._narrate(f"continues {grant.job_id} by {grant.token}")
         for _ in range(0 if self.calm else self._draw.below(4)):
             value, key = b"%d" % self._draw.below(1 << 32), self._draw.choice(("", "", "key"))
-            self._send_later(100, c.SignalJob(grant.job_id, self._draw.choice(SIGNALS), value, key))
+            self._send_later(100, c.SignalJob(grant.job_id, self._draw.choice(NAMES), value, key))
         self._continue(grant, None, None)
 
     def _continue(self, grant: c.JobGrant, _: object, error: QuorkerError | None) -> None:
@@ -92,6 +102,7 @@ class DurableClient(SimClient):
         late write, which the store must refuse."""
         draw, records = self._draw, self.oracles.current_store().steps.of(grant.job_id).records
         waits = tuple(place for place, record in records.items() if record.state == "waiting")
+        is_closing = grant.steps is not None and grant.steps.closing  # Many jobs have nothing to undo.
         if (
             has_failed
             or grant.token not in self._executing
@@ -102,10 +113,9 @@ class DurableClient(SimClient):
             self._send_later(100, late, self._note_refusal)
         elif waits and draw.below(4):
             self.later(
-                draw.log_uniform(1, 30),
-                partial(self._end, grant, c.EndRun(grant.job_id, grant.token, "park", waits)),
+                draw.log_uniform(1, 30), partial(self._end, grant, self._end_run(grant, "park", waits))
             )
-        elif self.calm or len(records) >= RECORDS_MAX or draw.chance(ENDS_PPM):
+        elif self.calm or len(records) >= RECORDS_MAX or draw.chance(ENDS_PPM * (3 if is_closing else 1)):
             self._end(grant, self._report_of(grant))
         else:
             self.submit(self._write(grant, records), OUTCOME_MS, partial(self._continue, grant))
@@ -116,27 +126,67 @@ class DurableClient(SimClient):
 
     def _write(self, grant: c.JobGrant, records: dict[str, StepRecord]) -> c.WriteStep:
         assert grant.steps is not None
+        draw, requests = self._draw, self.drawn_requests
+        write = partial(c.WriteStep, grant.job_id, grant.token)
         if due := next((each for each in records.values() if each.state == "due"), None):
-            return c.WriteStep(grant.job_id, grant.token, StepRecord(due.place, tries=due.tries + 1))
-        draw, prefix = self._draw, UNDO if grant.steps.closing else ""
-        new = partial(
-            StepRecord, f"{prefix}call#{grant.token}.{len(records)}", delay_ms=draw.log_uniform(1, 200)
-        )
-        choices = (
-            new(state=draw.choice(("done", "done", "failed", "waiting")), tries=1),
-            new("sleep"),
-            new("receive", signals=(draw.choice(SIGNALS),)),
-        )
-        return c.WriteStep(grant.job_id, grant.token, draw.choice(choices))
+            return write(StepRecord(due.place, tries=due.tries + 1))
+        prefix = UNDO if grant.steps.closing else draw.choice(BRANCHES)
+        new = partial(StepRecord, f"{prefix}call#{grant.token}.{len(records)}")
+        if not draw.below(4):
+            kind = draw.choice([*ENCLOSABLE.values()]) if draw.below(4) else c.EnqueueJobs
+            if command := requests.drawn_command(kind, draw, requests.some_job(draw), []):
+                return write(new("command"), command)
+        delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(NAMES),)
+        children = tuple(child for each in records.values() for child in each.children)
+        choices = [
+            new(state=draw.choice(("done", "done", "failed", "waiting")), tries=1, delay_ms=delay_ms),
+            new("sleep", delay_ms=delay_ms),
+            *2 * [new("receive", delay_ms=delay_ms, signals=signals)],
+            new("any", delay_ms=delay_ms, jobs=children, signals=signals),
+            new("commit") if draw.below(2) else new(tries=1),
+        ]
+        if other := requests.some_job(draw):  # Unlike a child, it may have moved to the history.
+            choices.append(new("job", delay_ms=delay_ms, jobs=(other.id,)))
+        if children:
+            choices += [
+                new("job", jobs=children[-1:]),
+                new(draw.choice(("all", "cancel")), jobs=children),
+            ] * 2
+        # This random stream always makes the same choice for a job, like a task that repeats a step
+        # in a loop.
+        repeats = Stream(self._world.case.seed, "loop", grant.job_id)
+        return write(draw.choice((draw, repeats)).choice(choices))
+
+    def _end_run(self, grant: c.JobGrant, how: Any, waits: tuple[str, ...] = ()) -> c.EndRun:
+        return c.EndRun(grant.job_id, grant.token, how, waits, args=name_in(grant.args) + EDITED + b"again")
 
     def _report_of(self, grant: c.JobGrant) -> c.Command:
-        if grant.steps is not None and grant.steps.closing:
-            return c.EndRun(grant.job_id, grant.token, "closed")
-        if way := 0 if self.calm else self._draw.choice((0, 0, 0, 1, 2)):
-            return c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", final=way > 1, delay_ms=10)
+        assert grant.steps is not None
+        way = 0 if self.calm else self._draw.below(10)
+        if way == 1:
+            return self._end_run(grant, "quarantine")
+        if grant.steps.closing or way == 2:
+            return self._end_run(grant, "closed" if grant.steps.closing else "restart")
+        if way in (3, 4, 5):
+            return c.FailJob(grant.job_id, grant.token, "Error", "it happens", "", final=way > 3, delay_ms=10)
         return c.CompleteJob(grant.job_id, grant.token)
 
     def _end(self, grant: c.JobGrant, report: c.Command) -> None:
         self._stop(grant.token)
+        if not self.calm and not isinstance(report, c.EndRun) and self._draw.chance(CANCELLED_PPM):
+            self.submit(c.CancelJob(grant.job_id), PATIENCE_MS)
+        elif not self.calm and isinstance(report, c.EndRun) and self._draw.chance(DELETED_PPM):
+            self._send_later(20, c.DeleteJob(grant.job_id))
+        records = self.oracles.current_store().steps.of(grant.job_id).records
+        received = [
+            place for place, each in records.items() if (each.kind, each.state) == ("receive", "done")
+        ]
+        if not self.calm and self._draw.chance(REQUEUED_PPM * (3 if received else 1)):
+            place = self._draw.choice(self._draw.choice((["", *records], received or [""])))
+            self._send_later(20, c.RequeueJob(grant.job_id, from_step=place))
+        elif (
+            not self.calm and isinstance(report, c.EndRun) and report.how == "closed" and self._draw.below(2)
+        ):
+            self.later(RESUME_AFTER_MS, partial(self.submit, c.RequeueJob(grant.job_id), PATIENCE_MS))
         if self.worker.on_finished(grant.token):
             self.submit(report, OUTCOME_MS)

@@ -180,6 +180,12 @@ OF_THE_APP: Final = (
 durable: Final = store_alone("steps")
 
 
+def durable_clients(seed: int) -> Case:
+    """Return a case whose clients send series of signals, and cancel or requeue their jobs at the
+    worst moments. The store's fuzzer does that too rarely."""
+    return Case(seed=seed, voters=1, jobs=JobsKnobs(durable_jobs=8))
+
+
 def with_bodies(seed: int) -> Case:
     return expand(seed, STEPS)
 
@@ -240,14 +246,14 @@ DURABLE_JOBS: Final = (
         case=with_bodies),
     bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
         around(Steps, "take_signal", _take_the_newest),
-        oracles=(RECEIVED, "store invariant"), case=durable),
+        oracles=(RECEIVED, "store invariant"), case=durable_clients),
     bug("returned-signals-come-last", "A requeue returns the received signals behind the unread ones.",
-        around(Steps, "add_signal", _add_as_newest), oracles=(RECEIVED,), budget=30, case=durable),
+        around(Steps, "add_signal", _add_as_newest), oracles=(RECEIVED,), budget=30, case=durable_clients),
     bug("sweep-ignores-step-records", "A sweep removes the large results of steps.",
         instead("quorker.worker.large_values", "stored_record", always(StepRecord("empty"))),
         oracles=(RECORDED,), case=with_bodies),
     bug("completion-ignores-the-cancel", "A job that was cancelled during its last run succeeds.",
-        around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable),
+        around(lifecycle, "divert_end", _divert_only(failures=True)), oracles=(CANCELLED,), budget=30, case=durable_clients),
     bug("failure-skips-the-undos", "A job that fails for good ends without a closing run.",
         around(lifecycle, "divert_end", _divert_only(failures=False)), oracles=(UNDONE,), case=durable),
     bug("delete-leaves-the-children", "The children of a deleted durable job continue.",

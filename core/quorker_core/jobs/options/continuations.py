@@ -37,7 +37,7 @@ def check_parents(tables: Tables, jobs: tuple[NewJob, ...]) -> Reply | None:
 def _is_earlier(parent_id: str, position: int) -> bool:
     """Return whether a parent id is `#k` and names an earlier job of the same command."""
     digits = parent_id[1:]
-    return parent_id[0] == "#" and digits.isdigit() and digits.isascii() and int(digits) < position
+    return parent_id[0] == "#" and digits.isdigit() and int(digits) < position
 
 
 def create_continuation(tables: Tables, job_id: str, spec: NewJob, made: Sequence[str]) -> None:

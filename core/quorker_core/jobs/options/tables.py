@@ -227,7 +227,7 @@ def _is_deleted_with_parent(job: Job) -> bool:
     """Return whether the job was deleted because its parent was. This relies on the text of the
     reason, which is the same at every format level."""
     parent_id, record = job.spec.parent_id, job.current
-    if not parent_id or record is None or record.name != DELETED:
+    if record is None or record.name != DELETED:
         return False
     return record.reason.endswith(f" of {parent_id}, which is {DELETED}")
 
@@ -236,9 +236,6 @@ def _reads_parent(job: Job) -> bool:
     """Return whether a continuation may still read the result of its parent. A callback that waits
     for a batch to succeed will read the results of all jobs in the batch, so the jobs that have
     already succeeded must be kept."""
-    parent_id = job.spec.parent_id
-    if not parent_id:
-        return False
     return job.state in TAKEABLE or (
-        job.state == AWAITING and (parent_id.startswith(BATCH_REFERENCE) or job.is_parked)
+        job.state == AWAITING and (job.spec.parent_id.startswith(BATCH_REFERENCE) or job.is_parked)
     )

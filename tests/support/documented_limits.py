@@ -4,6 +4,8 @@ import sys
 from collections import Counter
 from contextlib import contextmanager
 
+from quorker_core import self_checks
+
 
 def reaches(row, *numbers):
     """Declare that a test reaches a limit, and what happens past it.
@@ -26,6 +28,7 @@ def counted_calls():
     events, former = Counter(), sys.getprofile()
     sys.setprofile(lambda frame, event, _: events.__setitem__(event, events[event] + 1))
     try:
-        yield events
+        with self_checks.switched(on=False):  # A real member does not make those calls.
+            yield events
     finally:
         sys.setprofile(former)

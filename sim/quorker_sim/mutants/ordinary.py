@@ -257,7 +257,7 @@ def _lower_deliveries_on_a_copy(
 COMBINATIONS: Final = (
     bug("woken-jobs-leave-the-quota-twice", "Each wake-up of a durable job lowers its tenant's count of waiting jobs.",
         around(step_lifecycle, "begin_run", _lower_deliveries_on_a_copy),
-        oracles=("store invariant", "entries make sense", CONTINUES), budget=12, case=store_alone("steps"), known="quorker 0.3.0"),
+        oracles=("store invariant", "entries make sense", CONTINUES), case=store_alone("steps"), known="quorker 0.3.0"),
     bug("wake-ups-widen-the-quota", "A running store has a wider quota than one that is loaded from its snapshot.",
         keeping(step_lifecycle, "note_wake_up", "at_level", always(LEVEL_5)),
         oracles=(CONTINUES, "replicas are equal [C5]", "rules hold at once [F5]"), budget=100, case=features, known="quorker 0.3.0"),
@@ -293,7 +293,7 @@ def with_tenants(seed: int) -> Case:
 FAIRNESS: Final = (
     bug("turns-are-not-counted", "A tenant that starts a job keeps its turn.",
         instead(Turns, "serve_first", always(None)),
-        oracles=("tenants take turns [F1]",), case=store_alone("tenants")),
+        oracles=("tenants take turns [F1]",), budget=50, case=store_alone("tenants")),
     bug("weights-are-ignored", "A tenant's weight gives it no larger share of the slots.",
         around(turns, "rank_of", lambda rank, party, urgency, position, served, share:
             rank(party, urgency, position, served, share._replace(weight=1))),
@@ -307,7 +307,7 @@ FAIRNESS: Final = (
         oracles=("in the order of its key [F3]", "store invariant", *MODEL), case=store_alone("tenants")),
     bug("debounce-keeps-the-first-arguments", "A debounced enqueue only delays the waiting job.",
         instead(debounce, "replace_call", lambda tables, job, call: job),
-        oracles=("newest arguments run [F4]", *MODEL), case=store_alone("tenants")),
+        oracles=("newest arguments run [F4]", ACCOUNTED, *MODEL), case=store_alone("tenants")),
     bug("rules-miss-the-backlog", "A limit key that has jobs keeps its former rule.",
         instead(Limiters, "set_rule", always(None)),
         oracles=("rules hold at once [F5]", IDLE, "store invariant", *MODEL), case=store_alone("tenants")),

@@ -139,7 +139,9 @@ nav:
   - Simulation:
       - Tutorial: simulation-tutorial.md
       - state-machines.md
+      - choose-a-simulation.md
       - your-own-simulation.md
+      - simulate-programs.md
       - pictures.md
       - playground.md
       - simulated-run.md

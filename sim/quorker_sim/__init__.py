@@ -18,7 +18,7 @@ plants known bugs in the core to show that the oracles find them.
 again while it records the cause of each event, to explain or draw a failure.
 
 `real` runs a case on the real members, clients and workers instead. `custom` runs users' own
-state machines and Apps, with their own workloads, oracles and faults.
+state machines, Apps, programs and protocols, with their own workloads, oracles and faults.
 
 A contract in pyproject.toml orders these folders, and none imports from one above it.
 """
@@ -31,6 +31,9 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from quorker_sim.custom.checkers import ExactlyOnce, Linearizable
     from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
+    from quorker_sim.custom.hosts import Host
+    from quorker_sim.custom.on_hosts import Hosts
+    from quorker_sim.custom.on_programs import Programs
     from quorker_sim.custom.parts import CustomFault, Oracle, Workload
     from quorker_sim.custom.simulation import Search, Simulation, SimulationRun
     from quorker_sim.experiments.experiment import Moment, Run, run
@@ -41,9 +44,12 @@ __all__ = [
     "ClientCall",
     "CustomFault",
     "ExactlyOnce",
+    "Host",
+    "Hosts",
     "Linearizable",
     "Moment",
     "Oracle",
+    "Programs",
     "Run",
     "Search",
     "SimulatedClient",
@@ -59,6 +65,9 @@ __all__ = [
 _MODULES: Final = {
     "custom.checkers": ("ExactlyOnce", "Linearizable"),
     "custom.handles": ("ClientCall", "SimulatedClient", "SimulatedCluster"),
+    "custom.hosts": ("Host",),
+    "custom.on_hosts": ("Hosts",),
+    "custom.on_programs": ("Programs",),
     "custom.parts": ("CustomFault", "Oracle", "Workload"),
     "custom.simulation": ("Search", "Simulation", "SimulationRun"),
     "experiments.experiment": ("Moment", "Run", "run"),

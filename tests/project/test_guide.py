@@ -21,6 +21,7 @@ RUN_ELSEWHERE = {
     "simulation-tutorial.md",
     "state-machines.md",
     "your-own-simulation.md",
+    "simulate-programs.md",
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
 }  # fmt: skip
 

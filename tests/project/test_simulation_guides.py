@@ -18,7 +18,9 @@ class FreshSession(Session):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize("page", ["simulation-tutorial.md", "your-own-simulation.md", "pictures.md"])
+@pytest.mark.parametrize(
+    "page", ["simulation-tutorial.md", "your-own-simulation.md", "pictures.md", "simulate-programs.md"]
+)
 def test_guide_runs_as_printed(page, tmp_path):
     shutil.copy(DOCS.parent / "examples/key_value/key_value.py", tmp_path)
     session, guide = FreshSession(tmp_path), (DOCS / page).read_text()

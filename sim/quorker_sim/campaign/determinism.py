@@ -149,6 +149,10 @@ def _can_run(python: str, code: str = PROBE) -> bool:
     return probe.returncode == 0
 
 
+def has_fixed_hash_seed() -> bool:
+    return os.environ.get("PYTHONHASHSEED", "").isdigit()
+
+
 def _environment(hash_seed: str) -> dict[str, str]:
     """Return environment variables with which another interpreter can import the core, the
     simulator, simpy and the pure Python part of msgpack."""

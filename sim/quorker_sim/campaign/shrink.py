@@ -487,5 +487,5 @@ def _description(what: Fault | Trap) -> str:
     lasts = f"for {what.for_ns / MS:g} ms"
     if isinstance(what, Trap):
         return f"a crash at {what.point} number {what.nth} {lasts}"
-    whom = what.target if what.target != "any" else f"n{what.node}"
+    whom = what.host or (what.target if what.target != "any" else f"n{what.node}")
     return f"{what.kind} of {whom} at {what.at_ns / MS:g} ms {lasts}"

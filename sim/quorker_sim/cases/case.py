@@ -158,6 +158,7 @@ class Fault:
     node: int = 1
     amount: int = 0  # its meaning depends on `kind`
     peer: int = 0  # the other node of `link` and `slow-pair`; if omitted, it is drawn from `amount`
+    host: str = ""  # in a simulation of `Programs`: the host that the fault strikes instead of a node
 
 
 @dataclass(frozen=True, slots=True)

@@ -94,6 +94,8 @@ DAMAGE: Final = frozenset(
 """These kinds of faults destroy durable data."""
 OF_SIDES: Final = frozenset({K.SPLIT, K.BRIDGE})
 OF_PAIRS: Final = frozenset({K.LINK, K.SLOW_PAIR})
+OF_ALL_LINKS: Final = frozenset({K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET})
+"""On the host of a program, these faults strike the links to clients too."""
 
 
 def rule_of(kind: FaultKind) -> FaultRule:
@@ -104,7 +106,7 @@ def why_idle(fault: Fault, case: Case) -> Iterator[str]:
     """Yield the reasons why the fault would have no effect in this case, each with its key and a
     remedy."""
     kind, rule = fault.kind, rule_of(fault.kind)
-    if rule.of == "files" and not case.disk.files:
+    if rule.of == "files" and not case.disk.files and not fault.host:
         yield f"kind: {kind} strikes files only; add disk.files = true"
     if kind in DAMAGE and case.disk.files and case.spares:
         yield f"kind: {kind} strikes no files where the membership can change; leave spares or disk.files out"
@@ -116,7 +118,9 @@ def why_idle(fault: Fault, case: Case) -> Iterator[str]:
         yield f"kind: {kind} changes nothing for Raft, which looks at no wall clock; add [jobs]"
     if fault.target is Target.ALL and kind is not K.CLOCK_WRONG_FOR_GOOD:
         yield f"target: only {K.CLOCK_WRONG_FOR_GOOD} strikes all nodes; name one"
-    if len(case.nodes) < rule.members:
+    if fault.host and not case.simulation:
+        yield "host: only the Programs of a simulation have hosts; use node"
+    if len(case.nodes) < rule.members and not (fault.host and kind in OF_ALL_LINKS):
         yield f"kind: {kind} takes {rule.members} nodes, and there are {len(case.nodes)}"
     elif kind in OF_SIDES:
         yield from _why_undivided(fault, case)

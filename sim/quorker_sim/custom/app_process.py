@@ -11,7 +11,7 @@ import asyncio
 import inspect
 import time
 from collections import UserList
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from concurrent.futures import Future
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from functools import partial
@@ -32,6 +32,7 @@ from quorker.values.failure import Failure
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done as Returned
 from quorker.worker.executor import Executor
+from quorker.worker.loops import AsyncioLoop
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.custom.handles import Done
@@ -87,20 +88,34 @@ async def open_app_process(
     app: App, process: Process, connection: Connection, slots: int
 ) -> AsyncGenerator[AppProcess]:
     """Connect the App and run its worker during the block, as `quorker worker` does."""
-    async with open_stepped_loop() as loop, trio.open_nursery() as nursery:
+    async with open_stepped_loop() as loop, connecting(app, connection) as (gateway, nursery):
+        asyncio_loop = SteppedAsyncioLoop(loop)
+        async with working(app, process, gateway, asyncio_loop, slots):
+            yield AppProcess(process, nursery, asyncio_loop)
+
+
+@asynccontextmanager
+async def connecting(app: App, connection: Connection) -> AsyncGenerator[tuple[LoopGateway, trio.Nursery]]:
+    """Connect the App in the calling process."""
+    async with trio.open_nursery() as nursery:
         gateway = _ProcessGateway(connection, nursery, Members(), cluster=app.name)
         app.add_gateway(gateway)
-        unused: Any = None  # No task runs in a worker process.
-        asyncio_loop = SteppedAsyncioLoop(loop)
-        executor = Executor(unused, asyncio_loop, unused, result_limit(app), app.large_values, gateway)
-        async with (
-            serve_jobs(
-                gateway, app, _Narrator(executor, process), WorkerSettings(slots, None, GRACE_SECONDS)
-            ),
-            declaring(app, connection),
-        ):
-            yield AppProcess(process, nursery, asyncio_loop)
+        yield gateway, nursery
         nursery.cancel_scope.cancel()
+
+
+@asynccontextmanager
+async def working(
+    app: App, process: Process, gateway: LoopGateway, asyncio_loop: AsyncioLoop, slots: int
+) -> AsyncGenerator[None]:
+    """Run the App's worker during the block."""
+    unused: Any = None  # No task runs in a worker process.
+    executor = Executor(unused, asyncio_loop, unused, result_limit(app), app.large_values, gateway)
+    async with (
+        serve_jobs(gateway, app, _Narrator(executor, process), WorkerSettings(slots, None, GRACE_SECONDS)),
+        declaring(app, gateway.connection),
+    ):
+        yield
 
 
 class _Narrator:
@@ -155,13 +170,19 @@ class _GatewaysByProcess(UserList[Gateway]):
 def simulating(app: App) -> Generator[None]:
     """Make the App and the standard library follow the simulated process that calls them."""
     changes = {
-        **replacements(),
         "time.time": _time,
         "time.sleep": _sleep,
         "concurrent.futures.Future.result": _result,
         "quorker.testing.stepped_loop.SteppedLoop.run_in_executor": _run_in_executor,
-        "quorker.tasks.Task.runs_in": property(_runs_in),
     }
+    with simulating_app(app, changes):
+        yield
+
+
+@contextmanager
+def simulating_app(app: App, more: Mapping[str, object] | None = None) -> Generator[None]:
+    """Make the App follow the simulated process that calls it. `more` has further patches."""
+    changes = {**replacements(), "quorker.tasks.Task.runs_in": property(_runs_in), **(more or {})}
     with ExitStack() as undo:
         undo.enter_context(patch.object(app, "_gateways", _GatewaysByProcess()))
         for target, replacement in changes.items():

@@ -18,10 +18,12 @@ from quorker_sim.linearizability.histories import Operation
 from quorker_sim.linearizability.search import Verdict, judge
 from quorker_sim.oracles.machine_journal import Journal, MachineCall
 from quorker_sim.oracles.machines import Outcome, raise_error
+from quorker_sim.world.kernel import MS
 
 STEPS_MAX: Final = 200_000
 CALLS_SHOWN: Final = 4
 LEADER_CALL: Final = "leader"
+READS: Final = ("read", "read locally")
 
 
 class Linearizable(Oracle):
@@ -34,6 +36,10 @@ class Linearizable(Oracle):
     did. `key` maps a command or query to an independent part of the state, which speeds up the
     search. A call that failed must have no effect, but its error is not compared. A run whose
     search takes too long counts as undecided.
+
+    Without a machine under test, `model` is required, and its `apply` gets every call: the request
+    of `ask`, or a list of the name and the arguments of the function of `call`. Its `now_ms` is the
+    true time at the start of the call.
     """
 
     def __init__(
@@ -42,16 +48,22 @@ class Linearizable(Oracle):
         self._model, self._key = model, key
 
     def check(self, client: SimulatedClient) -> None:
-        calls = [call for call in self.cluster.history if call.ok or (call.unknown and call.verb == "submit")]
-        if (journal := self.cluster.journal) is None:
-            raise InvalidInput("Linearizable needs a simulation of a state machine")
-        model = _MachineModel(self._model or journal.machine, calls, _log_times(calls, journal))
+        calls = [
+            call for call in self.cluster.history if call.ok or (call.unknown and call.verb not in READS)
+        ]
+        journal = self.cluster.journal
+        if journal is not None:
+            model = _MachineModel(self._model or journal.machine, calls, _log_times(calls, journal))
+        elif self._model is not None:
+            model = _MachineModel(self._model, calls, {call: call.called_ns // MS for call in calls})
+        else:
+            raise InvalidInput("Linearizable needs a simulation of a state machine, or one as its model")
         operations = [self._operation(number, call) for number, call in enumerate(calls)]
         keys = dict.fromkeys(each.key for each in operations)
         # Timers and switches of the code are calls of no client, which concern every key.
         operations += [
             Operation(0, LEADER_CALL, each, None, 2 * each.at_ns - 1, 2 * each.at_ns + 2, key=key)
-            for each in journal.changes
+            for each in (journal.changes if journal is not None else ())
             if each.request[0] != MachineCommand.OP
             for key in keys
         ]
@@ -72,7 +84,7 @@ class Linearizable(Oracle):
         positions and start times odd ones, so a call that starts just as another returns counts as
         later."""
         returned = 2 * call.returned_ns if call.ok and call.returned_ns is not None else None
-        key = None if self._key is None else self._key(call.request)
+        key = None if self._key is None else self._key(_request_of(call))
         return Operation(
             process=call.client,
             function=call.verb,
@@ -142,12 +154,16 @@ class _MachineModel:
         return hosted.save(), hosted.version
 
     def _explains(self, call: ClientCall) -> bool:
-        request, now_ms = _packed(call.request), self._times[call]
-        if call.verb == "submit":
+        request, now_ms = _packed(_request_of(call)), self._times[call]
+        if call.verb not in READS:
             reply = self._hosted.perform((MachineCommand.OP, request), now_ms)
         else:
             reply = self._hosted.read(request, now_ms)
         return not reply[0] and (call.unknown or _result_in(reply) == call.value)
+
+
+def _request_of(call: ClientCall) -> UserValue:
+    return [call.request[0].__name__, *call.request[1:]] if call.verb == "call" else call.request
 
 
 def _packed(value: object) -> bytes:

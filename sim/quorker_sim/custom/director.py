@@ -7,6 +7,7 @@ import inspect
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
+from dataclasses import dataclass
 from traceback import extract_tb
 from typing import Final, TypeAlias, cast
 
@@ -150,6 +151,18 @@ class Director:
         for name, oracle in self._oracles.items():
             with _blaming(name):
                 oracle.on_returned(call)
+
+
+@dataclass(frozen=True, slots=True)
+class Hooks:
+    """Makes a phase wait until the method `name` of every workload, oracle and fault has
+    finished."""
+
+    name: str
+    watch: Callable[[], ProcessGenerator]
+
+    def verdict(self) -> Violation:
+        return Violation("liveness", f"a `{self.name}` method does not end")
 
 
 def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> ProcessGenerator:

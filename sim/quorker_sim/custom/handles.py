@@ -25,8 +25,14 @@ TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
 # A call that would return at once takes this long, so that time passes in a retry loop.
 REFUSAL_MS: Final = 20
-VERBS: Final = {"submit": "submits", "read": "reads", "read locally": "reads locally", "call": "calls"}
-Verb: TypeAlias = Literal["submit", "read", "read locally", "call"]
+VERBS: Final = {
+    "submit": "submits",
+    "read": "reads",
+    "read locally": "reads locally",
+    "call": "calls",
+    "ask": "asks",
+}
+Verb: TypeAlias = Literal["submit", "read", "read locally", "call", "ask"]
 Done: TypeAlias = Callable[[UserValue, Exception | None], None]
 """Receives the value or the error of a call."""
 
@@ -38,7 +44,7 @@ class ClientCall:
     client: int
     """The number of the client, from 1."""
     verb: Verb
-    """The method of the client: "submit", "read", "read locally" or "call"."""
+    """The method of the client: "submit", "read", "read locally", "call" or "ask"."""
     request: UserValue
     """The command, the query, or a tuple of the function and its arguments."""
     called_ns: int
@@ -49,6 +55,8 @@ class ClientCall:
     """The result, if the call succeeded."""
     error: Exception | None = None
     """The error, such as `Rejected`, `NotApplied` or `Unknown`."""
+    host: int = 0
+    """The host that `ask` addresses."""
 
     @property
     def ok(self) -> bool:
@@ -71,7 +79,7 @@ class ClientCall:
 
 def _request_words(call: ClientCall) -> str:
     if call.verb != "call":
-        return value_words(call.request)
+        return value_words(call.request) + (f" of n{call.host}" if call.host else "")
     function, *arguments = call.request
     owner = getattr(getattr(function, "__self__", None), "name", None)  # the task of `enqueue`
     name = getattr(function, "__name__", type(function).__name__)
@@ -106,6 +114,7 @@ class SimulatedCluster(ABC):
         self.timeout_ms = PATIENT_MS
         self.journal: Journal | None = None
         self.undecided = 0  # how many oracles have reached no verdict
+        self.require: Callable[[Fault], None] = refuse_named_host
         self._story = story
 
     @property
@@ -128,24 +137,31 @@ class SimulatedCluster(ABC):
     def machine(self) -> UserValue:
         """Return the state machine of the member that has applied the most. Do not change it."""
 
+    @property
+    def hosts(self) -> dict[int, UserValue]:
+        """Return the `Host` objects that are running, by their numbers. Do not change them."""
+        raise InvalidInput("`hosts` needs a simulation of Hosts")
+
     def sleep(self, ms: float) -> simpy.Timeout:
         """Return an event that happens after `ms` milliseconds of true time."""
         return self.env.timeout(round(ms * MS))
 
     def inject(
-        self, kind: str, member: int = 1, *, ms: float, amount: int = 0, peer: int = 0
+        self, kind: str, member: int | str = 1, *, ms: float, amount: int = 0, peer: int = 0
     ) -> simpy.Timeout:
         """Begin a built-in fault, and return the event of its end. Once all faults have ended, this
         has no effect.
 
         Args:
             kind: The fault, such as "crash" or "isolate". `quorker sim keys` lists them.
-            member: The number of the member that it strikes.
+            member: The number of the member or host that it strikes, or a name in `Programs`.
             ms: Its duration in milliseconds.
             amount: Its size, if this kind has one, such as the milliseconds of a "wall-jump".
             peer: The other member of a "link" or a "slow-pair".
         """
-        fault = Fault(0, fault_kind(kind), round(ms * MS), node=member, amount=amount, peer=peer)
+        node, host = (1, member) if isinstance(member, str) else (member, "")
+        fault = Fault(0, fault_kind(kind), round(ms * MS), node=node, amount=amount, peer=peer, host=host)
+        self.require(fault)
         check_fault(fault, self.case, f"inject({kind!r}, {member!r})")
         if not self.is_calm:
             self._strike(replace(fault, at_ns=self.env.now))
@@ -171,9 +187,11 @@ class SimulatedCluster(ABC):
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         """Start a call, and pass its outcome to `done` exactly once."""
 
-    def start_call(self, client: int, verb: Verb, request: object, timeout_ms: int | None) -> simpy.Event:
+    def start_call(
+        self, client: int, verb: Verb, request: object, timeout_ms: int | None, host: int = 0
+    ) -> simpy.Event:
         """Start a call for `SimulatedClient`, and return the event of its return."""
-        call, returned = ClientCall(client, verb, request, self.env.now), self.env.event()
+        call, returned = ClientCall(client, verb, request, self.env.now, host=host), self.env.event()
         if timeout_ms is not None and timeout_ms < 1:
             raise InvalidInput(f"timeout_ms is {timeout_ms}: it must be at least 1")
         began = self._tell(call, NOTHING)
@@ -237,9 +255,27 @@ class SimulatedClient:
     def call(
         self, function: Callable[..., object], *args: object, timeout_ms: int | None = None
     ) -> simpy.Event:
-        """Call a sync or asyncio function in the client's process, where the App is connected. The
-        outcome is `Unknown` if the process dies or the time runs out."""
+        """Call a sync or async function in the client's process, which reaches the App or the
+        programs. The outcome is `Unknown` if the process dies or the time runs out. With
+        `Programs`, it is also `Unknown` if the function raises an I/O error or that of a library.
+        """
         return self._cluster.start_call(self.id, "call", (function, *args), timeout_ms)
+
+    def ask(self, host: int, request: object, *, timeout_ms: int | None = None) -> simpy.Event:
+        """Send a request once to the `on_request` of a `Host`. The outcome is `Unknown` if no reply
+        arrives in time.
+
+        Args:
+            host: The number of the host, from 1.
+            request: Any value. The host gets a copy.
+            timeout_ms: How long the client waits for the reply.
+        """
+        return self._cluster.start_call(self.id, "ask", request, timeout_ms, host)
+
+
+def refuse_named_host(fault: Fault) -> None:
+    if fault.host:
+        raise InvalidInput(f"host is {fault.host!r}, but only Programs have names: give the number instead")
 
 
 def fault_kind(name: str) -> FaultKind:

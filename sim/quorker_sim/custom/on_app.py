@@ -8,11 +8,12 @@ in each client process.
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final, NoReturn, Protocol
 
 import trio
 from simpy.events import ProcessGenerator
@@ -24,18 +25,20 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, SCHEDULED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.application import KINDS
-from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
+from quorker_sim.cases.case import Case, Fault, JobsKnobs, RunReport, by_time
 from quorker_sim.cases.expansion import REAL, expand
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.real_stack import draw_fault
-from quorker_sim.custom.app_process import AppProcess, open_app_process, simulating
+from quorker_sim.custom.app_process import open_app_process, simulating
 from quorker_sim.custom.director import Director, Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.custom.subjects import Subject
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.cluster import POLL_SECONDS, RealCluster
+from quorker_sim.real.cluster import POLL_SECONDS, Deploy, RealCluster
+from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
-from quorker_sim.real.faults import Strike
 from quorker_sim.real.workload import RealWorkload
+from quorker_sim.runs.cluster import report_of_real
 from quorker_sim.stories.story import NOTHING
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND, SimKernel, when_processed
@@ -54,26 +57,64 @@ def app_case(seed: int, members: int) -> Case:
     return without_idle_faults(replace(case, jobs=jobs, plan=plan, ops=(), restores=False))
 
 
-class AppRun(RealCluster):
+class AppSubject(Subject):
+    def __init__(self, app: App) -> None:
+        self._app = app
+
+    def case(self, seed: int, members: int) -> Case:
+        return app_case(seed, members)
+
+    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+        run = AppRun(case, trace, self._app, parts)
+        return report_of_real(run), run.director.cluster
+
+
+class Caller(Protocol):
+    """Performs the calls of a workload in one client process."""
+
+    @property
+    def is_running(self) -> bool: ...
+
+    def call(self, function: Callable[[], object], seconds: float, done: Done) -> None: ...
+
+
+class RealRun(RealCluster, ABC):
     """Adds two phases to a run of the real stack: the user's `setup` methods run before the faults,
     and the `check` methods after the recovery."""
 
-    def __init__(self, case: Case, trace: Trace, app: App, parts: Mapping[str, Part]) -> None:
+    def __init__(
+        self, case: Case, trace: Trace, parts: Mapping[str, Part], deploy: Deploy = Deployment
+    ) -> None:
         if not case.real:
-            raise InvalidInput("real: an App needs real members; add real = true")
+            raise InvalidInput("real: an App needs real members, and so do Programs; add real = true")
         # Unlike the simulator's own clock, `MockClock` lets asyncio and threads wake trio before
         # time jumps ahead.
-        super().__init__(case, trace, MockClock(autojump_threshold=0))
-        self.app, self.kernel = app, SimKernel()
-        self.processes: dict[int, AppProcess] = {}
+        super().__init__(case, trace, MockClock(autojump_threshold=0), deploy)
+        self.kernel = SimKernel()
+        self.processes: dict[int, Caller] = {}
         self.faults: trio.Nursery | None = None
         self.director = Director(parts, _AppHandle(self), trace.story)
         self._idle = trio.CancelScope()
 
+    @abstractmethod
+    def _simulating(self) -> AbstractContextManager[None]:
+        """Return a context in which the user's code follows the simulated machines."""
+
+    @abstractmethod
+    async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
+        """Run a client process, and add it to `processes` once it can make calls."""
+
+    def owed(self) -> str:
+        """Return what the recovery still waits for, apart from jobs and members, or ""."""
+        for number, each in self.processes.items():
+            if not each.is_running:
+                return f"c{number} does not start"
+        return self.director.owed()
+
     @contextmanager
     def _workload(self) -> Generator[None]:
         self.deployment.workload = _AppWorkload(self)
-        with simulating(self.app):
+        with self._simulating():
             yield
 
     async def _chaos(self) -> None:
@@ -84,9 +125,12 @@ class AppRun(RealCluster):
 
     async def _prepare(self) -> None:
         self.site.nursery.start_soon(self._process_events)
-        while self.deployment.leader is None or len(self.processes) < self.deployment.knobs.clients:  # noqa: ASYNC110
+        while not self._is_ready():  # noqa: ASYNC110
             await trio.sleep(POLL_SECONDS)
         await self.finish("setup", self.director.setup)
+
+    def _is_ready(self) -> bool:
+        return self.deployment.leader is not None and len(self.processes) >= self.deployment.knobs.clients
 
     async def finish(self, name: str, hooks: Callable[[], ProcessGenerator]) -> None:
         """Run `hooks`, which calls the method `name` of every workload, oracle and fault, and wait
@@ -126,18 +170,29 @@ class AppRun(RealCluster):
         raise Violation("event budget", f"a process never lets time pass at {site.now_ns()} ns")
 
 
+class AppRun(RealRun):
+    def __init__(self, case: Case, trace: Trace, app: App, parts: Mapping[str, Part]) -> None:
+        super().__init__(case, trace, parts)
+        self._app = app
+
+    def _simulating(self) -> AbstractContextManager[None]:
+        return simulating(self._app)
+
+    async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
+        async with open_app_process(self._app, process, cluster, self.deployment.knobs.slots) as opened:
+            self.processes[number] = opened
+            await process.stopping.wait()
+
+
 class _AppWorkload(RealWorkload):
     """Runs the user's App in each client process. This workload takes no backups, and has no
     oracles of its own."""
 
-    def __init__(self, run: AppRun) -> None:
+    def __init__(self, run: RealRun) -> None:
         self._run = run
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
-        run = self._run
-        async with open_app_process(run.app, process, cluster, run.deployment.knobs.slots) as opened:
-            run.processes[number] = opened
-            await process.stopping.wait()
+        await self._run.serve(number, process, cluster)
 
     def _unfinished(self) -> list[Job]:
         """Return the jobs that will run without anybody's help."""
@@ -151,18 +206,15 @@ class _AppWorkload(RealWorkload):
         return max([self._run.deployment.log.store.wt, *(job.due_wt for job in self._unfinished())])
 
     def missing(self, store: JobStore) -> str:
-        for number, each in self._run.processes.items():
-            if not each.is_running:
-                return f"c{number} does not start"
         jobs = [f"{job.spec.task} {job.id} is still {job.state}" for job in self._unfinished()]
-        return self._run.director.owed() or "; ".join(jobs[:3])
+        return self._run.owed() or "; ".join(jobs[:3])
 
     async def judge(self, store: JobStore) -> None:
         await self._run.finish("check", self._run.director.check)
 
 
 class _AppHandle(SimulatedCluster):
-    def __init__(self, run: AppRun) -> None:
+    def __init__(self, run: RealRun) -> None:
         super().__init__(run.site.case, run.kernel, run.site.trace.story)
         self._run = run
 
@@ -177,15 +229,19 @@ class _AppHandle(SimulatedCluster):
 
     @property
     def machine(self) -> NoReturn:
-        raise InvalidInput("an App has no state machine: check your own fakes, or use `client.call`")
+        raise InvalidInput(
+            "an App or a program has no state machine: check your own fakes, or use `client.call`"
+        )
 
     def _strike(self, fault: Fault) -> None:
         nursery = self._run.faults or self._run.site.nursery
-        nursery.start_soon(Strike(self._run.deployment, fault).perform)
+        nursery.start_soon(self._run.strike(fault).perform)
 
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         if call.verb != "call":
-            raise InvalidInput("`submit` and `read` need a state machine: use `call` with an App")
+            raise InvalidInput(
+                f"`{call.verb}` needs a state machine or Hosts: use `call` with an App or Programs"
+            )
 
         def post(value: object, error: Exception | None) -> None:
             self._run.post(partial(done, value, error))

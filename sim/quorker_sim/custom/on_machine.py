@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Final
 
 import simpy
@@ -13,14 +13,15 @@ from quorker_core.errors import InvalidInput
 from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, Fault
+from quorker_sim.cases.case import Case, Fault, RunReport
 from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.custom.director import Director, Part
+from quorker_sim.custom.director import Director, Hooks, Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.custom.subjects import Subject
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.machine_node import MachineNode
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.runs.cluster import report_of
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
@@ -50,6 +51,19 @@ def machine_case(seed: int, members: int) -> Case:
     )
 
 
+class MachineSubject(Subject):
+    def __init__(self, machine: type[StateMachine]) -> None:
+        check_machine(machine)
+        self._machine = machine
+
+    def case(self, seed: int, members: int) -> Case:
+        return machine_case(seed, members)
+
+    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+        run = MachineRun(case, trace, self._machine, parts)
+        return report_of(run), run.director.cluster
+
+
 class MachineRun(MachineCluster):
     """Adds two phases to a run: the user's `setup` methods run before the faults, and the `check`
     methods after the recovery."""
@@ -69,14 +83,14 @@ class MachineRun(MachineCluster):
         traps = armed.copy()
         armed.clear()
         self.begin()
-        self.phase("setup", self.case.calm_ns, _Hooks("setup", self.director.setup))
+        self.phase("setup", self.case.calm_ns, Hooks("setup", self.director.setup))
         armed.update(traps)
         self.director.start()
         self.nemesis.start()
 
     def live(self) -> None:
         super().live()
-        self.phase("check", self.case.calm_ns, _Hooks("check", self.director.check))
+        self.phase("check", self.case.calm_ns, Hooks("check", self.director.check))
         self.journal.saved = self._final_state()
 
     def _final_state(self) -> bytes:
@@ -98,18 +112,6 @@ class MachineRun(MachineCluster):
 
     def owed(self) -> str:
         return self.director.owed() or super().owed()
-
-
-@dataclass(frozen=True, slots=True)
-class _Hooks:
-    """Makes a phase wait until the method `name` of every workload, oracle and fault has
-    finished."""
-
-    name: str
-    watch: Callable[[], ProcessGenerator]
-
-    def verdict(self) -> Violation:
-        return Violation("liveness", f"a `{self.name}` method does not end")
 
 
 class _MachineHandle(SimulatedCluster):
@@ -155,8 +157,9 @@ class _MachineHandle(SimulatedCluster):
 
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         client = self._run.clients[call.client]
-        if call.verb == "call":
-            raise InvalidInput("`call` needs an App: use `submit` and `read` with a state machine")
+        if call.verb in ("call", "ask"):
+            needed = "an App" if call.verb == "call" else "Hosts"
+            raise InvalidInput(f"`{call.verb}` needs {needed}: use `submit` and `read` with a state machine")
         if call.verb == "submit":
             client.submit(call.request, done, timeout_ms)
         else:

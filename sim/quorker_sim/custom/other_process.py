@@ -1,4 +1,4 @@
-"""Repeats the commands of simulated runs in other processes.
+"""Repeats simulated runs, or the commands of their state machines, in other processes.
 
 All simulated members share one process. Real members have different process ids and hash seeds, so
 `hash()` and the order of a set differ between them.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from pkgutil import resolve_name
 from typing import Final
@@ -17,10 +17,13 @@ from typing import Final
 from quorker_core import packing
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.packing import Decoded
-from quorker_sim.campaign.determinism import ChildFailed, Interpreter, ask
+from quorker_sim.campaign.determinism import ChildFailed, Interpreter, ask, has_fixed_hash_seed
+from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
+from quorker_sim.runs.cluster import run_case
 
 log = logging.getLogger("quorker.sim")
 
@@ -53,6 +56,21 @@ def repeat_elsewhere(journals: Mapping[int, Journal]) -> None:
             raise Violation("the machine is deterministic", f"{difference}: {ADVICE}")
 
 
+def rerun_elsewhere(reports: Sequence[RunReport]) -> str:
+    """Return the words "seed N" for the first of these runs that differs in a process with another
+    hash seed, or "". Nothing is checked if the user has fixed the hash seed."""
+    if not reports or IS_CHILD in sys.argv or has_fixed_hash_seed():
+        return ""
+    question = {"path": [*map(str, sys.path)], "cases": [token_of(each.case) for each in reports]}
+    try:
+        digests = ask(Interpreter(hash_seed=HASH_SEEDS[0]), question, CHILD)
+    except ChildFailed as error:
+        log.warning("cannot repeat the runs in another process: %s", error)
+        return ""
+    pairs = zip(reports, digests, strict=True)
+    return next((f"seed {report.case.seed}" for report, digest in pairs if report.digest != digest), "")
+
+
 def _import_name(journal: Journal) -> str:
     """Return MODULE:NAME for the machine's class, or "" if another process cannot import it."""
     module, name = journal.machine.__module__, journal.machine.__qualname__
@@ -61,13 +79,19 @@ def _import_name(journal: Journal) -> str:
 
 
 def answer_stdin() -> None:
-    """Print the first difference as JSON, or an empty text. The child process calls this."""
+    """Print the digests of the cases, or the first difference of the commands, as JSON. The child
+    process calls this."""
     question = json.load(sys.stdin)
     sys.path[:] = question["path"]
     sys.argv.append(IS_CHILD)
-    runs = packing.unpackb(bytes.fromhex(question["runs"]), use_list=False)
     with redirect_stdout(sys.stderr):  # The user's code may print.
-        found = next((f"in seed {seed}, {text}" for seed, *run in runs if (text := _difference(*run))), "")
+        if "cases" in question:
+            found: object = [run_case(case_of(token)[0]).digest for token in question["cases"]]
+        else:
+            runs = packing.unpackb(bytes.fromhex(question["runs"]), use_list=False)
+            found = next(
+                (f"in seed {seed}, {text}" for seed, *run in runs if (text := _difference(*run))), ""
+            )
     json.dump(found, sys.stdout)
 
 

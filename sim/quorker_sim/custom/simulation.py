@@ -3,16 +3,17 @@ and shrinks a failure."""
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from functools import cached_property
+from itertools import zip_longest
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from quorker_core.errors import InvalidInput
-from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_sim.campaign.shrink import describe, shrink
 from quorker_sim.cases.case import (
@@ -20,31 +21,25 @@ from quorker_sim.cases.case import (
     NODES_MAX,
     Case,
     CustomStep,
-    Fault,
-    FaultKind,
-    NetworkKnobs,
     RunReport,
-    Target,
     by_time,
 )
-from quorker_sim.cases.expansion_faults import draw_fault
-from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
-from quorker_sim.cases.limits import check_case, check_fault, checked_seed
+from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, load, save
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.custom.director import Part, named
 from quorker_sim.custom.handles import ClientCall, SimulatedCluster, fault_kind
-from quorker_sim.custom.on_machine import MachineRun, machine_case
-from quorker_sim.custom.other_process import repeat_elsewhere
+from quorker_sim.custom.on_machine import MachineSubject
+from quorker_sim.custom.other_process import repeat_elsewhere, rerun_elsewhere
 from quorker_sim.custom.parts import CustomFault, Workload
+from quorker_sim.custom.subjects import Subject
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.pictures.methods import Pictures
-from quorker_sim.runs.cluster import report_of, report_of_real
 from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.explain import EVENTS_MAX, explain, outline
-from quorker_sim.stories.story import RUN, EventKind, Story
+from quorker_sim.stories.explain import EVENTS_MAX, explain
+from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
@@ -56,16 +51,16 @@ if TYPE_CHECKING:
 
 SEEDS: Final = 100
 SHRINK_RUNS: Final = 150
-FAULTS_MAX: Final = 8
-K = FaultKind
-AIMED: Final = (K.CRASH, K.ISOLATE, K.DEAF, K.PAUSE, K.POWER_CUT, K.LINE_STALL, K.CLIENT_CRASH)
+REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
+DETERMINISTIC: Final = "runs are deterministic"
 UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
 
 
 class Simulation:
-    """Tests a state machine or an App on a simulated cluster.
+    """Tests a state machine, an App, ordinary programs or a sans-IO protocol under faults.
 
-    `target` is a subclass of `StateMachine`, or an `App`. Each of the `parts` is a `Workload`, an
+    `target` is a subclass of `StateMachine`, an `App`, `Programs` or `Hosts`. `members` is the size
+    of the cluster, if there is one. Each of the `parts` is a `Workload`, an
     `Oracle`, a `CustomFault`, or a generator function that takes the cluster and runs as a simpy
     process. Pass a class, or an instance that each run copies. `faults` names the built-in faults
     that seeds may draw. By default they draw all kinds, and also a bad network and crashes at
@@ -75,14 +70,13 @@ class Simulation:
 
     def __init__(
         self,
-        target: type[StateMachine] | App,
+        target: type[StateMachine] | App | Subject,
         *parts: Part,
         members: int = 3,
         faults: Iterable[str] | None = None,
         wait_seconds: int | None = None,
     ) -> None:
-        if isinstance(target, type) or not hasattr(target, "task_queues"):
-            check_machine(target)
+        self.subject = _subject_of(target)
         if type(members) is not int or not 1 <= members <= NODES_MAX:
             raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
         if isinstance(faults, str):
@@ -90,8 +84,8 @@ class Simulation:
         if wait_seconds is not None and (type(wait_seconds) is not int or wait_seconds < 1):
             raise InvalidInput(f"wait_seconds is {wait_seconds!r}: it must be a whole number from 1")
         if not parts:
-            raise InvalidInput("this simulation tests nothing: pass a Workload after the machine or App")
-        self._target, self._parts, self._members = target, named(parts), members
+            raise InvalidInput("this simulation tests nothing: pass a Workload after the code to test")
+        self._parts, self._members = named(parts), members
         self._faults = None if faults is None else tuple(map(fault_kind, faults))
         self._wait_ns = (wait_seconds or 0) * SECOND
         self._globals = sys._getframe(1).f_globals  # pyright: ignore[reportPrivateUsage]
@@ -101,23 +95,19 @@ class Simulation:
     def case(self, seed: int) -> Case:
         """Return the settings, faults and requests that a seed draws."""
         seed = checked_seed(seed, "seed")
-        if isinstance(self._target, type):
-            case = machine_case(seed, self._members)
-        else:
-            from quorker_sim.custom.on_app import app_case  # imported late, because importing it is slow
-
-            case = app_case(seed, self._members)
+        case = self.subject.case(seed, self._members)
         if self._wait_ns > case.calm_ns:
             factor = 1 + self._wait_ns // case.calm_ns
             case = replace(case, calm_ns=self._wait_ns, events_max=factor * case.events_max)
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
-        return self._with_aimed_faults(case if self._faults is None else self._with_chosen_faults(case))
+        return self.subject.with_faults(case, self._faults)
 
     def cases(self) -> SearchStrategy[Case]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
         from quorker_sim.cases.strategies import custom_cases  # Hypothesis is optional
 
-        return custom_cases(self.case(0), self._counts(), self._faults)
+        kinds = self.subject.faults if self._faults is None else self._faults
+        return custom_cases(self.case(0), self._counts(), None if kinds is None else tuple(kinds))
 
     def _counts(self) -> dict[str, int]:
         """Return, by name, how often a case may run each workload and each custom fault at most."""
@@ -135,37 +125,6 @@ class Simulation:
             for _ in range(draw.between(most // 2, most)):
                 at_ns = draw.between(case.chaos_ns // MS // 4, case.chaos_ns // MS - 1) * MS
                 yield CustomStep(at_ns, name, draw.between(1, case.jobs.clients), draw.below(DRAW_MAX))
-
-    def _with_chosen_faults(self, case: Case) -> Case:
-        """Return the case with a healthy network, true clocks, and faults of the chosen kinds."""
-        draw, kinds = Stream(case.seed, "chosen faults"), self._faults or ()
-        count = draw.between(1, FAULTS_MAX) if kinds else 0
-        case = replace(
-            case,
-            traps=(),
-            ops=(),
-            spares=0,
-            clocks=(),
-            network=NetworkKnobs(latency=case.network.latency, median_ns=case.network.median_ns),
-            disk=replace(
-                case.disk, files=case.disk.files or any(rule_of(each).of == "files" for each in kinds)
-            ),
-        )
-        plan = by_time(draw_fault(draw, case, kinds) for _ in range(count))
-        case = without_idle_faults(replace(case, plan=plan))
-        for fault in case.plan:
-            check_fault(fault, case, "faults")
-        return case
-
-    def _with_aimed_faults(self, case: Case) -> Case:
-        """Add up to two faults that strike the leader while a request is under way. Faults at
-        random times seldom hit a request."""
-        draw, plan = Stream(case.seed, "aimed faults"), [*case.plan]
-        kinds = [kind for kind in AIMED if self._faults is None or kind in self._faults]
-        for step in draw.sample(case.custom, draw.below(3)) if kinds else ():
-            at_ns = min(case.chaos_ns, step.at_ns + draw.below(4 * case.network.median_ns))
-            plan.append(Fault(at_ns, draw.choice(kinds), draw.between(100, 1_500) * MS, Target.LEADER))
-        return without_idle_faults(replace(case, plan=by_time(plan)))
 
     def _reference(self) -> str:
         """Return how the command line finds this simulation."""
@@ -195,20 +154,20 @@ class Simulation:
         return self._run(case, trace)[0]
 
     def _run(self, case: Case, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
-        if isinstance(self._target, type):
-            cluster = MachineRun(case, trace, self._target, self._parts)
-            return report_of(cluster), cluster.director.cluster
-        from quorker_sim.custom.on_app import AppRun  # imported late, because importing it is slow
-
-        real = AppRun(case, trace, self._target, self._parts)
-        return report_of_real(real), real.director.cluster
+        for fault in case.plan:
+            self.subject.require(fault)
+        return self.subject.run(case, trace, self._parts)
 
     def search(self, seeds: int | Iterable[int] = SEEDS) -> Search:
         """Run seeds until one breaks a guarantee. `seeds` lists them, or is the number of seeds to
         try from 0 on."""
         search = Search()
         for seed in range(seeds) if isinstance(seeds, int) else seeds:
-            search.add(self.run(seed))
+            run = self.run(seed)
+            is_due = (
+                run.violation is not None or search.runs < REPEATED_FIRST or not search.runs % REPEATED_EVERY
+            )
+            search.add(run.repeated() if is_due and self.subject.is_repeated else run)
             if search.failure is not None:
                 break
         if not search.runs:
@@ -225,6 +184,18 @@ class Simulation:
         search.require_success()
         search.repeat_in_other_processes()
         return search
+
+
+def _subject_of(target: Any) -> Subject:
+    if isinstance(target, Subject):
+        return target
+    if isinstance(target, dict) or inspect.iscoroutinefunction(target):
+        raise InvalidInput(f'the target is {target!r}: wrap programs, as in Programs({{"web": main}})')
+    if isinstance(target, type) or not hasattr(target, "task_queues"):
+        return MachineSubject(target)
+    from quorker_sim.custom.on_app import AppSubject  # imported late, because importing it is slow
+
+    return AppSubject(target)
 
 
 def simulation_at(reference: str) -> Simulation:
@@ -250,6 +221,7 @@ class Search:
     undecided: int = 0
     """The number of runs in which `Linearizable` reached no verdict."""
     _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
+    _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
 
     def add(self, run: SimulationRun) -> None:
         self.runs += 1
@@ -259,11 +231,16 @@ class Search:
         self.undecided += bool(run.undecided)
         if run.journal is not None and run.journal.saved and len(self._journals) < SEEDS:
             self._journals[run.case.seed] = run.journal
+        if run.is_repeated and len(self._reports) < REPEATED_FIRST and run.case.simulation != UNNAMED:
+            self._reports.append(run.report)
 
     def repeat_in_other_processes(self) -> None:
-        """Apply the commands of a state machine's runs in processes with other hash seeds. Raises a
-        `Violation` if a result or the state differs."""
+        """Repeat some runs, or the commands of a state machine, in processes with other hash seeds.
+        Raises a `Violation` if anything differs."""
         repeat_elsewhere(self._journals)
+        if seed := rerun_elsewhere(self._reports):
+            advice = "do not let hash() or the order of a set decide, or set PYTHONHASHSEED"
+            raise Violation(DETERMINISTIC, f"{seed} takes another course in another process: {advice}")
 
     def require_success(self) -> None:
         if not self.calls["ok"]:
@@ -290,6 +267,7 @@ class SimulationRun(Pictures):
         undecided: int = 0,
     ) -> None:
         self.journal, self.undecided = journal, undecided
+        self.is_repeated = False
         self._simulation, self.report, self.history = simulation, report, history
 
     def __repr__(self) -> str:
@@ -324,9 +302,33 @@ class SimulationRun(Pictures):
         self.violation.__notes__ = [f"\n{describe(self.case)}:\n{self.outline()}\n", f"Again: {self.replay}"]
         raise self.violation.with_traceback(None)
 
+    def repeated(self) -> SimulationRun:
+        """Run the case again. Return this run if both runs agree, and otherwise a run that reports
+        where they differ."""
+        self.is_repeated, simulation = True, self._simulation
+        stories = Story(), Story()
+        again = simulation.report(self.case, Trace())
+        if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
+            return self
+        for story in stories:
+            simulation.report(self.case, Trace(story))
+        lines = zip_longest(*(map(line_of, story.events) for story in stories), fillvalue="nothing")
+        pairs = (
+            f"one run has `{one.strip()}`, and the next `{other.strip()}`"
+            for one, other in lines
+            if one != other
+        )
+        detail = next(pairs, "two runs of one seed differ")
+        advice = "look for state that outlives a run, a real clock, or the address of an object"
+        first = f" (the first run broke {self.violation})" if self.violation else ""
+        violation = Violation(DETERMINISTIC, f"{detail}: {advice}{first}")
+        return SimulationRun(simulation, replace(self.report, violation=violation), self.history)
+
     def shrink(self, runs: int = SHRINK_RUNS) -> SimulationRun:
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""
         case = self.case
+        if self.violation is not None and self.violation.oracle == DETERMINISTIC:
+            return self
 
         def run_alike(candidate: Case) -> RunReport:
             """Run a smaller case, but skip it if it changes the number of voters or the heartbeat
@@ -349,7 +351,7 @@ class SimulationRun(Pictures):
 
     def outline(self) -> str:
         """Return the short story of the run: faults, leaders, calls and applied commands."""
-        return "\n".join(outline(self.story))
+        return self._simulation.subject.outline(self.story)
 
     def explain(self, limit: int = EVENTS_MAX) -> str:
         """Return the events that led to the violation, with messages and disk writes."""

@@ -46,6 +46,14 @@ class ForgetfulFile:
             self.content += bytes(size - len(self.content))
             self.sizes.append(size)
 
+    def truncate(self, size: int) -> None:
+        """Cut or extend the file. After a crash, the part that was cut may also read as zeros."""
+        if size < len(self.content):
+            self.write(bytes(len(self.content) - size), size)
+            del self.content[size:]
+            self.sizes.append(size)
+        self.resize(size)
+
     def sync(self) -> None:
         self.durable = self.after_crash(count - 1 for count in self.choices())
         self.sectors.clear()
@@ -209,6 +217,19 @@ class ForgetfulFileSystem:
 
     def free_bytes(self) -> int:
         return max(self.capacity - self.used_bytes, 0)
+
+    # What ordinary programs need too
+
+    def truncate(self, handle: int, size: int) -> None:
+        self._handles[handle][1].truncate(size)
+        self.after_change()
+
+    def is_directory(self, path: str) -> bool | None:
+        """Return True for a directory, False for a file, and None if there is neither."""
+        return self._names.get(path) is None if not path or path in self._names else None
+
+    def has_durable_name(self, path: str) -> bool:
+        return self._durable.get(path, self) is self._names.get(path, self)
 
     # Faults
 

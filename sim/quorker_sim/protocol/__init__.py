@@ -4,9 +4,11 @@ Write the hosts of your protocol as `Host`, and its client with what it promises
 `check` searches for a run that breaks a promise, and reports the smallest one. You can also call
 its steps separately: `find` returns the first failing run, `shrink` makes it small, `tell` explains
 it and `run` repeats it.
+
+This package is a thin layer on `Simulation(Hosts(...))`, with the `Service` as its only workload.
 """
 
-from quorker_sim.protocol.host import Host
+from quorker_sim.custom.hosts import Host
 from quorker_sim.protocol.search import check, find, run, shrink, tell
 from quorker_sim.protocol.service import Service
 

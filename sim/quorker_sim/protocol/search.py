@@ -4,17 +4,22 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from functools import partial
 from typing import Final
 
+from quorker_core.errors import InvalidInput
 from quorker_sim.campaign import shrink as shrinking
-from quorker_sim.cases.case import Case, DiskKnobs, MachineKnobs, OpKind, RaftKnobs, RunReport, Target
-from quorker_sim.cases.expansion import Profile, expand
+from quorker_sim.cases.case import (
+    Case,
+    CustomStep,
+    RunReport,
+)
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.protocol.service import Service, ServiceRun, beyond_simulator
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.custom import on_hosts
+from quorker_sim.custom.simulation import Simulation
+from quorker_sim.protocol.service import Service, ServiceWorkload, beyond_simulator
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
+from quorker_sim.stories.trace import Trace
 
 LINES_MAX: Final = 40
 
@@ -67,20 +72,7 @@ def check(service: type[Service], seeds: int = 1_000) -> None:
 def drawn(service: type[Service], seed: int) -> Case:
     """Return the case of a seed, without the faults and operations that only quorker's members
     have."""
-    profile = Profile("protocol", (len(service.hosts),), (300, 900), 16, 40, 0, files_ppm=0, steady_ppm=0)
-    case = expand(seed, profile)
-    return replace(
-        case,
-        raft=RaftKnobs(),
-        disk=DiskKnobs(),
-        machine=MachineKnobs(),
-        network=replace(case.network, wire_bytes=False),
-        thorough=False,
-        prompt=False,
-        dead_in_calm=0,
-        plan=tuple(replace(fault, target=Target.ANY) for fault in case.plan if fault.kind in service.faults),
-        ops=tuple(replace(op, kind=OpKind.PROPOSE, node=0, count=1) for op in case.ops),
-    )
+    return on_hosts.drawn(len(service.hosts), service.faults, seed)
 
 
 def _run(
@@ -89,4 +81,16 @@ def _run(
     sink: Callable[[str], None] | None = None,
     story: Story | None = None,
 ) -> RunReport:
-    return run_case(case, sink, story=story, build=partial(ServiceRun, service))
+    """Run a case, whose operations are the requests of the service, as a `Simulation`."""
+    if len(case.nodes) != len(service.hosts):
+        raise InvalidInput(
+            f"this case has {len(case.nodes)} hosts, and {service.__name__} {len(service.hosts)}"
+        )
+    if sink is not None:
+        story = story or Story()
+        story.sink = sink
+    workload = ServiceWorkload(service)
+    simulation = Simulation(on_hosts.Hosts(*service.hosts, connections=service.connections), workload)
+    steps = tuple(CustomStep(op.at_ns, workload.__name__, draw=op.draw) for op in case.ops)
+    report = simulation.report(replace(case, ops=(), custom=steps, jobs=on_hosts.ONE_CLIENT), Trace(story))
+    return replace(report, case=case)

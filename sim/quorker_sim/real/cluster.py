@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
 from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
-from quorker_sim.cases.case import Case, by_time
+from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.commands import CommandWorkload
@@ -26,15 +26,18 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 
 POLL_SECONDS: Final = 0.07
+Deploy: TypeAlias = Callable[[Site, JobsKnobs], Deployment]
 
 
 class RealCluster:
     """Runs one case on the real stack. Call `run` once; `site` then has the verdict."""
 
-    def __init__(self, case: Case, trace: Trace, clock: trio.abc.Clock | None = None) -> None:
+    def __init__(
+        self, case: Case, trace: Trace, clock: trio.abc.Clock | None = None, deploy: Deploy = Deployment
+    ) -> None:
         assert case.jobs is not None, "real members have a job store"
         self.site = Site(case, trace, clock or JumpingClock())
-        self.deployment = Deployment(self.site, case.jobs)
+        self.deployment = deploy(self.site, case.jobs)
         self._operator = Operator(self.deployment)
         if trace.story is not None:
             trace.story.now = self.site.run_ns
@@ -76,8 +79,14 @@ class RealCluster:
                 site.fail(error)
             finally:
                 site.end()
-                self.deployment.kill(*self.deployment.processes)
-                self._operator.process.kill()
+                self._end_processes()
+
+    def _end_processes(self) -> None:
+        self.deployment.kill(*self.deployment.processes)
+        self._operator.process.kill()
+
+    def strike(self, fault: Fault) -> Strike:
+        return Strike(self.deployment, fault)
 
     async def _phases(self) -> None:
         self.deployment.start_all()
@@ -97,7 +106,7 @@ class RealCluster:
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:
             for fault in self.site.case.plan:
-                faults.start_soon(Strike(self.deployment, fault).perform)
+                faults.start_soon(self.strike(fault).perform)
             await trio.sleep(self.site.case.chaos_ns / SECOND)
             faults.cancel_scope.cancel()
         self.site.is_calm = True

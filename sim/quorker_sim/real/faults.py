@@ -7,7 +7,7 @@ from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from itertools import permutations
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -50,10 +50,8 @@ class Strike:
         if name not in self._deployment.processes:  # a member can be added before it starts
             return
         self._process = self._deployment.processes[name]
-        node = 0 if fault.kind in OF_NO_MEMBER else int(name[1:])
-        nodes = site.case.nodes
-        text, details = fault_words(fault, name, peer_of(fault, len(nodes)), nodes)
-        began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, node=node, **details)
+        text, details = self._words(name)
+        began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
         site.note(f"fault {fault.kind}")
         with self._undo, trio.move_on_after(fault.for_ns / SECOND):
             self._undo.callback(
@@ -61,6 +59,13 @@ class Strike:
             )
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
+
+    def _words(self, name: str) -> tuple[str, dict[str, Any]]:
+        """Return the text and the details of the event with which the fault begins."""
+        fault, nodes = self._fault, self._site.case.nodes
+        text, details = fault_words(fault, name, peer_of(fault, len(nodes)), nodes)
+        is_member = fault.kind not in OF_NO_MEMBER and name in self._deployment.members
+        return text, {"node": int(name[1:]) if is_member else 0, **details}
 
     def _target(self) -> str:
         fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients
@@ -235,7 +240,7 @@ class Strike:
 
     async def line_stall(self) -> None:
         name = self._process.name
-        clients = [each for each in self._deployment.computers if each.startswith("c")]
+        clients = self._clients()
         await self._cut([link for client in clients for link in ((name, client), (client, name))])
 
     async def flapping(self) -> None:
@@ -285,6 +290,10 @@ class Strike:
     def _slow_down(self, link: Link, seconds: float, seconds_per_byte: float) -> None:
         self._site.delays[link] = seconds, seconds_per_byte
         self._undo.callback(self._site.delays.pop, link, None)
+
+    def _clients(self) -> list[str]:
+        nodes = [f"n{node}" for node in self._site.case.nodes]
+        return [name for name in self._deployment.computers if name not in (*nodes, *self._members)]
 
     def _pair(self) -> Link:
         return self._process.name, f"n{peer_of(self._fault, len(self._members))}"

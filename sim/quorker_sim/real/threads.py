@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Awaitable, Callable
-from contextvars import ContextVar, copy_context
+from contextvars import Context, copy_context
 from queue import SimpleQueue
 from typing import Any, Final, TypeAlias, TypeVar, cast
 
@@ -17,7 +17,7 @@ import trio
 
 T = TypeVar("T")
 Ended: TypeAlias = "outcome.Outcome[Any]"
-_queues: Final = ContextVar["tuple[SimpleQueue[Any], SimpleQueue[Ended]]"]("queues of a simulated thread")
+_thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those
 
 
 async def run_in_thread(call: Callable[[], T]) -> T:
@@ -26,12 +26,12 @@ async def run_in_thread(call: Callable[[], T]) -> T:
     requests, answers = queues = SimpleQueue[Any](), SimpleQueue[Ended]()
 
     def main() -> None:
-        _queues.set(queues)
+        _thread.queues = queues
         requests.put(outcome.capture(call))
 
     await trio.lowlevel.checkpoint()
     thread = threading.Thread(target=copy_context().run, args=(main,), daemon=True)
-    thread.start()
+    Context().run(thread.start)  # In its own context, a simulated program may not start threads.
     while not isinstance(request := requests.get(), outcome.Outcome):
         answers.put(await outcome.acapture(request))
     thread.join()
@@ -41,7 +41,7 @@ async def run_in_thread(call: Callable[[], T]) -> T:
 
 def is_simulated_thread() -> bool:
     """Return whether the caller runs in a thread of `run_in_thread`."""
-    return _queues.get(None) is not None and not trio.lowlevel.in_trio_run()
+    return hasattr(_thread, "queues") and not trio.lowlevel.in_trio_run()
 
 
 def start_and_join(call: Callable[[], object]) -> None:
@@ -53,7 +53,7 @@ def start_and_join(call: Callable[[], object]) -> None:
 
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
     """From a thread of `run_in_thread`, await `start()` in the event loop and return its result."""
-    requests, answers = _queues.get()
+    requests, answers = _thread.queues
     requests.put(start)
     result: T = answers.get().unwrap()
     return result

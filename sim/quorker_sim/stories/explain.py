@@ -59,6 +59,7 @@ LONG_NUMBER: Final = re.compile(r"\b((?:token|session) )\d{10,}(\d{7})\b")
 OUTLINED: Final = (RARE | OF_THINGS) - {EventKind.CONFIG, EventKind.SNAPSHOT}
 OUTLINE_MAX: Final = 60
 PROBE: Final = re.compile(r"c\d{3}")  # matches the clients that only test the recovery
+NO_PROCESS: Final = re.compile(rf"d\d+|{RUN}|{LOG}|{NEMESIS}")  # matches lanes
 NAMING: Final = 3  # how many direct causes are searched for names of jobs and sessions
 COMMON: Final = 40  # names that occur in more events than this are ignored
 
@@ -82,7 +83,7 @@ def previous_events(story: Story) -> list[int]:
     before: list[int] = [NOTHING]
     last: dict[str, int] = {}
     for event in story.events:
-        continues = event.lane[0] in "nc" and event.lane[1:].isdigit() and event.kind is not EventKind.START
+        continues = not NO_PROCESS.fullmatch(event.lane) and event.kind is not EventKind.START
         before.append(last.get(event.lane, NOTHING) if continues else NOTHING)
         last[event.lane] = event.number
     return before
@@ -137,6 +138,7 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
         ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
         ([each for each in things if story[each].lane == LOG or "call" in story[each].details], 1),
         ([each for each in things if story[each].kind is EventKind.OPERATION], 1 / 8),
+        ([each for each in past if story[each].details.get("outlined")], 1),  # what programs do
         ([] if has_raft and is_violation else news, 1),  # Raft's other messages would only distract.
     ):
         nearest = [each for each in reversed(group) if each not in kept]
@@ -286,4 +288,4 @@ def outlined(story: Story) -> list[StoryEvent]:
 
 
 def _is_outlined(event: StoryEvent) -> bool:
-    return event.kind in OUTLINED and _is_news(event)
+    return (event.kind in OUTLINED and _is_news(event)) or bool(event.details.get("outlined"))

@@ -63,9 +63,9 @@ class _Spans:
                 self._begin("frozen", event)
             case EventKind.RESUME:
                 self._end(("frozen", lane, ""), event.at_ns)
-            case EventKind.PERSIST:
+            case EventKind.PERSIST if "seq" in details:  # The writes of a user's host take no time.
                 self._begin("write", event, details["seq"], event.text)
-            case EventKind.DURABLE:
+            case EventKind.DURABLE if "seq" in details:
                 self._end(("write", lane, str(details["seq"])), event.at_ns)
             case EventKind.HOLD:
                 self._begin("hold", event, _held(event), _held(event))

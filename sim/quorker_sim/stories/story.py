@@ -285,7 +285,7 @@ class Story:
         causes are the current event and the last event of each of `lanes`."""
         last = [number for lane in lanes if (number := self.last_of(lane))]
         lane = blames or (self[self.cause].lane if self.cause else RUN)
-        if lane[0] == "d":
+        if lane[0] == "d" and lane[1:].isdigit():
             lane = f"n{lane[1:]}"  # the member acts on the finished write
         text = f"breaks {plain_name(oracle)}: {detail}"
         return self.begin(lane, EventKind.VIOLATION, text, last, oracle=plain_name(oracle), **details)

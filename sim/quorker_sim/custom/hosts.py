@@ -9,6 +9,7 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from copy import deepcopy
+from dataclasses import dataclass
 from typing import Final
 from zlib import crc32
 
@@ -37,12 +38,26 @@ class Died(BaseException):
     """Ends the code of a process that has crashed, wherever it is."""
 
 
+@dataclass(frozen=True, slots=True)
+class Request:
+    """Carries a call of `SimulatedClient.ask`."""
+
+    number: int
+    value: UserValue
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    number: int
+    value: UserValue
+
+
 class Host(ABC):
     """Subclass this to implement one process of your protocol. Each start creates a new object, so
     only `files` survives a crash.
 
-    A crash can happen at any file change and at any message. `id` is 1 for the first of
-    `Service.hosts`. `files` is a `quorker_core.disk.filesystem.FileSystem`, which documents what a
+    A crash can happen at any file change and at any message. `id` is 1 for the first
+    host. `files` is a `quorker_core.disk.filesystem.FileSystem`, which documents what a
     power cut may leave.
     """
 
@@ -57,6 +72,12 @@ class Host(ABC):
     @abstractmethod
     def on_message(self, source: int, message: UserValue) -> None:
         """Handle a message from host `source`, where 0 is the client."""
+
+    def on_request(self, request: UserValue, reply: Callable[[object], None]) -> None:
+        """Handle a call of `client.ask`. Call `reply` with the answer, now or later."""
+        raise NotImplementedError(
+            f"{type(self).__name__} is asked {request!r}, so it needs a method on_request"
+        )
 
     def send(self, to: int, message: object) -> None:
         """Sends a copy of `message`, such as a dataclass. It may get lost."""
@@ -194,7 +215,15 @@ class ServiceMachine:
 
     def deliver(self, source: int, message: object) -> None:
         process = self.process
-        if process is not None:
+        if process is None:
+            return
+        if isinstance(message, Request):
+
+            def reply(value: object) -> None:
+                self.send(process, CLIENT, Reply(message.number, value))
+
+            self._happen(process, lambda: process.on_request(message.value, reply))
+        else:
             self._happen(process, lambda: process.on_message(source, message))
 
     def call_at(self, process: Host, due_ms: int, act: Callable[[], None]) -> None:

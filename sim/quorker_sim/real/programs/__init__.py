@@ -1,0 +1,15 @@
+"""Runs ordinary trio and asyncio programs on the simulated machines of the real stack.
+
+quorker's own code asks a `Machine` for its clocks, connections and files. An ordinary program asks
+the standard library. So during a run, `standard_library` replaces those functions by switches: a
+caller in a `ProgramProcess` gets the simulated function, and everybody else gets the real one.
+
+The simulation begins as low as Python allows, at the non-blocking socket. asyncio's own transports,
+flow control and TLS run unchanged above it. `tcp` adds half-close, resets and back-pressure to the
+connections of `real.devices`, and `sockets` gives them the interface of the module `socket`.
+`asyncio_loop` and `trio_sockets` let the two libraries wait for these sockets. `files` puts one
+directory on the simulated disk, and `dates` makes `datetime.now` follow the simulated clock.
+
+Whatever would leave the simulation ends the run: see `escapes`. `hosts` starts the processes and
+aims faults at them.
+"""

@@ -1,0 +1,35 @@
+"""Runs one function in a client, beside the programs of a test."""
+
+from dataclasses import replace
+
+from quorker_sim import Programs, Simulation, Workload
+from quorker_sim.cases.case import CustomStep
+from quorker_sim.world.kernel import MS
+
+
+async def idle():
+    pass
+
+
+def run_script(script, hosts=None, *, seed=0, **options):
+    """Run the simpy process `script(cluster, client)` without other faults, and return the run."""
+
+    class Script(Workload):
+        def request(self, client, draw):
+            yield from script(self.cluster, client)
+
+    simulation = Simulation(Programs(hosts or {"server": idle}, **options), Script, faults=[])
+    return simulation.run(replace(simulation.case(seed), custom=(CustomStep(100 * MS, "Script"),)))
+
+
+def run_call(function, hosts=None, **options):
+    def script(cluster, client):
+        yield client.call(function, timeout_ms=20_000)
+
+    return run_script(script, hosts, **options)
+
+
+def value_of(function, hosts=None, **options):
+    (call,) = run_call(function, hosts, **options).check().history
+    assert call.ok, call.error
+    return call.value

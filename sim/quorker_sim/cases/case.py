@@ -226,7 +226,7 @@ class OpKind(StrEnum):
     SET_RULE = "set-rule"  # change the rule of a tenant or a limit; needs format level 5
     BULK = "bulk"  # enqueue jobs without options, all in one command
     BLEND = "blend"  # another name of `jobs`
-    AIM = "aim"  # another name of `command`
+    AIM = "aim"  # like `command`, for a job that has just ended, is nearly due, or is being changed
     SURVEY = "survey"  # ask a member all kinds of queries
     JOBS = "jobs"  # enqueue a few similar jobs with random options
     COMMAND = "command"  # send a few random commands about one job

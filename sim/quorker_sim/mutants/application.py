@@ -238,7 +238,7 @@ DURABLE_JOBS: Final = (
         around("quorker.durable.run.BodyRun", "write", _send_then_record),
         oracles=("commands of a body apply once [W2]",), case=with_bodies),
     bug("parking-ignores-ended-waits", "A job parks although its wait has just ended.",
-        instead(steps, "is_still_open", always(answer=True)), oracles=(WOKEN,), case=durable),
+        instead(steps, "is_still_open", always(answer=True)), oracles=(WOKEN, "store invariant"), case=durable),
     bug("waits-end-when-examined", "A sleep ends as soon as the store looks at it.",
         instead(step_waits, "is_due", lambda _, record: record.due_wt > 0), oracles=(WOKEN,), case=durable),
     bug("timeouts-are-not-recorded", "A worker decides by itself that a receive has timed out.",

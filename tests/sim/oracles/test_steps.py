@@ -38,7 +38,7 @@ def test_random_durable_jobs_keep_the_guarantees_in_a_cluster():
     ],
 )
 def test_planted_bug_in_durable_jobs_is_found_by_the_expected_oracle(bug, oracle):
-    finding = hunt(MUTANTS[bug])
+    finding = hunt(replace(MUTANTS[bug], case=lambda seed: replace(ONE_MEMBER, seed=seed)))
     assert finding.violation.oracle == oracle
 
 

@@ -54,8 +54,9 @@ def test_runs_call_every_public_method_that_is_not_excused(monkeypatch):
     for name, method in public_methods().items():
         owner, attribute = name.split(".")
         monkeypatch.setattr(owners[owner], attribute, noting(name, method))
-    case = using("batch", "workflow", "batch", "recipe", *16 * ["api"])
-    for seed in range(6, 30):
+    monkeypatch.setattr("quorker_sim.real.application.actions.API_CALLS", 2 * len(OPERATIONS))
+    case = using("batch", "workflow", "batch", "recipe", "api", "chain")
+    for seed in (6, 21, 36, 51):  # These seeds register all hooks and a recurring job.
         assert run_case(replace(case, seed=seed)).violation is None
         if uncalled <= {*NOT_SIMULATED}:
             break

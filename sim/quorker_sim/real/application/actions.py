@@ -25,6 +25,7 @@ from quorker_sim.real.application.audit import check_calendar
 from quorker_sim.real.application.bodies import APPROVAL, SIGNALS
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
+    IDLE,
     KEYS,
     OPTIONS,
     PLAIN_TASKS,
@@ -44,6 +45,7 @@ from quorker_sim.real.threads import run_in_thread
 from quorker_sim.world.randomness import Stream
 
 ACTOR: Final = "simulation"
+API_CALLS: Final = 16  # in one action
 STORE_LIMITS: Final = {"max_jobs": 1_000_000, "piece": 500}
 
 
@@ -153,20 +155,21 @@ class Actions:
         calls = [self._call((*PLAIN_TASKS, "workflow"), without) for _ in range(self._draw.between(1, 5))]
         when: dict[str, Any] = {event: [*map(program.prepare, callbacks)]}
         batch = self._app.batch(self._name, **when)
-        tasks = [program.task_for(call, batch=batch) for call in calls]
+        pairs = [(program.task_for(call, batch=batch), call) for call in calls]
 
         def send_blocking() -> list[AnyHandle]:
             with batch:
-                jobs = [task.enqueue(*call.arguments) for task, call in zip(tasks, calls, strict=True)]
+                jobs = [task.enqueue(*call.arguments) for task, call in pairs]
             return [*batch.callbacks, *jobs]
 
         async def send() -> list[AnyHandle]:
             async with batch:
-                jobs = [await task.aenqueue(*call.arguments) for task, call in zip(tasks, calls, strict=True)]
+                jobs = [batch.add(program.prepare(calls[0]))]
+                jobs += [await task.aenqueue(*call.arguments) for task, call in pairs[1:]]
             return [*batch.callbacks, *jobs]
 
         await program.enqueue(
-            [*callbacks, *calls], self._draw.choice((send, partial(run_in_thread, send_blocking)))
+            [*callbacks, *calls], partial(run_in_thread, send_blocking) if self._draw.below(2) else send
         )
         await self._pause(300)
         await self._user.use_some(3, "BatchHandle", target=batch)
@@ -222,12 +225,16 @@ class Actions:
         await fill(self._program, self._user, self._name, self._draw)
 
     async def api(self) -> None:
-        """Call any operations of the public API, and meanwhile hold locks."""
+        """Call any operations of the public API, and meanwhile hold locks. Workers empty most lists
+        quickly, so some jobs are first put into a queue that they do not serve."""
+        if not self._draw.below(3):
+            without = {*OPTIONS} - {"tags", "priority", "delay", "tenant", "retry"}
+            await self._enqueue(*(self._call(("plain", "workflow"), without, queue=IDLE) for _ in range(3)))
         async with trio.open_nursery() as nursery:
             for _ in range(self._draw.below(3)):
                 user = LockUser(self._program, Stream(self._draw.below(1 << 32), "lock"))
                 nursery.start_soon(_ignoring_errors, user.hold)
-            await _ignoring_errors(partial(self._user.use_some, 16, ""))
+            await _ignoring_errors(partial(self._user.use_some, API_CALLS, ""))
 
     # ------------------------------------------------------------------ changing
 
@@ -332,7 +339,7 @@ class Actions:
             await audit.read_job(self._program, job)
 
     async def search(self) -> None:
-        await self._user.use_some(3, "Monitoring.jobs")
+        await self._user.use_some(2, "Monitoring.jobs")
 
     async def storage_api(self) -> None:
         await use_storage_api(self._program, self._name, self._draw.below(1 << 32))

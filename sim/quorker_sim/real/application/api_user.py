@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
+from itertools import product
 from typing import Any, Final
 
 import trio
@@ -59,13 +60,15 @@ class ApiUser:
     async def use_some(self, count: int, *prefixes: str, target: object = None) -> None:
         """Call `count` of the operations whose names begin with one of the prefixes. Then end the
         pauses and remove the rules that they have made."""
-        names = [name for name in OPERATIONS if name.startswith(prefixes)]
-        uses = [await self.use(self._draw.choice(names), target) for _ in range(count)]
+        forms = [*product((name for name in OPERATIONS if name.startswith(prefixes)), (False, True))]
+        uses = [await self.use(name, target, is_sync) for name, is_sync in self._draw.sample(forms, count)]
         for use in (each for each in uses if each and each.operation.name in UNDONE_BY):
             await trio.sleep(self._draw.log_uniform(20, 600) / 1000)
             await self.use(UNDONE_BY[use.operation.name], name=use["name"])
 
-    async def use(self, operation: str, target: object = None, /, **given: object) -> Use | None:
+    async def use(
+        self, operation: str, target: object = None, is_sync: bool | None = None, /, **given: object
+    ) -> Use | None:
         """Call an operation, and judge it. A timeout or another failure of the cluster is no error
         here, and neither is a refusal, because the oracles of the log judge those."""
         if self._ledger.level < LEVEL_MIN:
@@ -80,7 +83,7 @@ class ApiUser:
         with self._expected_answers(use) as answers:
             await connection.query("clock", {}, consistency="linearizable")  # The member catches up.
             began = trio.current_time()
-            await self._perform(use)
+            await self._perform(use, is_sync=bool(self._draw.below(2)) if is_sync is None else is_sync)
         if before == (self._ledger.era, connection.session_id) and not _has_failed(use):
             with self._program.process.judging():
                 self._judge(use, answers, began)
@@ -101,9 +104,8 @@ class ApiUser:
         with self._ledger.watching(self._program.process, look):
             yield answers
 
-    async def _perform(self, use: Use) -> None:
-        is_sync = bool(self._draw.below(2))
-        self._program.tell(f"calls {use}")
+    async def _perform(self, use: Use, *, is_sync: bool) -> None:
+        self._program.tell(f"calls {use}{' in a thread' * is_sync}")
         use.began_wt, token = wall_ms(), this_use.set(use)
         try:
             use.outcome = await self._all_pages(use, partial(self._call, use, is_sync=is_sync))
@@ -117,9 +119,9 @@ class ApiUser:
         method, args, kwargs = use.operation.method, list[object](), use.given | more
         if use.operation.owner == "Task":
             name, key, parcel = use.calls[0].arguments
-            args, kwargs = self._draw.choice(
-                (([name, key, parcel], {}), ([name], {"parcel": parcel, "key": key}))
-            )
+            by_name = self._draw.below(2)
+            args += [name] if by_name else [name, key, parcel]
+            kwargs |= {"parcel": parcel, "key": key} if by_name else {}
         call = partial(getattr(use.target, method if is_sync else f"a{method}"), *args, **kwargs)
         send: Callable[[], Awaitable[Any]] = partial(run_in_thread, call) if is_sync else call
         if not use.calls or use.operation.owner == "Schedules":

@@ -19,6 +19,7 @@ from quorker_core.jobs.records.lifecycle import ENDED, FAILED, SUCCEEDED, UNFINI
 from quorker_sim.cases.case import QUEUES
 from quorker_sim.real.application.bodies import STAGE
 from quorker_sim.real.application.calls import (
+    IDLE,
     KEYS,
     PLAIN_TASKS,
     SHARED,
@@ -33,6 +34,7 @@ from quorker_sim.world.randomness import Stream
 
 SCHEDULES: Final = ("schedule-a", "schedule-b")
 EACH_SECOND: Final = "* * * * * *"
+ALWAYS: Final = ("timeout", "limit")  # Their defaults are longer than a run and than most lists.
 NOT_FOR_FOLLOWERS: Final = (*SHARED, "delay", "at", "enqueue_timeout")
 
 
@@ -54,12 +56,10 @@ class Arguments:
             keys = (f"{operation.name}.{name}", f"{operation.owner}.{name}", name)
             pool = next(POOLS[key] for key in keys if key in POOLS)
             rarity = 4 if operation.name == "Monitoring.jobs" else 2  # Many criteria would match no job.
-            # The default timeout is longer than a run.
-            if name not in fixed and (
-                is_required.get(name) or name == "timeout" or not self.draw.below(rarity)
-            ):
+            if name not in fixed and (is_required.get(name) or name in ALWAYS or not self.draw.below(rarity)):
                 use.given[name] = pool(self)
-        FITTINGS.get(operation.name, lambda _: None)(self)
+        if operation.name in FITTINGS:
+            FITTINGS[operation.name](self)
 
     def duration(self, *ms: int) -> object:
         return written(self.draw.choice(ms), self.draw.below(4))
@@ -229,7 +229,7 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
     "end_date": lambda a: instant_in(a.draw.between(1_400, 4_000)),
     "count": _among(1, 3, 7),
     # queues, workers and rules
-    "Queues.name": _among(*QUEUES, "other", "unused"),
+    "Queues.name": _among(*QUEUES, IDLE, IDLE, "unused"),
     "Workers.name": _among("c2", "c2", "nobody"),
     "Tenants.name": _among(*KEYS, "acme", "*"),
     "Limits.name": _among("pool/a", "line/a", "line", "plain"),
@@ -245,11 +245,11 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
     "rate": _among("20/s", "3/100ms", Rate(10, 0.25, burst=2)),
     "paused": _FLAG,
     # lists and searches
-    "limit": _among(1, 2, 3, 20),
+    "limit": _among(1, 1, 2, 3, 50),
     "Monitoring.after": _among(""),  # The caller then asks for all further pages.
     "state": Arguments.states,
     "task": _TASKS,
-    "queue": _among(*QUEUES),
+    "queue": _among(*QUEUES, IDLE, IDLE),
     "tag": _among(*TAGS),
     "error": _among("planned", "TIMEOUT", "call1"),
     "where": lambda a: {"key": a.draw.choice(KEYS)},

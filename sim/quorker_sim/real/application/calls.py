@@ -24,6 +24,7 @@ Options: TypeAlias = dict[str, Any]
 PAYLOAD_BYTES_MAX: Final = 700
 KEYS: Final = ("a", "b")
 TAGS: Final = ("red", "blue")
+IDLE: Final = "idle"  # No worker serves this queue, so its jobs stay until they are deleted.
 BRIEF_SECONDS: Final = 0.3
 RETRY: Final = Retry(max=2, delays=[0.03])
 PLAIN_TASKS: Final = ("plain", "fancy")
@@ -61,7 +62,7 @@ def instant_in(ms: int) -> datetime:
 
 
 def wt_of(instant: datetime | None) -> int | None:
-    return instant and round(1000 * instant.timestamp())
+    return None if instant is None else round(1000 * instant.timestamp())
 
 
 def written(ms: int, style: int) -> float | timedelta | str:

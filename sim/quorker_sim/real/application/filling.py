@@ -7,18 +7,15 @@ Once deleted, they fill the chunks of histories, snapshots and backups.
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Final
 
 from quorker import Call
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX
 from quorker_core.jobs.records.lifecycle import DELETED, WAITING
 from quorker_sim.real.application.api_user import ApiUser
-from quorker_sim.real.application.calls import TaskCall
+from quorker_sim.real.application.calls import IDLE, TaskCall
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_ASKED, name_of, require
 from quorker_sim.world.randomness import Stream
-
-IDLE: Final = "idle"
 
 
 def _chains(program: Program, name: str, draw: Stream) -> dict[str, Call[object]]:
@@ -41,7 +38,6 @@ def _chains(program: Program, name: str, draw: Stream) -> dict[str, Call[object]
 async def fill(program: Program, user: ApiUser, name: str, draw: Stream) -> None:
     app, ledger, chains = program.app, program.ledger, _chains(program, name, draw)
     era, batch = ledger.era, app.batch(name) if draw.below(2) else None
-    ledger.intents.deleted.add(IDLE)
     program.tell(f"enqueues {len(chains)} calls and chains")
     if batch is None:
         handles = await app.aenqueue_many(chains.values())

@@ -29,6 +29,7 @@ NOT_SIMULATED: Final[Mapping[str, str]] = {
     **dict.fromkeys(
         ("App.on_process_start", "App.on_process_stop", "App.load_imports"), "a run has no worker processes"
     ),
+    "App.step": "it only makes a `Step`, and the steps of all runs are made once, without an App",
     "App.testing": "it replaces the cluster with a store in memory",
     "App.loop_of": "it chooses between asyncio and trio, and all tasks of a run name trio",
     "Lock.__enter__": "its thread would wait for the event loop, which stands still while a thread runs",
@@ -41,10 +42,9 @@ def public_methods() -> dict[str, Callable[..., Any]]:
     return {
         f"{owner.__name__}.{name}": method
         for owner in OWNERS
-        for base in reversed(owner.__mro__[:-1])
-        if base is owner or base not in OWNERS
-        for name, method in vars(base).items()
-        if inspect.isfunction(method) and (name in ENTERING or not name.startswith("_"))
+        for name, method in inspect.getmembers(owner, inspect.isfunction)
+        if (name in ENTERING or not name.startswith("_"))
+        and not any(hasattr(base, name) for base in owner.__mro__[1:] if base in OWNERS)
     }
 
 

@@ -33,8 +33,8 @@ from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.real.application import audit, histories
 from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.real.application.bodies import APPROVAL
+from quorker_sim.real.application.calls import IDLE
 from quorker_sim.real.application.connections import broadcast, misconnect
-from quorker_sim.real.application.filling import IDLE
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES, Facts, Ledger, position_of
 from quorker_sim.real.application.locks import LOCKS
 from quorker_sim.real.application.program import Program, Work
@@ -387,7 +387,8 @@ class AppWorkload(RealWorkload):
         if store.history.max_bytes < UNLIMITED_BYTES:
             yield partial(run, program.connection, history.set_limits(ACTOR, max_bytes=UNLIMITED_BYTES))
         if any(job.spec.queue == IDLE and job.state in WAITING for job in store.jobs.values()):
-            yield partial(app.queues.apurge, IDLE, state=WAITING)  # type: ignore[arg-type]
+            self._ledger.intents.deleted.add(IDLE)
+            yield partial(app.queues.apurge, IDLE, state=WAITING)
         for row in _rows(store, "held_keys"):
             if row["state"] == FAILED:
                 yield partial(self._delete, program, row["job_id"])

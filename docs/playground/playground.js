@@ -33,7 +33,7 @@ async function loadPage() {
 /** Call a method of `PlaygroundPage`, show the new view, and return the method's result. */
 function ask(...request) {
   const answer = JSON.parse(page.answer(JSON.stringify(request)));
-  if (request[0] !== "play") {
+  if (request[0] !== "play" && request[0] !== "catch_up") {
     byId("error").textContent = answer.error ?? "";
     byId("error").hidden = !answer.error;
   }
@@ -41,10 +41,24 @@ function ask(...request) {
   view = answer.view;
   if (view.session !== before?.session) beginSession();
   if (view.is_over || (view.lesson?.outcome && !before?.lesson?.outcome && view.lesson.is_guided)) isPlaying = false;
-  if (request[0] === "act" || view.lesson) previews = previews.filter((each) => each.now_ms < view.now_ms);
-  if (!previews.length || view.now_ms >= previews.at(-1).now_ms + view.election_ms / PREVIEWS_PER_ELECTION) previews.push(view);
+  if (request[0] === "act" || view.lesson) previews = previews.filter((each) => each.now_ms < wantedMs());
+  const isNew = !previews.length || view.now_ms >= previews.at(-1).now_ms + view.election_ms / PREVIEWS_PER_ELECTION;
+  if (isNew && !isBehind()) previews.push(view);
   show(view);
   return answer.result;
+}
+
+// A rewind runs the session again from its start. Python does that in small parts, one in each frame.
+function isBehind() {
+  return view.goal_ms !== null;
+}
+
+function wantedMs() {
+  return view.goal_ms ?? view.now_ms;
+}
+
+function previewAt(ms) {
+  return previews.findLast((each) => each.now_ms <= ms);
 }
 
 function beginSession() {
@@ -79,28 +93,33 @@ function showMessages({ messages, is_over, lesson }, isStill) {
   return lesson && number !== chosen ? undefined : number;
 }
 
-function show(shown) {
+/** Show a view. Until a replay has caught up, the closest preview stands in for the current view. */
+function show(wanted) {
+  const isReplaying = wanted === view && isBehind();
+  const shown = (isReplaying && previewAt(view.goal_ms)) || wanted;
   showIntro(shown, followingLesson());
   showTables(shown);
-  const isStopped = shown.is_over || shown.is_waiting;
+  const isStopped = shown.is_over || shown.is_waiting || isReplaying;
   drawing.show(shown, selected, showMessages(shown, isStopped || !isPlaying));
+  if (isReplaying) byId("drop").setAttribute("aria-disabled", true);
   setText(byId("state"), shown.members[selected - 1].state);
-  setText(byId("headline"), shown.violation ? "" : shown.headline);
-  setText(byId("verdict"), verdictOf(shown));
-  byId("verdict").className = shown.violation ? "bad" : "";
+  setText(byId("headline"), shown.violation || isReplaying ? "" : shown.headline);
+  setText(byId("verdict"), isReplaying ? `Replaying the session to ${timeText(view.goal_ms, view)}…` : verdictOf(shown));
+  byId("verdict").className = shown.violation && !isReplaying ? "bad" : "";
   setText(byId("selected"), `Member ${selected}`);
   for (const button of actionButtons) {
     const verb = verbOf(button, shown);
     button.dataset.label ??= button.textContent;
     setText(button, verb && verb === button.dataset.verbs.split(" ")[1] ? button.dataset.undo : button.dataset.label);
-    button.setAttribute("aria-disabled", !verb);
+    button.setAttribute("aria-disabled", !verb || isReplaying);
   }
   setText(byId("play"), isPlaying && !isStopped ? "Pause" : "Play");
   for (const id of ["play", "step"]) byId(id).setAttribute("aria-disabled", isStopped);
-  byId("back").setAttribute("aria-disabled", !shown.now_ms);
-  setText(byId("now"), timeText(shown.now_ms, shown));
-  if (shown !== view) return;
-  Object.assign(byId("timeline"), { max: view.reached_ms, value: view.now_ms, ariaValueText: byId("now").textContent });
+  byId("open-share").setAttribute("aria-disabled", isReplaying);
+  byId("back").setAttribute("aria-disabled", !wantedMs());
+  setText(byId("now"), isReplaying ? `${Math.floor((100 * view.now_ms) / view.goal_ms)}%` : timeText(shown.now_ms, shown));
+  if (wanted !== view) return;
+  Object.assign(byId("timeline"), { max: view.reached_ms, value: wantedMs(), ariaValueText: timeText(wantedMs(), view) });
 }
 
 // ---------------------------------------------------------------------- actions and time
@@ -135,7 +154,9 @@ function frame(nowMs) {
   const elapsedMs = Math.min(FRAME_MS_MAX, nowMs - lastFrameMs);
   lastFrameMs = nowMs;
   requestAnimationFrame(frame);
-  if (isPlaying && !view.is_waiting) ask("play", elapsedMs * byId("speed").value);
+  if (byId("timeline").matches(":active")) return; // the visitor is choosing another time
+  if (isBehind()) ask("catch_up");
+  else if (isPlaying && !view.is_waiting) ask("play", elapsedMs * byId("speed").value);
 }
 
 for (const button of actionButtons) button.onclick = () => ask("act", verbOf(button, view) ?? "", selected);
@@ -143,11 +164,11 @@ byId("message").onchange = ({ target }) => choose(Number(target.value));
 byId("drop").onclick = () => byId("message").value && ask("drop", Number(byId("message").value));
 byId("play").onclick = () => setPlaying(!isPlaying);
 byId("step").onclick = () => pauseAnd("step");
-byId("back").onclick = () => pauseAnd("seek", view.now_ms - Math.ceil(view.election_ms / 3));
+byId("back").onclick = () => pauseAnd("seek", wantedMs() - Math.ceil(view.election_ms / 3));
 byId("timeline").onchange = ({ target }) => pauseAnd("seek", Number(target.value));
 byId("timeline").oninput = ({ target }) => {
   isPlaying = false;
-  const preview = previews.findLast((each) => each.now_ms <= target.value);
+  const preview = previewAt(target.value);
   if (preview) show({ ...preview });
 };
 
@@ -215,6 +236,7 @@ byId("file").onchange = async ({ target }) => {
   startOwn("start_scenario", text);
 };
 byId("open-share").onclick = () => {
+  if (isBehind()) return;
   const { text, command } = pauseAnd("export");
   byId("link").value = new URL(`#session=${ask("link")}`, location.href);
   byId("download").href = `data:application/toml,${encodeURIComponent(text)}`;

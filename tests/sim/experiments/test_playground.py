@@ -7,6 +7,7 @@ import re
 import subprocess
 import sys
 import zlib
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 
@@ -17,7 +18,7 @@ from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.playground.lessons import LESSONS
-from quorker_sim.experiments.playground.page import PlaygroundPage
+from quorker_sim.experiments.playground.page import WORK_MAX, PlaygroundPage
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.stories.story import EventKind, line_of
@@ -25,10 +26,18 @@ from quorker_sim.stories.story import EventKind, line_of
 PICTURE = ("members", "links", "messages", "jobs", "events", "now_ms")
 
 
-def ask(page, *request):
+def ask_once(page, *request):
     answer = json.loads(page.answer(json.dumps(request)))
     assert "error" not in answer, answer["error"]
     return answer["view"]
+
+
+def ask(page, *request):
+    """Make a request, and then catch up as the page does."""
+    view = ask_once(page, *request)
+    while view["goal_ms"] is not None:
+        view = ask_once(page, "catch_up")
+    return view
 
 
 def picture(view):
@@ -139,6 +148,41 @@ def test_step_button_stops_at_the_next_event_with_its_messages_in_flight():
     asking = next(each for each in view["members"] if each["role"] == "pre-candidate")
     assert event["text"].startswith(f"Member {asking['id']} hears no leader")
     assert [(each["from"], each["kind"]) for each in view["messages"]] == 2 * [(asking["id"], "vote")]
+
+
+@pytest.mark.parametrize("way", ["rewind", "drop", "link", "forward", "lesson"])
+def test_each_request_of_a_replay_does_little_work(way):
+    page = PlaygroundPage()
+    view = ask(page, "start_lesson", "lease", False) if way == "lesson" else ask(page, "play", 20_000)
+    while way == "drop" and not view["messages"]:
+        view = ask(page, "step")
+    goal_ms = view["now_ms"] - (way in ("rewind", "lesson"))
+    if way == "drop":
+        request = ["drop", view["messages"][0]["number"]]
+    else:
+        request = ["open_link", page.link()] if way == "link" else ["seek", goal_ms]
+    if way == "forward":
+        ask(page, "seek", 0)
+    view = ask_once(page, *request)
+    counts = [0, len(page.playground.story.events)]
+    while view["goal_ms"] is not None:
+        assert view["goal_ms"] == goal_ms <= view["reached_ms"]
+        view = ask_once(page, "catch_up")
+        counts.append(len(page.playground.story.events))
+    assert view["now_ms"] == goal_ms
+    assert len(counts) > 4
+    assert max(after - before for before, after in pairwise(counts)) < 1.5 * WORK_MAX
+
+
+def test_visitor_can_choose_another_time_but_cannot_act_during_a_replay():
+    page = PlaygroundPage()
+    early = ask(page, "play", 9_000)
+    ask(page, "play", 6_000)
+    behind, link = ask_once(page, "seek", 14_000), page.link()
+    for request in (["act", "kill", 1], ["play", 1_000], ["step"]):
+        assert ask_once(page, *request) == behind
+    assert picture(ask(page, "seek", 9_000)) == picture(early)
+    assert ask(page, "open_link", link)["now_ms"] == 14_000
 
 
 def test_dropped_message_never_arrives_and_the_others_do():

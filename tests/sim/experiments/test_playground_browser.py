@@ -18,6 +18,15 @@ from quorker_sim.experiments.playground.lessons import LESSONS
 DOCS = Path(__file__).parents[3] / "docs"
 BUILDER = runpy.run_path(str(DOCS / "make_playground.py"))
 AXE = BUILDER["PYODIDE"].parent / "axe-core/axe.min.js"
+# Returns what each frame shows until the replay is over. A frozen page would draw no such frame.
+REWIND_TWICE = """(async () => {
+    const before = timeline.valueAsNumber, shown = new Set();
+    back.click();
+    await new Promise(requestAnimationFrame);
+    back.click();
+    for (; !now.textContent.endsWith(" s"); await new Promise(requestAnimationFrame)) shown.add(now.textContent);
+    return [[...shown], before - timeline.valueAsNumber];
+})()"""
 
 pytestmark = [
     pytest.mark.slow,
@@ -97,6 +106,7 @@ async def test_session_played_with_mouse_and_keyboard_can_be_shared_and_exported
         assert await page.run("document.querySelectorAll('.messages .vote').length") == 2
         await click(page, ".messages g:last-child")
         await page.press("d")
+        await page.wait_for("now.textContent.endsWith(' s')")  # The session is replayed without it.
         assert "You drop a message" in await text(page, "#events")
         assert await page.run("message.options.length") == 1
         await page.press("p")
@@ -120,6 +130,10 @@ async def test_session_played_with_mouse_and_keyboard_can_be_shared_and_exported
         for scheme in ("light", "dark"):
             await page.show(scheme)
             assert await accessibility_faults(page) == []
+        progress, moved_ms = await page.run(REWIND_TWICE)
+        assert len(progress) > 2
+        assert all(each.endswith("%") for each in progress)
+        assert moved_ms == 2_000
         await page.run("timeline.focus()")
         await page.call("Input.dispatchKeyEvent", type="keyDown", key="Home", windowsVirtualKeyCode=36)
         assert await text(page, "#now") == "0.0 s"

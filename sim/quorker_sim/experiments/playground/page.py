@@ -15,6 +15,9 @@ from quorker_sim.experiments.playground.session import Playground, VisitorAction
 
 REAL_ELECTION_MS: Final = 3_000
 """At normal speed, the election timeout of any case takes this long on the screen."""
+WORK_MAX: Final = 200
+"""Python shares the thread of the page, so one request replays about this many events and ticks.
+The page then draws its progress, and calls `catch_up` for the next part."""
 
 
 class PlaygroundPage:
@@ -75,6 +78,7 @@ class PlaygroundPage:
 
     def _adopt(self, setup: Setup, playground: Playground, scenario: Scenario | None) -> None:
         self.setup, self.playground, self._scenario = setup, playground, scenario
+        playground.work_max = WORK_MAX
         self.guide, self.is_guided = None, False
         self._sessions += 1
         self._reached_ms = playground.end_ms if scenario else 0
@@ -92,24 +96,36 @@ class PlaygroundPage:
         """Let as much time pass as takes `screen_ms` at normal speed."""
         owed_ms = self._owed_ms + screen_ms * self.playground.case.raft.election_ms / REAL_ELECTION_MS
         self._owed_ms = owed_ms % 1
-        self._clock.advance(int(owed_ms))
+        if not self.playground.is_behind:
+            self._clock.advance(int(owed_ms))
 
     def step(self) -> None:
         """Let time pass until a message arrives or there is a new event to tell."""
         narration = self.playground.narration
         seen = narration.progress
-        self._clock.advance(10 * self.playground.case.raft.election_ms, lambda: narration.progress != seen)
+        if not self.playground.is_behind:
+            self._clock.advance(
+                10 * self.playground.case.raft.election_ms, lambda: narration.progress != seen
+            )
 
     def seek(self, at_ms: int) -> None:
         at_ms = max(0, at_ms)
         if self.guide is None or not self.is_guided:
             self.playground.seek(at_ms)
-        elif at_ms < self.playground.now_ms:
+        elif at_ms < self._shown_ms:
             self.guide.rewind(at_ms)
             self._reached_ms = 0
 
+    def catch_up(self) -> None:
+        self.playground.catch_up()
+
+    @property
+    def _shown_ms(self) -> int:
+        """Return the time at which the visitor is, even if the replay has not reached it yet."""
+        return self.playground.goal_ms if self.playground.is_behind else self.playground.now_ms
+
     def next_step(self) -> None:
-        if self.guide is not None and self.is_guided:
+        if self.guide is not None and self.is_guided and not self.playground.is_behind:
             self.guide.begin_step()
 
     def act(self, verb: str, member: int = 0, peer: int = 0) -> None:
@@ -131,7 +147,7 @@ class PlaygroundPage:
     # ------------------------------------------------------------------ results
 
     def link(self) -> str:
-        return encode_link(self.setup, self.playground.actions, self.playground.now_ms)
+        return encode_link(self.setup, self.playground.actions, self._shown_ms)
 
     def export(self) -> dict[str, str]:
         """Return the session as a scenario file, and the command that runs this file."""
@@ -140,13 +156,14 @@ class PlaygroundPage:
 
     def view(self) -> dict[str, object]:
         playground, scenario = self.playground, self._scenario
-        self._reached_ms = max(self._reached_ms, playground.now_ms)
+        self._reached_ms = max(self._reached_ms, self._shown_ms)
         return playground.view() | {
             "session": self._sessions,
             "setup": self.setup._asdict() | {"scenario": ""},
             "scenario": scenario and {"name": scenario.name, "description": scenario.description},
             "lesson": self.guide and self.guide.view() | {"is_guided": self.is_guided},
             "now_ms": playground.now_ms,
+            "goal_ms": playground.goal_ms if playground.is_behind else None,
             "reached_ms": self._reached_ms,
             "election_ms": playground.case.raft.election_ms,
             "is_over": playground.is_over,

@@ -6,6 +6,7 @@ same session again, and a link needs to hold nothing else.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Generator, Iterable
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -72,6 +73,9 @@ class Playground:
 
     `case` replaces the usual cluster, and `mutant` names a bug to plant. `actions` are performed
     when their time comes. The first violation ends the session. Raises `InvalidInput`.
+
+    If `work_max` is set, `seek` and `drop` stop after about that many events and ticks. The session
+    then `is_behind` its `goal_ms`, and takes no action until `catch_up` has reached that time.
     """
 
     def __init__(
@@ -88,13 +92,14 @@ class Playground:
         if self.case.real:
             raise InvalidInput("real = true needs trio, which the browser lacks; use `quorker sim run`")
         self.mutant = mutant
+        self.work_max = math.inf
         self.actions = list(actions)
         self.end_ms = min(SESSION_MS, self.case.chaos_ns // MS)
         self.tick_ms = max(1, self.case.raft.election_ms // TICKS_PER_ELECTION)
         self._start()
 
     def _start(self) -> None:
-        self.now_ms = self._performed = 0
+        self.now_ms = self.goal_ms = self._performed = 0
         self.story = Story()
         self.violation: Violation | None = None
         with self._running():
@@ -128,7 +133,20 @@ class Playground:
         """Go to an earlier or later time. Later actions are kept until the visitor acts again."""
         if at_ms < self.now_ms:
             self._start()
-        self.advance(at_ms - self.now_ms)
+        self.goal_ms = min(at_ms, self.end_ms)
+        self.catch_up()
+
+    @property
+    def is_behind(self) -> bool:
+        return self.now_ms < self.goal_ms and not self.is_over
+
+    def catch_up(self) -> None:
+        """Let time pass toward `goal_ms`."""
+        limit = self._work() + self.work_max
+        self.advance(self.goal_ms - self.now_ms, lambda: self._work() >= limit)
+
+    def _work(self) -> int:
+        return len(self.story.events) + self.now_ms // self.tick_ms
 
     def _run_to(self, at_ns: int) -> None:
         self.cluster.phase("chaos", at_ns - self.cluster.world.kernel.now)
@@ -153,7 +171,7 @@ class Playground:
 
     def can(self, verb: str, member: int = 0, peer: int = 0) -> bool:
         """Return whether this action would have an effect now."""
-        has_room = not self.is_over and self._performed < ACTIONS_MAX
+        has_room = not self.is_over and not self.is_behind and self._performed < ACTIONS_MAX
         return has_room and bool(self.controls.effects(verb, member, peer))
 
     def act(self, verb: str, member: int = 0, peer: int = 0) -> None:
@@ -177,7 +195,7 @@ class Playground:
         now_ms = self.now_ms
         self.actions = sorted([*self.actions[: self._performed], drop], key=lambda action: action.at_ms)
         self._start()
-        self.advance(now_ms)
+        self.seek(now_ms)
 
     def can_drop(self, number: int) -> bool:
         sent = self.narration.in_flight.get(number)

@@ -181,8 +181,8 @@ durable: Final = store_alone("steps")
 
 
 def durable_clients(seed: int) -> Case:
-    """Return a case whose clients send series of signals, and cancel or requeue their jobs at the
-    worst moments. The store's fuzzer does that too rarely."""
+    """Return a case whose clients send series of signals, and cancel, delete or requeue their jobs
+    at the worst moments. The store's fuzzer does that too rarely."""
     return Case(seed=seed, voters=1, jobs=JobsKnobs(durable_jobs=8))
 
 
@@ -258,7 +258,7 @@ DURABLE_JOBS: Final = (
         around(lifecycle, "divert_end", _divert_only(failures=False)), oracles=(UNDONE,), case=durable),
     bug("delete-leaves-the-children", "The children of a deleted durable job continue.",
         instead("quorker_core.jobs.operators.control", "has_cancelled_children", always(answer=False)),
-        oracles=(UNDONE,), budget=30, case=durable),
+        oracles=(UNDONE,), budget=30, case=durable_clients),
     bug("lost-steps-are-not-undone", "A step that lost its worker before its record is not undone.",
         around("quorker.durable.closing", "calls_to_undo", _only_if_recorded), oracles=(UNDONE,), budget=30,
         case=with_bodies),

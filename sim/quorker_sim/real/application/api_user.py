@@ -136,8 +136,8 @@ class ApiUser:
 
     async def _all_pages(self, use: Use, call: Callable[..., Awaitable[Any]]) -> object:
         """Return the result of a call. If it is a page, return the items of all pages."""
-        page = await call()
-        if type(page) is not Page:
+        page: Any = await call()
+        if page.__class__ != Page:
             return page
         items, limit = list[object](), use["limit"]
         for number in range(1, 10 * PAGES_MAX):
@@ -169,9 +169,13 @@ class ApiUser:
         intents, now, due = self._ledger.intents, trio.current_time(), began + ms_of(use["timeout"]) / 1000
         if not intents.is_quiet or not intents.is_fast or self._ledger.site.slow_readers:
             return
-        is_early = isinstance(use.outcome, TimeoutError) and now < due - 0.01
+        is_early = isinstance(use.outcome, TimeoutError) and now - began < 0.9 * (
+            due - began
+        )  # Clocks drift.
         # A wait for several jobs may wait for the last one after the first one has failed.
-        reason = due if finished is None or use.operation.method == "results" else min(due, finished)
+        reason = (
+            due if finished is None or use.operation.method == "results" else min(due, max(began, finished))
+        )
         require(not is_early and now <= reason + LATE_SECONDS, RIGHT, f"{use} ends after {now - began:.3f} s")
 
 

@@ -152,10 +152,14 @@ class Arguments:
     def fit_timing(self) -> None:
         if self.one_of("cron", "every") == "every":
             self.drop("tz")
-        if self.use["misfire"] != "skip":
+        misfire, has_faults = self.use["misfire"], self._program.ledger.site.case.plan
+        if misfire != "skip":
             self.drop("grace")
-        if self.use["misfire"] == "all" and self._program.ledger.site.case.plan:
-            self.drop("misfire")  # A jump of the wall clock would make too many jobs.
+        # With faults, a jump of the wall clock would make more jobs than a run can finish.
+        if has_faults and misfire == "all":
+            self.drop("misfire")
+        if has_faults and misfire == "skip":
+            self.use.given.setdefault("grace", 1)
 
     def fit_search(self) -> None:
         """Give each criterion once, either as an option or in the search language."""

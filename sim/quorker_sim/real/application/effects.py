@@ -159,11 +159,12 @@ def _check_enqueue(use: Use) -> None:
         require(is_right, AS_ASKED, f"{use} returns {handle.id} with existed={handle.existed}")
 
 
-def _require_continuations(use: Use) -> None:
-    """Check that a restore has also tried the continuations that the store has named."""
+def _checked_continuations(use: Use) -> set[str]:
+    """Return the continuations that the store has named, which a restore must also have tried."""
     tried = {each.command.job_id for each in _changes(use)}
     named = {job_id for _, reply in _changes(use) if _is_accepted(reply) for job_id in reply[1]}
     require(named <= tried, AS_ASKED, f"{use} leaves the continuations {sorted(named - tried)} deleted")
+    return named
 
 
 def _is_accepted(reply: object) -> bool:
@@ -173,7 +174,7 @@ def _is_accepted(reply: object) -> bool:
 def _check_restore(use: Use) -> None:
     sent = _changes(use)
     require(sent and sent[0].command == c.RestoreJob(use.target.id), AS_ASKED, f"{use} sends {sent}")
-    _require_continuations(use)
+    _checked_continuations(use)
     _require_reply(use, sent[0].reply, expected=True)
 
 
@@ -230,10 +231,9 @@ def _check_restore_of_queue(use: Use) -> None:
         return any(each.name == DELETED and each.at_wt >= since_wt for each in job.states)
 
     tried = {each.command.job_id for each in sent}
-    for job in (jobs[job_id] for job_id in sorted(tried) if job_id in jobs):
-        is_right = job.spec.parent_id or (_may_be_in_queue(use, job.id) and was_deleted(job))
+    for job in (jobs[job_id] for job_id in sorted(tried - _checked_continuations(use)) if job_id in jobs):
+        is_right = _may_be_in_queue(use, job.id) and was_deleted(job)
         require(is_right or not use.program.ledger.intents.is_quiet, AS_ASKED, f"{use} restores {job.id}")
-    _require_continuations(use)
     restored = sum(_is_accepted(reply) for _, reply in sent)
     _require_outcome(use, restored, is_audited=restored)
     for job in _unchanged(use) if use.program.ledger.is_history_whole else ():

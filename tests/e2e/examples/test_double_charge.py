@@ -3,6 +3,7 @@
 import asyncio
 import re
 import socket
+import sys
 from dataclasses import replace
 from pathlib import Path
 
@@ -22,7 +23,10 @@ EXAMPLE = Path(__file__).parents[3] / "examples/double_charge/checkout_sim.py"
 
 def test_lost_reply_charges_twice_and_a_unique_key_fixes_it():
     careless, fixed = simulation_at(str(EXAMPLE)), simulation_at(f"{EXAMPLE}:fixed")
-    failure = careless.search(20).failure
+    assert "was written 2 times" in str(careless.search(20).failure.violation)
+    example = sys.modules[EXAMPLE.stem]
+    resets = Simulation(example.shop, example.Orders("v1"), example.charged_once, faults=["line-reset"])
+    failure = resets.search(20).failure
     assert "was written 2 times" in str(failure.violation)
     order = failure.violation.detail.split()[0]
     assert (

@@ -175,7 +175,8 @@ async def shop(remembers):
 
 
 async def order(word=None):
-    async with httpx.AsyncClient(timeout=0.4, verify=TLS, trust_env=False) as client:
+    headers = {"Accept-Encoding": "identity"}  # The default depends on the version of Python.
+    async with httpx.AsyncClient(headers=headers, timeout=0.4, verify=TLS, trust_env=False) as client:
         while True:
             try:
                 response = await client.request("POST" if word else "GET", "http://shop/orders", json=word)

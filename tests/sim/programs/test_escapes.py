@@ -56,6 +56,8 @@ ATTEMPTS = {
     "blocks its event loop in time.sleep": lambda real: time.sleep(1),
     "waits for another thread": lambda real: threading.Event().wait(),
     "another event loop": lambda real: trio.run(trio.sleep, 0),
+    "the async function": lambda real: asyncio.Runner(),
+    "from a thread": lambda real: trio.from_thread.run_sync(int),
     "pass app=": lambda real: App("shop").connect("{}:{}".format(*real.address)).__enter__(),
 }
 

@@ -2,6 +2,7 @@
 
 import asyncio
 import datetime as dates
+import fcntl
 import os
 import random
 import secrets
@@ -9,6 +10,7 @@ import tempfile
 import time
 import uuid
 from datetime import UTC, datetime
+from itertools import pairwise
 from pathlib import Path
 from time import monotonic
 
@@ -33,6 +35,7 @@ def use_files(root):
     file.write_text("a longer text")
     file.write_text("één\n", encoding="utf-8")
     with file.open("a+b") as opened:
+        fcntl.flock(opened, fcntl.LOCK_EX | fcntl.LOCK_NB)
         opened.write(b"two")
         opened.seek(1)
         seen = [opened.read(), opened.truncate(3), opened.tell(), os.fstat(opened.fileno()).st_size]
@@ -43,6 +46,7 @@ def use_files(root):
     seen += [os.pwrite(number, b"x", 6), os.read(number, 99), os.close(number)]
     seen += [outcome(open, root / "missing"), outcome(open, file, "x"), outcome(open, root / "a", "w")]
     seen += [outcome(os.listdir, file), outcome(os.rmdir, root / "a"), outcome(os.mkdir, root / "x/y")]
+    seen += [sorted(root.glob("a/*")), sorted(root.rglob("moved")), sorted(root.iterdir())]
     seen += [file.exists(), file.is_dir(), file.unlink(), file.exists(), outcome(file.unlink)]
     return [
         *seen,
@@ -155,10 +159,11 @@ def test_disk_fault_interrupts_the_write_and_the_program_restarts(library, fault
                 await trio.to_thread.run_sync(save, file) if library is trio else save(file)
 
     def script(cluster, client):
-        yield cluster.inject(fault, "server", ms=100)
+        for _ in range(4):
+            yield cluster.inject(fault, "server", ms=100) & cluster.sleep(150)
 
     run = run_script(script, {"server": main}, runs_in=library.__name__).check()
-    assert steps[steps.index("start", 1) - 1] == "begun"
+    assert ("begun", "start") in pairwise(steps)
     assert any(event.text.startswith(end) for event in run.story.events)
 
 

@@ -63,7 +63,8 @@ def test_trio_sender_waits_for_a_slow_reader_and_half_closes():
 
 def test_drain_waits_for_a_peer_that_does_not_read_and_fails_when_it_crashes():
     async def deaf():
-        await (await asyncio.start_server(lambda *_: asyncio.Future(), port=7)).serve_forever()
+        streams = []
+        await (await asyncio.start_server(lambda *pair: streams.append(pair), port=7)).serve_forever()
 
     async def flood():
         _, writer = await asyncio.open_connection("server", 7)

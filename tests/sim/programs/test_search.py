@@ -32,7 +32,7 @@ def test_bug_is_found_and_shrunk(bug):
     assert len(smallest.case.custom) <= 2
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", FIXED)
 def test_corrected_program_passes(name):
     assert FIXED[name].check(10).calls["ok"] > 50
@@ -51,7 +51,7 @@ def test_two_phase_commit_is_explained_by_the_names_of_its_hosts(tmp_path):
     two_phase_commit.fixed.run(smallest.case).check()
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_digests_do_not_depend_on_the_hash_seed():
     assert digests_elsewhere(2, "1") == digests(2)
 

@@ -156,7 +156,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
             if not tasks and self._idle_seconds:
                 break
         for task in asyncio.all_tasks(self):
-            with suppress(Exception, SystemExit):
+            with running_on(self.process.machine), suppress(Exception, SystemExit):
                 task.get_coro().close()
         self.close()
 

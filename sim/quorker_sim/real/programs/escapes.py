@@ -22,7 +22,10 @@ REFUSED: Final = {
         "os:forkpty os:posix_spawn os:posix_spawnp os:execv os:execve os:kill os:killpg os:_exit"
     ),
     ("starts another event loop", "pass the async function that it would run, such as `main`"): (
-        "asyncio:Runner.run asyncio:new_event_loop asyncio.events:new_event_loop trio:run"
+        "asyncio:Runner.__init__ asyncio:new_event_loop asyncio.events:new_event_loop trio:run"
+    ),
+    ("calls its event loop from a thread", "return to the event loop first"): (
+        "trio.from_thread:run trio.from_thread:run_sync anyio.from_thread:run anyio.from_thread:run_sync"
     ),
     ("waits for a real file descriptor", USE_A_FAKE): (
         "trio.lowlevel:wait_readable trio.lowlevel:wait_writable selectors:DefaultSelector.register "

@@ -60,6 +60,7 @@ class Descriptor:
     def __init__(self, name: str, flags: int) -> None:
         process = self._process = here()
         self._files, self._name, self._flags, self._position = process.files, name, flags, 0
+        self._has_locked = False
         found = self._files.is_directory(name)
         if found is None and flags & os.O_CREAT:
             _require(posixpath.dirname(name), is_directory=True)
@@ -138,6 +139,17 @@ class Descriptor:
         process.note(EventKind.DURABLE, f"syncs {self._name or process.data_dir}")
 
     fdatasync = fsync
+
+    def lockf(self, *_: int) -> None:
+        """Lock nothing, because this kind of lock only keeps other processes out."""
+
+    def flock(self, _: int) -> None:
+        opened = (each for each in self._process.descriptors.values() if isinstance(each, Descriptor))
+        if any(each is not self and each._name == self._name and each._has_locked for each in opened):
+            refuse(
+                f"locks {self._name} through two open files", "use a lock of trio or asyncio within a process"
+            )
+        self._has_locked = True
 
     def close(self) -> None:
         self._process.descriptors.pop(self.number, None)
@@ -372,3 +384,4 @@ OF_OS: Final[dict[str, Callable[..., Any]]] = {
     "scandir": _scandir,
 }
 """Holds the replacements of the functions of `os`. Each gets the real function first."""
+OF_FCNTL: Final = {name: partial(_on_descriptor, name) for name in ("flock", "lockf")}

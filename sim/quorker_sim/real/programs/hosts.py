@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import inspect
 import re
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, Final
+
+import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, JobsKnobs
 from quorker_sim.disks.crash_states import UNLIMITED
@@ -17,6 +19,7 @@ from quorker_sim.real.devices import Computer, Link, Process, Site
 from quorker_sim.real.faults import OF_CLIENTS, Strike
 from quorker_sim.real.programs.asyncio_loop import ProgramLoop
 from quorker_sim.real.programs.process import ProgramProcess, in_thread
+from quorker_sim.world.kernel import SECOND
 
 K = FaultKind
 OF_ONE_HOST: Final = (
@@ -139,6 +142,11 @@ class HostStrike(Strike):
     def _across(self) -> list[Link]:
         pairs = links_across(self._fault.amount, range(1, len(self._members) + 1))
         return [(self._members[one - 1], self._members[other - 1]) for one, other in pairs]
+
+    async def _cut_power(self, names: Sequence[str]) -> None:
+        """Crash at once, or wait for an fsync during up to half of the fault."""
+        with trio.move_on_after(self._draw.below(2) * self._fault.for_ns / SECOND / 2):
+            await super()._cut_power(names)
 
     async def deaf(self) -> None:
         await self._cut([(other, self._process.name) for other in self._others()])

@@ -7,6 +7,7 @@ a dead process stays frozen until the run has its verdict, and only then are its
 from __future__ import annotations
 
 import math
+import os
 import signal
 import sys
 import sysconfig
@@ -47,7 +48,7 @@ class ProgramProcess(Process):
 
     def __init__(self, site: Site, computer: Computer, peers: Mapping[str, ProgramProcess], data_dir: str):
         super().__init__(site, computer)
-        self.peers, self.data_dir = peers, data_dir
+        self.peers, self.data_dir = peers, os.path.abspath(data_dir)
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
         self.handlers: dict[int, Any] = {}

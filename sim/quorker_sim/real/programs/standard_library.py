@@ -159,10 +159,13 @@ def _dated(real: Any, *seconds: float | None) -> Any:
     return real(here().time_ns() / SECOND if seconds in ((), (None,)) else seconds[0])
 
 
+_KEPT_BY_GLOB: Final = ("scandir", "lstat") if sys.version_info[:2] == (3, 13) else ()
 REPLACEMENTS: Final[Replacements] = {
     **ESCAPES,
     **{name: instead(function) for name, function in _SIMULATED.items()},
     **{f"os:{name}": function for name, function in files.OF_OS.items()},
+    **{f"fcntl:{name}": function for name, function in files.OF_FCNTL.items()},
+    **{f"glob:_StringGlobber.{name}": files.OF_OS[name] for name in _KEPT_BY_GLOB},
     **dict.fromkeys(("builtins:open", "io:open"), files.open_file),
     **dict.fromkeys(("builtins:__import__", "importlib:import_module"), _import),
     **dict.fromkeys(("time:gmtime", "time:localtime", "time:ctime"), _dated),

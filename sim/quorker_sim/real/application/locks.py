@@ -54,23 +54,25 @@ class LockUser:
 
     async def _work(self, held: HeldLock) -> bool:
         """Check the lock from time to time, and return whether it is lost."""
-        for _ in range(self._draw.between(1, 4)):
+        granted_ms = self._elapsed_ms()
+        for seconds in (0, *self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))):
+            await trio.sleep(seconds)
             if not held.is_lost:
                 held.check()
-                self._check_held(held)
-            await trio.sleep(self._draw.choice((0, 0.02, 0.15)))
+                self._check_held(held, self._elapsed_ms() - granted_ms)
         if held.is_lost:
             await trio.sleep(NOTICE_SECONDS)
             self._require_without_faults(len(self._losses) == 1, f"is lost, and on_lost got {self._losses}")
         return held.is_lost
 
-    def _check_held(self, held: HeldLock) -> None:
+    def _check_held(self, held: HeldLock, held_ms: int) -> None:
         kinds = {fault.kind for fault in self._ledger.site.case.plan}
         if self._era != self._ledger.era or kinds & {FaultKind.CLOCK_RATE, FaultKind.CLIENT_CLOCK_RATE}:
             return
         row = self._row()
         require(row and row["token"] == held.fence, EXCLUSIVE, f"{held} is not lost, but the log has {row}")
         left_ms, ttl_ms = row["expires_in_ms"], self._ttl_ms
+        require(not ttl_ms or held_ms <= 1.1 * ttl_ms, EXCLUSIVE, f"{held} is not lost after {held_ms} ms")
         require(bool(ttl_ms) != (left_ms is None) and (left_ms or 0) <= ttl_ms, AS_ASKED, f"{held} is {row}")
 
     def _check_loss(self) -> None:

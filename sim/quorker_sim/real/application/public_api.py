@@ -15,6 +15,7 @@ from quorker.queues import Queues, Workers
 from quorker.rules import Limits, Tenants
 from quorker.schedules import Schedules
 from quorker.tasks import Task
+from quorker_core.signatures import signature_of
 
 OWNERS: Final[tuple[type, ...]] = (
     App, Task, Call, JobHandle, BatchHandle, Batch, Lock, HeldLock, Schedules, Queues, Workers, Tenants, Limits,
@@ -71,7 +72,7 @@ def _options_of(method: Callable[..., Any]) -> tuple[str, ...]:
 def _operations() -> dict[str, Operation]:
     methods = public_methods()
     return {
-        name: Operation(owner, method, inspect.signature(function), _options_of(function))
+        name: Operation(owner, method, signature_of(function), _options_of(function))
         for name, function in methods.items()
         for owner, method in [name.split(".")]
         if f"{owner}.a{method}" in methods

@@ -185,8 +185,8 @@ class ProgramRun(RealRun):
         app: App | None,
         parts: Mapping[str, Part],
     ) -> None:
-        super().__init__(case, trace, parts, partial(ProgramDeployment, installation))
-        self._app, self.deployment.serve = app, self.serve
+        super().__init__(case, trace, parts, partial(ProgramDeployment, installation, self.serve))
+        self._app = app
         self._gateways: dict[Process, LoopGateway] = {}
 
     @contextmanager
@@ -280,7 +280,10 @@ class ProgramRun(RealRun):
         await super().finish(name, hooks)
 
     def _end_processes(self) -> None:
-        self.deployment.kill(*self.deployment.processes) if self._app is None else super()._end_processes()
+        if self._app is None:
+            self.deployment.kill(*self.deployment.processes)
+        else:
+            super()._end_processes()
         self.deployment.unwind()
 
 

@@ -6,6 +6,7 @@
 import asyncio
 import os
 import ssl
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
@@ -72,16 +73,17 @@ async def read_all(stream):
 
 async def exchange(host, request):
     while True:
-        with trio.move_on_after(0.4):
-            try:
-                async with await trio.open_tcp_stream(host, 5000) as stream:
-                    await stream.send_all(f"{request}.".encode())
-                    await stream.send_eof()
-                    if (answer := await read_all(stream)).endswith(b"."):
-                        return answer[:-1].decode().split()
-            except (OSError, trio.BrokenResourceError):
-                pass
+        with trio.move_on_after(0.4), suppress(OSError, trio.BrokenResourceError):
+            if (answer := await exchange_once(host, request)).endswith(b"."):
+                return answer[:-1].decode().split()
         await trio.sleep(0.1)
+
+
+async def exchange_once(host, request):
+    async with await trio.open_tcp_stream(host, 5000) as stream:
+        await stream.send_all(f"{request}.".encode())
+        await stream.send_eof()
+        return await read_all(stream)
 
 
 async def journal(mirror, syncs, frames):

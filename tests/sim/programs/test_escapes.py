@@ -12,6 +12,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from os import system
+from pathlib import Path
 from types import SimpleNamespace
 
 import psycopg
@@ -87,6 +88,19 @@ def test_escape_in_a_library_names_the_line_that_called_the_library(real):
     for call, library in ((in_thread, "asyncio"), (on_asyncio, "asyncio"), (on_trio, "trio")):
         line = f"real process at test_escapes.py:{call.__code__.co_firstlineno + 1}:"
         assert line in run_call(call, runs_in=library).violation.detail
+
+
+@pytest.mark.slow
+def test_driver_that_is_first_imported_in_a_run_is_refused_too(real):
+    code = f"""
+from tests.sim.programs.running import run_call
+def call():
+    import psycopg
+    psycopg.connect(host={real.address[0]!r}, port={real.address[1]}, connect_timeout=2)
+print(run_call(call).violation)
+"""
+    printed = subprocess.check_output([sys.executable, "-c", code], cwd=Path(__file__).parents[3], text=True)
+    assert "driver that is written in C" in printed
 
 
 def test_loopback_is_the_simulated_host_and_not_this_machine(real):

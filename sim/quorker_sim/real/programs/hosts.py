@@ -7,7 +7,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import trio
 
@@ -21,6 +21,8 @@ from quorker_sim.real.programs.asyncio_loop import ProgramLoop
 from quorker_sim.real.programs.process import ProgramProcess, in_thread
 from quorker_sim.world.kernel import SECOND
 
+Serve: TypeAlias = Callable[[int, Process], Awaitable[None]]
+"""Runs a host or a client that has no cluster to connect to."""
 K = FaultKind
 OF_ONE_HOST: Final = (
     K.CRASH, K.STOP, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET, K.LINE_RESET,
@@ -43,9 +45,10 @@ class Installation:
 class ProgramDeployment(Deployment):
     """Adds the hosts to the computers of a run. Hosts and clients run `ProgramProcess`es."""
 
-    def __init__(self, installation: Installation, site: Site, knobs: JobsKnobs) -> None:
+    def __init__(self, installation: Installation, serve: Serve, site: Site, knobs: JobsKnobs) -> None:
         super().__init__(site, replace(knobs, colocated=0))
         self.installation, self.hosts = installation, [*installation.mains]
+        self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
         self._loops: dict[Process, ProgramLoop] = {}
         hosts = {name: Computer(name) for name in self.hosts}
@@ -69,11 +72,8 @@ class ProgramDeployment(Deployment):
 
     async def _main(self, number: int, process: Process) -> None:
         """Run the client with this number, or a host if it is 0."""
-        await (
-            self._client(number, process) if self.installation.has_cluster else self.serve(number, process)
-        )
-
-    serve: Callable[[int, Process], Awaitable[None]]
+        run = self._client if self.installation.has_cluster else self._serve_alone
+        await run(number, process)
 
     def loop_of(self, process: Process) -> ProgramLoop:
         if process not in self._loops:

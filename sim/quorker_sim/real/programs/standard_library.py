@@ -15,7 +15,7 @@ import sys
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
-from functools import partial
+from functools import cache, partial
 from importlib import import_module
 from types import MethodType, ModuleType
 from typing import Any, Final, TypeAlias
@@ -32,7 +32,6 @@ from quorker_sim.world.kernel import SECOND
 
 Replacements: TypeAlias = Mapping[str, Callable[..., Any]]
 """Maps MODULE:NAME to a function that gets the real function, and then the arguments."""
-NOT_IMPORTED: Final = ("psycopg", "MySQLdb", "grpc", "anyio")  # A program that needs them has imported them.
 NOT_SEARCHED: Final = frozenset({"quorker_sim", "quorker_transport", "builtins"})
 
 
@@ -195,15 +194,23 @@ def simulated_library(seed: int, more: Replacements) -> Generator[None]:
 
 
 def find(place: str) -> tuple[Any, str, Any] | None:
-    """Return the owner, the name and the value for MODULE:NAME, or None if this Python lacks it."""
+    """Return the owner, the name and the value for MODULE:NAME, or None if it is not installed."""
     module, _, path = place.partition(":")
     *owners, name = path.split(".")
-    is_optional = module.startswith(NOT_IMPORTED) and module.partition(".")[0] not in sys.modules
-    with suppress(ImportError, AttributeError):
-        owner: Any = None if is_optional else import_module(module)
+    with suppress(AttributeError):
+        owner: Any = _installed(module)
         for each in owners:
             owner = getattr(owner, each)
         return owner, name, getattr(owner, name)
+    return None
+
+
+@cache
+def _installed(module: str) -> ModuleType | None:
+    """Import a module before the run, because a program may import a database driver only when it
+    connects."""
+    with suppress(ImportError):
+        return import_module(module)
     return None
 
 

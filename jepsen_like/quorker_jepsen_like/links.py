@@ -21,18 +21,21 @@ Pair: TypeAlias = tuple[int, int]
 """Identifies a directed link by its sending and its receiving member."""
 
 READ_BYTES: Final = 64 << 10
+NARROW_BYTES: Final = 64  # how many bytes a throttled link passes at a time
 HOST: Final = "127.0.0.1"
 _ABORT: Final = struct.pack("ii", 1, 0)  # linger 0: closing resets the connection
 
 
 class Proxy:
-    """Forwards TCP connections to `target`. No bytes pass while the link is cut or clogged."""
+    """Forwards TCP connections to `target`. No bytes pass while the link is cut or clogged. The
+    lowest of `widths` limits the bytes per second."""
 
     def __init__(self, target: str) -> None:
         self.address = ""
         self._target = parse_endpoint(target, what="target of a link")
         self._connections: dict[trio.SocketStream, trio.CancelScope] = {}
         self._cuts = self._clogs = 0
+        self.widths: list[float] = []
         self._opened = trio.Event()
 
     async def open(self, nursery: trio.Nursery) -> None:
@@ -106,12 +109,18 @@ class Proxy:
         self, source: trio.SocketStream, sink: trio.SocketStream, scope: trio.CancelScope
     ) -> None:
         try:
-            while data := await source.receive_some(READ_BYTES):
+            while data := await source.receive_some(NARROW_BYTES if self.widths else READ_BYTES):
+                await self._wait_carried(len(data))
                 await self._wait_open()
                 await sink.send_all(data)
         except trio.BrokenResourceError:
             pass  # one side closed: close the other
         scope.cancel()
+
+    async def _wait_carried(self, size: int) -> None:
+        while size > 0 and self.widths:
+            await trio.sleep(min(size, NARROW_BYTES) / min(self.widths))
+            size -= NARROW_BYTES
 
     async def _wait_open(self) -> None:
         while not self.is_open:

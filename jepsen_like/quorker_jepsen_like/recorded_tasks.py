@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import time
 from typing import Final
 
@@ -12,6 +14,7 @@ from quorker.context import current_job
 from quorker.demo.ledger import own_ledger
 
 RECORDED_APP: Final = "quorker_jepsen_like.recorded_tasks:app"
+MORTAL: Final = "QUORKER_RECORDED_MORTAL"  # This variable lets `poison` kill the process.
 
 
 async def deliver(seconds: float, ballast: bytes) -> None:
@@ -19,6 +22,13 @@ async def deliver(seconds: float, ballast: bytes) -> None:
     log entry larger."""
     with own_ledger().execution(current_job):
         await trio.sleep(seconds)
+
+
+async def poison(seconds: float, ballast: bytes) -> None:
+    """Kill the worker that runs this job. On a member, act like `deliver`."""
+    if MORTAL in os.environ:
+        os.kill(os.getpid(), signal.SIGKILL)
+    await deliver(seconds, ballast)
 
 
 def compute(seconds: float, ballast: bytes) -> None:
@@ -33,6 +43,7 @@ def recorded_app() -> App:
     made = App("recorded")
     made.task(deliver)
     made.task(compute)
+    made.task(poison)
     return made
 
 

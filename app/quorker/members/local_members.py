@@ -56,15 +56,21 @@ class MemberProcess:
 
     @classmethod
     async def start(
-        cls, arguments: Sequence[str], log: Path, environment: Mapping[str, str], program: Sequence[str]
+        cls,
+        arguments: Sequence[str],
+        log: Path,
+        environment: Mapping[str, str],
+        program: Sequence[str],
+        subcommand: str = "node",
     ) -> MemberProcess:
         """Run `quorker node` in a new process, and return when the member listens. Its log is
-        appended to `log`. Raises `MemberNotStarted`.
+        appended to `log`. With another `subcommand`, such as "worker", return when that has printed
+        its first line. Raises `MemberNotStarted`.
 
         The process inherits the environment without QUORKER_ variables, plus `environment`, and
         dies with the calling thread. `program` is a command that calls `run_member`.
         """
-        command = [*program, str(os.getpid()), "node", *arguments, "--stop-at-eof"]
+        command = [*program, str(os.getpid()), subcommand, *arguments, "--stop-at-eof"]
         process = _popen(command, log, environment)
         member = cls(process, log)
         try:

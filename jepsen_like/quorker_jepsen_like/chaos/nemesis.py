@@ -103,7 +103,8 @@ async def _begin(cluster: ChaosCluster, fault: ChaosFault, nodes: list[int]) -> 
             cluster.pause(node)
             return ""
         case ChaosKind.CLOCK:
-            cluster.clocks[node].set(fault.jump_seconds)
+            controls = cluster.controls[node]
+            controls.jump_wall(1000 * fault.jump_seconds - controls.orders.wall.ahead_ns / 1e6)
             return f"the wall clock stays off by {fault.jump_seconds:+} s"
         case ChaosKind.POWER_CUT | ChaosKind.BLACKOUT:
             return f"at least {await cluster.cut_power(nodes)} unsynced bytes were lost"

@@ -25,9 +25,10 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED
 from quorker_jepsen_like.chaos.cluster import ChaosCluster
 from quorker_jepsen_like.chaos.nemesis import ChaosFault, ChaosKind, draw_faults, inject
 from quorker_jepsen_like.chaos.report import Observations, write_report
-from quorker_jepsen_like.real.case import TimeScale
 from quorker_jepsen_like.real.clients import ScenarioWorkload
-from quorker_jepsen_like.real.run import RealVerdict, judge_cluster
+from quorker_jepsen_like.real.pace import TimeScale
+from quorker_jepsen_like.real.run import judge_cluster
+from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.runner import run_plan
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.linearizability.histories import write_history

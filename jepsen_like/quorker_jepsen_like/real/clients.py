@@ -6,6 +6,7 @@ of these registers.
 
 from __future__ import annotations
 
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from dataclasses import dataclass, field
@@ -29,14 +30,16 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.packing import Decoded
 from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Proxies
-from quorker_jepsen_like.real.case import TimeScale
+from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.clients.ordering import RETRIES
 from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
+from quorker_transport.machine import REAL, running_on
 
 # Operations are spread over many registers, which keeps each linearizability search small.
 REGISTERS: Final = 16
@@ -49,11 +52,14 @@ BARE_JOB_MS: Final = 5
 
 
 class ScenarioClient:
-    """Runs a client that reconnects to one of its addresses until its nursery is cancelled."""
+    """Runs a client that reconnects to one of its addresses until its nursery is cancelled. The
+    client reads the clocks of `machine`."""
 
     def __init__(self, name: str, addresses: Sequence[str]) -> None:
         self.name = name
+        self.machine = REAL
         self.known_jobs: list[str] = []
+        self.known_batches: list[str] = []
         self.wants: set[str] = set()
         self._addresses = addresses
         self._connection: Connection | None = None
@@ -64,7 +70,7 @@ class ScenarioClient:
 
     async def run(self) -> None:
         while True:
-            with trio.CancelScope() as self._life:
+            with trio.CancelScope() as self._life, running_on(self.machine):
                 await self._live()
             self._connection = None
             self.wants.clear()
@@ -90,12 +96,13 @@ class ScenarioClient:
 
     async def ask(self, what: Callable[[Connection], Awaitable[None]]) -> None:
         """Call `what` with the connection once this client is connected. Return early if the client
-        crashes."""
-        with trio.CancelScope() as scope:
+        crashes, or if it cannot connect because its member was removed."""
+        with trio.move_on_after(DEFINITE_SECONDS) as scope, running_on(self.machine):
             self._calls.add(scope)
             try:
                 while self._connection is None:
                     await self._changed.wait()
+                scope.deadline = math.inf
                 await what(self._connection)
             finally:
                 self._calls.discard(scope)
@@ -105,12 +112,22 @@ class ScenarioClient:
 class CallLog:
     """Records the calls and answers of all clients. `lines` is the history for the linearizability
     check, in which each call counts as a separate process. `timed` has the same items and the
-    enqueue calls, each with its time."""
+    enqueue calls, each with its time.
+
+    The other fields hold what `verdict.py` needs to know of the operations in `requests.py`."""
 
     asked: CallOutcomes = field(default_factory=CallOutcomes)
     lines: list[HistoryLine] = field(default_factory=list[HistoryLine])
     requeued: Counter[str] = field(default_factory=Counter[str])
     timed: list[tuple[float, HistoryLine]] = field(default_factory=list[tuple[float, HistoryLine]])
+    brief: dict[str, int] = field(default_factory=dict[str, int])  # the wall time that each job waits for
+    deleted: set[str] = field(default_factory=set[str])  # brief jobs that need not run
+    offered: set[str] = field(default_factory=set[str])
+    callbacks: dict[str, Sequence[str]] = field(
+        default_factory=dict[str, Sequence[str]]
+    )  # with their batch's jobs
+    schedules: dict[str, set[Op]] = field(default_factory=dict[str, set[Op]])  # what was asked of each
+    malformed: Counter[bool] = field(default_factory=Counter[bool])  # by whether they were refused
     _numbers: count[int] = field(default_factory=lambda: count(1))
 
     def number(self) -> int:
@@ -143,7 +160,10 @@ class ScenarioWorkload:
     """Performs the operations of one case. If the case has no job store, the client with the number
     0 may connect to any member."""
 
-    def __init__(self, case: Case, links: Proxies, pace: TimeScale) -> None:
+    def __init__(
+        self, case: Case, links: Proxies, pace: TimeScale, stopwatch: Stopwatch | None = None
+    ) -> None:
+        self._stopwatch = stopwatch or Stopwatch()
         self.record = CallLog()
         self._case = case
         self._pace = pace
@@ -155,7 +175,7 @@ class ScenarioWorkload:
 
     def _numbers(self) -> range:
         jobs = self._case.jobs
-        return range(self._case.voters + 1) if jobs is None else range(1, jobs.clients + 1)
+        return range(len(self._case.nodes) + 1) if jobs is None else range(1, jobs.clients + 1)
 
     def _homes(self, number: int, links: Proxies) -> list[str]:
         """Return the addresses that a client connects to, which belong to one member or to all
@@ -171,13 +191,13 @@ class ScenarioWorkload:
             nursery.start_soon(client.run)
         async with trio.open_nursery() as calls:
             for op in self._case.ops:
-                calls.start_soon(self.perform, op, started)
+                if op.kind not in OF_MEMBERSHIP:  # The nemesis changes the membership.
+                    calls.start_soon(self.perform, op, started)
 
     async def perform(self, op: Op, started: float) -> None:
         """Perform an operation at its time, which counts from `started`."""
-        await trio.sleep_until(started + self._pace.seconds(op.at_ns))
+        await self._stopwatch.sleep_until(started + self._pace.seconds(op.at_ns))
         client = self.clients[op.node]
-
         await client.ask(partial(self._ask, op, client))
 
     async def _ask(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
@@ -190,8 +210,10 @@ class ScenarioWorkload:
                 await self._lock(op, client, connection)
             case OpKind.DELETE | OpKind.REQUEUE:
                 await self._change(op, client, connection)
-            case _:
+            case OpKind.READ | OpKind.READ_LINEAR:
                 await self._read(connection)
+            case _:
+                raise NotImplementedError(op.kind)
 
     # ------------------------------------------------------------------ jobs
 
@@ -204,40 +226,51 @@ class ScenarioWorkload:
 
     async def enqueue(self, known_jobs: list[str], connection: Connection, op: Op, patience: float) -> None:
         """Enqueue the jobs of an operation in one command."""
-        requested = self.record.asked
-        numbers = [self.record.number() for _ in range(op.count)]
+        jobs = tuple([self._new_job(op) for _ in range(op.count)])
+
+        async def submit() -> list[tuple[str, bool]]:
+            if op.unique or op.asks_existed:
+                return [*zip(*await connection.submit(EnqueueUnique(jobs), timeout=patience), strict=True)]
+            return [(each, False) for each in await connection.submit(EnqueueJobs(jobs), timeout=patience)]
+
+        known_jobs.extend(await self._create(jobs, submit))
+
+    async def _create(
+        self, jobs: Sequence[NewJob], submit: Callable[[], Awaitable[list[tuple[str, bool]]]]
+    ) -> list[str]:
+        """Record a call that creates jobs, and return their ids, or none after an error. `submit`
+        returns each job's id, and whether it is that of an older job."""
+        requested, numbers = self.record.asked, [int(job.tags[0]) for job in jobs]
         requested.unknown.update(numbers)  # The jobs' outcomes stay unknown unless an answer comes.
-        jobs = tuple(self._new_job(number, op) for number in numbers)
 
         def note(kind: LineKind, value: object) -> None:
             self.record.timed.append((trio.current_time(), HistoryLine(numbers[0], kind, "enqueue", value)))
 
         note(LineKind.INVOKE, numbers)
+        ids: list[str] = []
         try:
-            if op.unique or op.asks_existed:
-                ids, existed = await connection.submit(EnqueueUnique(jobs), timeout=patience)
-            else:
-                ids, existed = (
-                    await connection.submit(EnqueueJobs(jobs), timeout=patience),
-                    [False] * len(jobs),
-                )
+            answers = await submit()
         except Unknown:
             note(LineKind.INFO, numbers)
-            return
-        except NotApplied:
+            return []
+        except (NotApplied, Rejected):
             note(LineKind.FAIL, numbers)
             requested.refused.update(numbers)
         else:
-            answers = zip(ids, numbers, existed, strict=True)
-            requested.acknowledged.update((job, number) for job, number, is_old in answers if not is_old)
+            ids = [job_id for job_id, _ in answers]
+            pairs = zip(answers, numbers, strict=True)
+            requested.acknowledged.update(
+                (job_id, number) for (job_id, is_old), number in pairs if not is_old
+            )
             note(LineKind.OK, ids)
-            known_jobs.extend(ids)
         requested.unknown.difference_update(numbers)
+        return ids
 
-    def _new_job(self, number: int, op: Op) -> NewJob:
+    def _new_job(self, op: Op) -> NewJob:
+        """Return a job whose tag is a new number."""
         jobs = self._case.jobs
         work_ms = BARE_JOB_MS if jobs is None else jobs.work_ms
-        task = self._tasks["deliver"].using(tags=[str(number)])
+        task = self._tasks["poison" if op.poison else "deliver"].using(tags=[str(self.record.number())])
         job = task.new_job(self._pace.seconds(work_ms * MS), b"")
         return job._replace(
             queue=op.queue,

@@ -5,142 +5,127 @@ It makes the same random choices as the simulator, so a fault affects the same l
 
 from __future__ import annotations
 
+import math
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import asynccontextmanager
-from pathlib import Path
-from typing import Final
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Final, TypeAlias
 
 import trio
 
-from quorker_jepsen_like.links import Proxies, Proxy
-from quorker_jepsen_like.processes import ProcessCluster
-from quorker_jepsen_like.real.case import TimeScale
+from quorker_core.errors import Rejected
+from quorker_core.member.changes import Action, MemberChange
+from quorker_jepsen_like.links import Proxy
 from quorker_jepsen_like.real.clients import ScenarioClient
-from quorker_sim.cases.case import QUEUES, Case, Fault, FaultKind, Target
+from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.disks import DAMAGE, DiskFaults
+from quorker_jepsen_like.real.machine import Controls
+from quorker_jepsen_like.real.pace import TimeScale
+from quorker_jepsen_like.real.workers import SupervisedWorker
+from quorker_jepsen_like.waiting import poll
+from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.clock import STOPPED_PPM
+from quorker_sim.world.kernel import MS, US
+from quorker_sim.world.randomness import Stream
 
-OPTIONS: Final = ("--workers", "8", "--queues", ",".join(QUEUES))
-
-
-class LinkedCluster(ProcessCluster):
-    """Runs members that reach each other through proxies that can inject network faults. A member
-    can be killed while it starts."""
-
-    def __init__(self, directory: Path, count: int) -> None:
-        super().__init__(directory, count, options=OPTIONS)
-        self.links = Proxies(self.addresses)
-        self._held: Counter[int] = Counter()
-        self._starting: dict[int, trio.CancelScope] = {}
-        self._locks = {node: trio.Lock() for node in self.addresses}
-
-    def seen_by(self, node: int) -> Mapping[int, str]:
-        return self.links.seen_by(node, self.addresses[node])
-
-    async def crash(self, node: int, seconds: float) -> None:
-        """Kills a member, and restarts it when all its overlapping crashes are over."""
-        self._held[node] += 1
-        if node in self._starting:
-            self._starting[node].cancel()
-        async with self._locks[node]:
-            if node in self.running:
-                await self.kill(node)
-        await trio.sleep(seconds)
-        self._held[node] -= 1
-        if not self._held[node]:
-            await self._start_again(node)
-
-    async def _start_again(self, node: int) -> None:
-        async with self._locks[node]:
-            with trio.CancelScope() as self._starting[node]:
-                await self.start(node)
-            del self._starting[node]
-
-    @asynccontextmanager
-    async def network(self) -> AsyncGenerator[None]:
-        async with trio.open_nursery() as nursery:
-            await self.links.open(nursery)
-            yield
-            nursery.cancel_scope.cancel()
-
-    async def recover(self) -> None:
-        """End the faults, and heal all links too."""
-        self.links.free()
-        await super().recover()
-
-    async def leader(self) -> int | None:
-        """Return the member that claims to lead in the highest term, or None if no member does."""
-        found: list[tuple[int, int]] = []
-
-        async def ask(node: int) -> None:
-            status = await self.status(node) if node in self.addresses else None
-            if status is not None and status.leader == node:
-                found.append((status.term, node))
-
-        async with trio.open_nursery() as nursery:
-            for node in self.awake:
-                nursery.start_soon(ask, node)
-        return max(found)[1] if found else None
+K = FaultKind
+Strike: TypeAlias = Callable[[int, Fault], Awaitable[bool | None]]
+"""Injects a fault into a member, and ends it. It returns False if the fault had no effect."""
+ELECTION_SECONDS: Final = 5.0  # how long a fault of the leader waits for a leader
+SYNC_SECONDS: Final = 1.0  # how long a power cut waits for a write to tear
+TRANSFER_SECONDS: Final = 2.0
+SLICE_SECONDS: Final = 0.005  # how long a slow member runs between two freezes
 
 
 class RealNemesis:
-    """Injects the faults of a plan. Cancelling `run` leaves the current ones in place."""
+    """Injects the faults of a plan, and makes the changes of the membership.
+
+    `struck` counts by kind those that took effect, and `missed` those that did not, such as the
+    freeze of a process that was down.
+    """
 
     def __init__(
-        self, cluster: LinkedCluster, clients: Mapping[int, ScenarioClient], case: Case, pace: TimeScale
+        self,
+        cluster: LinkedCluster,
+        clients: Mapping[int, ScenarioClient],
+        workers: Mapping[int, SupervisedWorker],
+        case: Case,
+        pace: TimeScale,
     ) -> None:
         self.struck: Counter[str] = Counter()
+        self.missed: Counter[str] = Counter()
+        self.torn_bytes = 0
         self._cluster = cluster
         self._links = cluster.links
         self._clients = clients
+        self._workers = workers
         self._case = case
         self._pace = pace
-        self._handle = self._handlers()
-        self._struck_all = trio.Event()
+        self._power = trio.Lock()
+        self.handlers = self._handlers()
 
     async def run(self, started: float) -> None:
+        """Return when every fault has happened and ended. `started` is a time of the stopwatch."""
         async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._change_members, started)
             for fault in self._case.plan:
                 nursery.start_soon(self._strike, fault, started)
 
-    async def wait_struck(self) -> None:
-        """Return when every fault has happened. On a busy machine the last fault may be late."""
-        if self._case.plan:
-            await self._struck_all.wait()
-
     async def _strike(self, fault: Fault, started: float) -> None:
-        await trio.sleep_until(started + self._pace.seconds(fault.at_ns))
-        node = await self._target(fault)
-        self.struck[fault.kind] += 1
-        if self.struck.total() == len(self._case.plan):
-            self._struck_all.set()
-        await self._handle[fault.kind](node, fault)
+        await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(fault.at_ns))
+        fault = replace(fault, for_ns=max(0, min(fault.for_ns, self._case.chaos_ns - fault.at_ns)))
+        had_effect = await self.handlers[fault.kind](await self._target(fault), fault)
+        (self.missed if had_effect is False else self.struck)[fault.kind] += 1
 
     async def _target(self, fault: Fault) -> int:
-        if fault.target is Target.ANY:
+        if fault.target is Target.ANY or fault.kind in OF_NO_MEMBER:
             return fault.node
-        leader = await self._cluster.leader()
+        leader = await self._leader()
         if fault.target is Target.LEADER and leader is not None:
             return leader
         if fault.target is Target.FOLLOWER and fault.node == leader:
             return fault.node % self._case.voters + 1
         return fault.node
 
-    def _handlers(self) -> dict[FaultKind, Callable[[int, Fault], Awaitable[None]]]:
-        links = self._links
+    async def _leader(self) -> int | None:
+        with self._cluster.stopwatch.held(), trio.move_on_after(ELECTION_SECONDS):
+            return await poll(self._cluster.leader, "a member leads", math.inf)
+        return None
+
+    def _handlers(self) -> dict[FaultKind, Strike]:
+        links, disks = self._links, DiskFaults(self._cluster, self._case, self._pace)
+        of_members, of_clients = self._cluster.controls, self._cluster.client_controls
         return {
+            K.CRASH: lambda node, fault: self._cluster.crash(node, self._length(fault)),
+            K.POWER_CUT: self._power_cut,
+            K.PAUSE: lambda node, fault: self._pause(node, self._length(fault)),
+            K.SLOW_NODE: self._slow_node,
+            K.TRANSFER: self._transfer,
+            K.CLIENT_CRASH: self._client_crash,
+            K.CLIENT_PAUSE: self._client_pause,
             **dict.fromkeys(PARTITIONS, self._cut),
-            FaultKind.CRASH: lambda node, fault: self._cluster.crash(node, self._length(fault)),
-            FaultKind.POWER_CUT: self._power_cut,
-            FaultKind.PAUSE: self._pause,
-            FaultKind.FLAPPING: self._flapping,
-            FaultKind.CLOG: lambda node, fault: self._clog(links.of(links.around(node)), self._length(fault)),
-            FaultKind.SWIZZLE: self._swizzle,
-            FaultKind.CONNECTION_RESET: lambda node, _: self._reset(links.of(links.around(node))),
-            FaultKind.LINE_RESET: lambda node, _: self._reset([links.fronts[node]]),
-            FaultKind.LINE_STALL: lambda node, fault: self._clog([links.fronts[node]], self._length(fault)),
-            FaultKind.CLIENT_CRASH: self._client_crash,
+            K.FLAPPING: self._flapping,
+            K.CLOG: lambda node, fault: self._clog(links.of(links.around(node)), self._length(fault)),
+            K.SWIZZLE: self._swizzle,
+            K.THROTTLE: self._throttle,
+            K.CONNECTION_RESET: lambda node, _: self._reset(links.of(links.around(node))),
+            K.LINE_RESET: lambda node, _: self._reset([links.fronts[node]]),
+            K.LINE_STALL: lambda node, fault: self._clog([links.fronts[node]], self._length(fault)),
+            **dict.fromkeys((K.DISK_STALL, K.DISK_SLOW, K.FILE_FULL), disks.hinder),
+            **dict.fromkeys((K.FSYNC_ERROR, K.FILE_ERROR), disks.fail),
+            **dict.fromkeys(DAMAGE, disks.damage),
+            K.WIPE: disks.wipe,
+            K.ROLL_BACK: disks.roll_back,
+            **dict.fromkeys((K.WALL_JUMP, K.WALL_STEP), partial(_set_clock, Controls.jump_wall, of_members)),
+            K.CLOCK_RATE: partial(_set_clock, Controls.set_rate, of_members),
+            K.CLIENT_WALL_JUMP: partial(_set_clock, Controls.jump_wall, of_clients),
+            K.CLIENT_CLOCK_RATE: partial(_set_clock, Controls.set_rate, of_clients),
+            **dict.fromkeys((K.WALL_SLEW, K.WALL_FREEZE), self._slew),
+            K.WALL_STROBE: self._strobe,
         }
 
     def _length(self, fault: Fault) -> float:
@@ -149,22 +134,77 @@ class RealNemesis:
     # ------------------------------------------------------------------ processes
 
     async def _power_cut(self, _: int, fault: Fault) -> None:
-        async with trio.open_nursery() as nursery:
+        """Kill all members, if possible in the middle of a sync. They lose all unsynced writes."""
+        async with self._power, trio.open_nursery() as nursery:
+            self.torn_bytes += await self._cluster.freeze_in_sync(self._cluster.awake, SYNC_SECONDS)
             for node in self._cluster.addresses:
                 nursery.start_soon(self._cluster.crash, node, self._length(fault))
 
-    async def _pause(self, node: int, fault: Fault) -> None:
+    async def _pause(self, node: int, seconds: float) -> bool:
         if node not in self._cluster.awake:
-            return
+            return False
         self._cluster.pause(node)
-        await trio.sleep(self._length(fault))
+        await trio.sleep(seconds)
         if node in self._cluster.paused:
             self._cluster.resume(node)
+        return True
 
-    async def _client_crash(self, _: int, fault: Fault) -> None:
-        client = self._clients.get(fault.node)
-        if client is not None:
-            client.crash(self._length(fault))
+    async def _slow_node(self, node: int, fault: Fault) -> bool:
+        """Let a member run for a moment after each freeze of `amount`."""
+        end, had_effect = trio.current_time() + self._length(fault), False
+        while (left := end - trio.current_time()) > 0:
+            had_effect |= await self._pause(node, min(left, self._pace.seconds(fault.amount * US)))
+            await trio.sleep(SLICE_SECONDS)
+        return had_effect
+
+    async def _transfer(self, node: int, _: Fault) -> bool:
+        """Ask the leader to hand over, and return whether `node` leads soon afterwards."""
+        with trio.move_on_after(TRANSFER_SECONDS):
+            await self._cluster.change(MemberChange(Action.LEAD, node), lambda status: status.leader == node)
+            return True
+        return False
+
+    async def _client_crash(self, number: int, fault: Fault) -> bool:
+        await trio.lowlevel.checkpoint()
+        if number in self._clients:
+            self._clients[number].crash(self._length(fault))
+        return number in self._workers and self._workers[number].crash(self._length(fault))
+
+    async def _client_pause(self, number: int, fault: Fault) -> bool:
+        return number in self._workers and await self._workers[number].freeze(self._length(fault))
+
+    async def _change_members(self, started: float) -> None:
+        """Make the changes of the membership, each after the one before is in force."""
+        for op in by_time(op for op in self._case.ops if op.kind in OF_MEMBERSHIP):
+            await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(op.at_ns))
+            (self.struck if await self._change_member(op) else self.missed)[op.kind] += 1
+
+    async def _change_member(self, op: Op) -> bool:
+        before = set(self._cluster.addresses)
+        try:
+            if op.kind is OpKind.REMOVE:
+                await self._cluster.remove(op.node)
+            else:
+                await self._cluster.add(op.node, stays_learner=op.kind is OpKind.ADD_LEARNER)
+        except Rejected:
+            return False
+        return before != set(self._cluster.addresses)
+
+    # ------------------------------------------------------------------ clocks
+
+    async def _slew(self, node: int, fault: Fault) -> None:
+        controls = self._cluster.controls[node]
+        controls.set_wall_rate(STOPPED_PPM if fault.kind is K.WALL_FREEZE else fault.amount)
+        await trio.sleep(self._length(fault))
+        controls.set_wall_rate(0)
+
+    async def _strobe(self, node: int, fault: Fault) -> None:
+        draw = Stream(self._case.seed, "strobe", fault.at_ns, fault.amount)
+        end = trio.current_time() + self._length(fault)
+        while trio.current_time() < end:
+            for jump_ms in (fault.amount, -fault.amount):
+                self._cluster.controls[node].jump_wall(jump_ms)
+                await trio.sleep(self._pace.seconds(draw.between(1, 40) * MS))
 
     # ------------------------------------------------------------------ links
 
@@ -213,3 +253,19 @@ class RealNemesis:
         for link in links:
             link.reset()
         await trio.lowlevel.checkpoint()
+
+    async def _throttle(self, node: int, fault: Fault) -> None:
+        links = self._links.of(self._links.around(node))
+        width = max(1, fault.amount) / self._pace.stretch
+        for link in links:
+            link.widths.append(width)
+        await trio.sleep(self._length(fault))
+        for link in links:
+            link.widths.remove(width)
+
+
+async def _set_clock(
+    change: Callable[[Controls, int], None], controls: Mapping[int, Controls], number: int, fault: Fault
+) -> None:
+    change(controls[number], fault.amount)
+    await trio.lowlevel.checkpoint()

@@ -9,14 +9,14 @@ because damage to later bytes may look like a torn write (docs/decisions/0004).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Final
+from typing import Final, Protocol
 
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.state_slots import SLOT_NAMES, decode_slot, newest_slot
 from quorker_core.disk.wal import parse_segment_name
 from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Fault
-from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem
+from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
 from quorker_sim.faults.network import End, Faults, missed
@@ -168,9 +168,7 @@ class FileFaults(Faults):
         self.damaged.append(node.id)
         return True
 
-    def _damage(
-        self, node: MemberHost, fault: Fault, act: Callable[[ForgetfulFileSystem, int], str]
-    ) -> End | None:
+    def _damage(self, node: MemberHost, fault: Fault, act: Callable[[FilesAtRest, int], str]) -> End | None:
         disk = _files_of(node)
         if not self._can_afford(node):
             return missed
@@ -203,10 +201,18 @@ def _files_of(node: MemberHost) -> FileDisk:
 
 # ---------------------------------------------------------------------- kinds of damage
 
+
+class FilesAtRest(Protocol):
+    """Gives access to the durable files of a simulated or a real data directory."""
+
+    def at_rest(self) -> dict[str, bytes]: ...
+    def overwrite(self, path: str, data: bytes, offset: int) -> None: ...
+
+
 # Each function returns a description of the damage that it did, or "".
 
 
-def rot(fs: ForgetfulFileSystem, word: int) -> str:
+def rot(fs: FilesAtRest, word: int) -> str:
     """Flip one bit in data that is proven to be durable."""
     sizes = proven(fs)
     if not sizes:
@@ -218,7 +224,7 @@ def rot(fs: ForgetfulFileSystem, word: int) -> str:
     return f"a bit of {path} at byte {offset}"
 
 
-def make_stale(fs: ForgetfulFileSystem, word: int) -> str:
+def make_stale(fs: FilesAtRest, word: int) -> str:
     """Reverts a log sector to its state before the last records."""
     sizes = proven(fs, LOG)
     if not sizes:
@@ -229,7 +235,7 @@ def make_stale(fs: ForgetfulFileSystem, word: int) -> str:
     return f"{path} is stale from byte {offset} to the end of the sector"
 
 
-def spoil_snapshot(fs: ForgetfulFileSystem, word: int) -> str:
+def spoil_snapshot(fs: FilesAtRest, word: int) -> str:
     """Destroys a sector of a snapshot."""
     sizes = {path: size for path, size in proven(fs).items() if path.endswith(".snap")}
     if not sizes:
@@ -240,7 +246,7 @@ def spoil_snapshot(fs: ForgetfulFileSystem, word: int) -> str:
     return f"sector {offset} of {path} is gone"
 
 
-def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
+def misdirect(fs: FilesAtRest, word: int) -> str:
     """Write a log sector over another sector, and leave zeros where it belongs."""
     sizes = proven(fs, LOG)
     if not sizes:
@@ -254,7 +260,7 @@ def misdirect(fs: ForgetfulFileSystem, word: int) -> str:
     return f"sector {source_at} of {source} went to {target_at} of {target}"
 
 
-def proven(fs: ForgetfulFileSystem, folder: str = "") -> dict[str, int]:
+def proven(fs: FilesAtRest, folder: str = "") -> dict[str, int]:
     """Return, by path, how many leading bytes of each file are known to be durable. For log
     segments, the newer of the member's two state files records this."""
     files = fs.at_rest()

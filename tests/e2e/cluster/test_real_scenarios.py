@@ -2,33 +2,48 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
+from random import Random
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import trio
 
 from quorker.demo.ledger import Execution
+from quorker_core.disk.filesystem import DiskFull
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE, InvalidInput, NotApplied
-from quorker_core.jobs.commands.catalogue import AcquireLock
+from quorker_core.jobs.commands import catalogue
+from quorker_core.jobs.commands.catalogue import AcquireLock, FetchJobs
 from quorker_core.jobs.queries.rows import JobDetailRow
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.links import Proxies, Proxy
 from quorker_jepsen_like.processes import ProcessCluster, running
 from quorker_jepsen_like.real import run as real_run
-from quorker_jepsen_like.real.case import OPS, TimeScale, pace_of, require_possible
-from quorker_jepsen_like.real.clients import CallLog, ScenarioWorkload
-from quorker_jepsen_like.real.nemesis import LinkedCluster
-from quorker_jepsen_like.real.run import judge, run_real
-from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
+from quorker_jepsen_like.real.clients import CallLog
+from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.machine import Controls, FaultyFiles
+from quorker_jepsen_like.real.nemesis import RealNemesis
+from quorker_jepsen_like.real.pace import LEASE_SECONDS, Stopwatch, TimeScale, pace_of
+from quorker_jepsen_like.real.requests import FullWorkload
+from quorker_jepsen_like.real.run import run_real
+from quorker_jepsen_like.real.verdict import judge
+from quorker_jepsen_like.real.workers import separate_workers
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, RaftKnobs
 from quorker_sim.cases.data import slots_of_op
+from quorker_sim.cases.real_processes import FAULTS, NOT_BUILT, OPS, left_out, obstacles, require_possible
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.faults.network import links_across, links_cut_by
 from quorker_sim.linearizability.histories import HistoryLine, LineKind
 from quorker_sim.world.kernel import SECOND
+from quorker_transport.directory.disk import lock_directory
+from quorker_transport.machine import REAL
 
 CHAOS_SECONDS = 5.0
 
@@ -47,6 +62,7 @@ CHAOS_SECONDS = 5.0
         ("one-way-links", FaultKind.LINK),
         ("swizzle-clog", FaultKind.SWIZZLE),
         ("session-expiry-during-partition", FaultKind.LINE_STALL),
+        ("bit-rot", FaultKind.FILE_ROT),
     ],
 )
 async def test_guarantees_hold_on_real_processes(name: str, kind: FaultKind, tmp_path: Path) -> None:
@@ -55,6 +71,23 @@ async def test_guarantees_hold_on_real_processes(name: str, kind: FaultKind, tmp
     assert found.struck[kind] >= 1
     assert found.verdict.acknowledged > 1
     assert found.applied > 1
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_job_of_a_frozen_worker_goes_to_another_worker(tmp_path: Path) -> None:
+    """Two workers take turns, so the frozen one holds jobs, or is granted some while frozen."""
+    case = Case(
+        voters=1,
+        chaos_ns=4 * SECOND,
+        raft=RaftKnobs(election_ms=400),
+        jobs=JobsKnobs(clients=2, colocated=0, ttl_ms=2000, work_ms=800),
+        ops=(Op(0, OpKind.ENQUEUE, 1),) * 4 + (Op(SECOND // 2, OpKind.ENQUEUE, 2),) * 4,
+        plan=(Fault(SECOND // 2, FaultKind.CLIENT_PAUSE, 3 * SECOND, node=1),),
+    )
+    found = await run_real(Scenario("mine", case), 1, tmp_path)
+    assert (found.verdict.broken, found.struck) == ([], {"client-pause": 1})
+    assert found.verdict.taken_over >= 1
 
 
 @pytest.mark.slow
@@ -159,17 +192,49 @@ def test_scenario_times_are_scaled_to_the_real_election_timeout() -> None:
     assert pace_of(replace(case, chaos_ns=20 * SECOND), 10).stretch == 0.5
 
 
+def test_fault_that_outlasts_a_simulated_lease_outlasts_a_real_one() -> None:
+    case = load("worker-frozen-past-its-lease").case
+    assert min(pace_of(case).seconds(fault.for_ns) for fault in case.plan) > LEASE_SECONDS
+    assert pace_of(case, 10).seconds(case.chaos_ns) == 10
+
+
+@pytest.mark.trio
+async def test_scenario_time_stands_still_while_a_process_starts(autojump_clock) -> None:
+    stopwatch, began = Stopwatch(), trio.current_time()
+
+    async def start(after: float, seconds: float) -> None:
+        await trio.sleep(after)
+        with stopwatch.held():
+            await trio.sleep(seconds)
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(start, 1, 4)
+        nursery.start_soon(start, 3, 4)
+        await stopwatch.sleep_until(began + 2)
+        assert trio.current_time() == pytest.approx(began + 8)
+
+
 def test_scenario_that_real_processes_cannot_run_is_refused_with_all_its_unsupported_parts() -> None:
-    plan = tuple(Fault(0, kind, 1) for kind in (FaultKind.WALL_JUMP, FaultKind.FSYNC_ERROR, FaultKind.CRASH))
-    case = Case(
-        0, spares=1, clocks=(ClockKnobs(),) * 4, plan=(*plan, plan[0]), raft=RaftKnobs(pre_vote=False)
-    )
+    plan = tuple(Fault(0, kind, 1) for kind in (FaultKind.FILTER, FaultKind.UPGRADE, FaultKind.CRASH))
     with pytest.raises(InvalidInput) as refused:
-        require_possible(Scenario("mine", case))
+        require_possible(Scenario("mine", Case(0, plan=(*plan, plan[0]), raft=RaftKnobs(pre_vote=False))))
     assert str(refused.value) == (
-        "mine: real processes cannot do this: the fault wall-jump; the fault fsync-error; the key spares; "
-        "the key raft.pre_vote; the key clocks. Run it in the simulator: quorker sim run mine"
+        "mine: real processes cannot do this: "
+        "the fault filter (TCP does not lose, repeat or reorder single messages); "
+        "the fault upgrade (the runner does not support this); "
+        "the key raft.pre_vote (real members always use pre-vote and check-quorum). "
+        "Run it in the simulator: quorker sim run mine"
     )
+
+
+def test_nemesis_injects_exactly_the_faults_that_the_rule_accepts(tmp_path: Path) -> None:
+    assert RealNemesis(LinkedCluster(tmp_path, 3), {}, {}, Case(), TimeScale(1)).handlers.keys() == FAULTS
+
+
+def test_clients_get_worker_processes_if_the_scenario_does_something_to_them() -> None:
+    for name in ("worker-frozen-past-its-lease", "worker-dies-again-and-again", "job-kills-its-worker"):
+        assert separate_workers(load(name).case)
+    assert not separate_workers(load("power-cut-while-jobs-run").case)
 
 
 def test_scenario_key_that_real_runs_do_not_know_is_refused() -> None:
@@ -183,8 +248,40 @@ def test_scenario_key_that_real_runs_do_not_know_is_refused() -> None:
 
     require_possible(Scenario("mine", Case(jobs=NewKnobs(), ops=(NewOp(0, OpKind.ENQUEUE, 1),))))
     case = Case(jobs=NewKnobs(mood=1), ops=(NewOp(0, OpKind.ENQUEUE, 1, colour="red"),))
-    with pytest.raises(InvalidInput, match=r"the key ops\.enqueue\.colour; the key jobs\.mood"):
+    with pytest.raises(InvalidInput, match=r"the key ops\.enqueue\.colour \(.*\); the key jobs\.mood"):
         require_possible(Scenario("mine", case))
+
+
+async def calls_of(op: Op) -> list[object]:
+    """Return the commands that a client sends for an operation, each with its timeout and time."""
+    calls, began = [], trio.current_time()
+
+    async def submit(command, timeout):
+        calls.append((command, timeout, round(trio.current_time() - began, 6)))
+        if isinstance(command, AcquireLock):
+            return "granted", 7
+        if isinstance(command, FetchJobs):
+            return [JOB]
+        raise NotApplied("no member")
+
+    async def query(*arguments, **_):
+        calls.append(arguments)
+        return SimpleNamespace(value="")
+
+    workload = FullWorkload(Case(jobs=JobsKnobs()), Proxies({1: "127.0.0.1:1"}), TimeScale(1))
+    client = workload.clients[1]
+    client.known_jobs += ["a", "b"]
+    client.known_batches += [f"batch {number}" for number in range(100)]
+    client.ask = lambda what: what(SimpleNamespace(submit=submit, query=query))
+    with patch.object(catalogue, "grant_from_wire", lambda job: SimpleNamespace(job_id=job, token=1)):
+        await workload.perform(op, began)
+    return calls
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("kind", sorted(OPS.keys() - OF_MEMBERSHIP))
+async def test_clients_perform_each_operation_that_the_rule_accepts(kind: OpKind, autojump_clock) -> None:
+    assert await calls_of(Op(0, kind, 1))
 
 
 @pytest.mark.trio
@@ -192,25 +289,10 @@ def test_scenario_key_that_real_runs_do_not_know_is_refused() -> None:
 async def test_each_supported_scenario_key_changes_what_a_client_does(
     kind: OpKind, key: str, autojump_clock
 ) -> None:
-    async def calls_of(op: Op) -> list[object]:
-        calls, began = [], trio.current_time()
-
-        async def submit(command, timeout):
-            calls.append((command, timeout, round(trio.current_time() - began, 6)))
-            if isinstance(command, AcquireLock):
-                return "granted", 7
-            raise NotApplied("no member")
-
-        workload = ScenarioWorkload(Case(jobs=JobsKnobs()), Proxies({1: "127.0.0.1:1"}), TimeScale(1))
-        client = workload.clients[1]
-        client.known_jobs += ["a", "b"]
-        client.ask = lambda what: what(SimpleNamespace(submit=submit))
-        await workload.perform(op, began)
-        return calls
-
     slot = next(slot for slot in slots_of_op(kind) if slot.key == key)
-    plain = Op(0, kind, 1, unique=key == "key")
-    other = slot.words[1] if slot.words else (not slot.default) if slot.kind is bool else slot.default + 1
+    plain = Op(0, kind, 1, unique=key == "key", act="cron" if key == "cron" else "every")
+    others = {bool: not slot.default, str: "* * * * *"}
+    other = slot.words[1] if slot.words else others.get(slot.kind) or slot.default + 1
     assert await calls_of(plain) == await calls_of(plain)
     assert await calls_of(plain) != await calls_of(replace(plain, **{slot.attribute: other}))
 
@@ -227,17 +309,67 @@ async def test_options_of_jobs_and_locks_reach_real_members(tmp_path: Path) -> N
 
 
 def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
-    assert real_run.main(["partition-leader", "disk-full"]) == EXIT_USAGE
-    assert capsys.readouterr().err.startswith("disk-full: real processes cannot do this: the fault file-full")
+    assert real_run.main(["partition-leader", "crash-at-every-step"]) == EXIT_USAGE
+    assert capsys.readouterr().err.startswith(
+        "crash-at-every-step: real processes cannot do this: the key traps"
+    )
 
 
 @pytest.mark.slow
-def test_many_shipped_scenarios_can_run_on_real_processes() -> None:
-    left_out: list[str] = []
-    found = real_run.possible(left_out.append)
-    assert len(found) + len(left_out) == len(shipped())
-    assert len(found) >= 15
-    assert "skipped: job-kills-its-worker: real processes do not act on ops.enqueue.poison" in left_out
+def test_every_shipped_scenario_runs_on_real_processes_unless_it_needs_the_simulator() -> None:
+    scenarios = [load(path) for path in shipped()]
+    assert [each.name for each in scenarios if {*obstacles(each).values()} == {NOT_BUILT}] == []
+    skipped: list[str] = []
+    found = real_run.possible(skipped.append)
+    assert len(found) + len(skipped) == len(scenarios)
+    assert len(found) >= 48
+    assert [key for each in found for key in left_out(each) if key.startswith(("ops.", "plan."))] == []
+
+
+# ---------------------------------------------------------------------- machines
+
+
+def test_process_reads_the_clocks_that_the_nemesis_sets(tmp_path: Path, monkeypatch) -> None:
+    true_ns = SECOND
+    monkeypatch.setattr("quorker_jepsen_like.real.machine.REAL", replace(REAL, monotonic_ns=lambda: true_ns))
+    monkeypatch.setattr("quorker_jepsen_like.real.machine.time", SimpleNamespace(time_ns=lambda: true_ns))
+    nemesis, machine = Controls(tmp_path / "orders"), Controls(tmp_path / "orders").machine()
+    nemesis.set_rate(-90_000)
+    nemesis.jump_wall(-500)
+    nemesis.set_wall_rate(-1_000_000)
+    true_ns += SECOND
+    assert (machine.monotonic_ns(), machine.wall.time_ns()) == (1.91 * SECOND, 0.5 * SECOND)
+
+
+@pytest.mark.parametrize(
+    ("fault", "error"), [("fsync-error", OSError), ("file-error", OSError), ("file-full", DiskFull)]
+)
+def test_disk_fails_as_ordered_and_reports_that_it_did(fault: str, error: type, tmp_path: Path) -> None:
+    nemesis, inner = Controls(tmp_path / "orders"), lock_directory(str(tmp_path / "data"))
+    files = FaultyFiles(inner, Random(1), Controls(nemesis.path))
+    handle = files.create("file")
+
+    def append() -> None:
+        files.pwrite(handle, b"0123456789", files.size(handle))
+        files.fdatasync(handle)
+
+    nemesis.set_disk(fault, 9)
+    assert not nemesis.effect(fault)
+    with pytest.raises(error):
+        append()
+    assert nemesis.effect(fault)
+    nemesis.set_disk()
+    append()
+    inner.shutdown()
+
+
+@pytest.mark.trio
+async def test_throttled_link_passes_bytes_no_faster_than_its_width() -> None:
+    async with link_to_echo() as link, await dial(link) as stream:
+        link.widths.append(1000)
+        began = trio.current_time()
+        assert await heard(stream, b"x" * 50) == b"x" * 50
+        assert trio.current_time() - began >= 0.1
 
 
 # ---------------------------------------------------------------------- verdicts
@@ -247,7 +379,10 @@ GOOD_RECORD = JobDetailRow.of(
     {
         "state": "Succeeded",
         "tags": ["1"],
-        "history": [{"name": "Succeeded", "data": {"token": 5}}],
+        "headers": {},
+        "history": [
+            {"name": name, "data": {"token": 5}, "log_index": 9} for name in ("Succeeded", "Processing")
+        ],
     }
 )
 GOOD_RUN = Execution(JOB, 5, 1, 1, 1.0, 2.0, "finished")
@@ -277,6 +412,20 @@ def test_checker_accepts_a_valid_run() -> None:
             "1 jobs were completed twice",
         ),
         (
+            {
+                JOB: JobDetailRow.of(
+                    GOOD_RECORD,
+                    history=[
+                        GOOD_RECORD["history"][0],
+                        {"name": "Processing", "data": {"token": 6}},
+                        GOOD_RECORD["history"][1],
+                    ],
+                )
+            },
+            [GOOD_RUN],
+            "1 jobs were completed with an outdated token",
+        ),
+        (
             {JOB: GOOD_RECORD, "other": GOOD_RECORD},
             [GOOD_RUN],
             "1 calls made more than one job",
@@ -294,6 +443,43 @@ def test_checker_reports_each_broken_guarantee(
     record = record_of()
     record.asked.refused.add(2)
     assert judge(record, records, runs).broken == [said]
+
+
+@pytest.mark.parametrize(
+    ("asked", "said"),
+    [
+        ({"brief": {JOB: 1001}}, "1 jobs started before their time or their batch's end"),
+        ({"brief": {JOB: 1000, "never ran": 0}}, "1 acknowledged jobs are lost"),
+        ({"callbacks": {JOB: ["never ended"]}}, "1 jobs started before their time or their batch's end"),
+        ({"offered": {"missing"}}, "1 acknowledged jobs are lost"),
+        ({"malformed": Counter([True, False])}, "1 malformed commands were accepted"),
+    ],
+)
+def test_checker_reports_a_broken_guarantee_of_each_further_operation(
+    asked: dict[str, Any], said: str
+) -> None:
+    assert judge(replace(record_of(), **asked), {JOB: GOOD_RECORD}, [GOOD_RUN]).broken == [said]
+
+
+@pytest.mark.parametrize(
+    ("misfire", "slots", "wrong"),
+    [
+        ("all", (10, 20, 30), 0),
+        ("all", (10, 20, 40), 1),
+        ("once", (10, 20, 40), 0),
+        ("once", (10, 20, 20), 1),
+    ],
+)
+def test_checker_reports_slots_that_fired_twice_or_were_not_made_up_for(misfire, slots, wrong) -> None:
+    record = CallLog(schedules={"tick": {Op(0, OpKind.RECUR, 0, misfire=misfire)}})
+    jobs = {
+        str(number): JobDetailRow.of(
+            GOOD_RECORD, tags=[], headers={RECURRING_HEADER: "tick", SLOT_HEADER: str(slot)}
+        )
+        for number, slot in enumerate(slots)
+    }
+    verdict = judge(record, jobs, [])
+    assert (verdict.slots, verdict.wrong_slots) == (3, wrong)
 
 
 def test_requeued_job_may_complete_again() -> None:
@@ -346,7 +532,17 @@ def test_exit_code_says_whether_a_guarantee_was_broken(
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     assert real_run.main(["job-kills-its-worker"]) == code
     warning = next(line for line in capsys.readouterr().out.splitlines() if "warning: " in line)
-    assert {"ops.enqueue.poison", "jobs.max_lost_deliveries", "seeds.count"} <= {
-        *warning.replace(",", "").split()
-    }
+    assert {"calm", "seeds.count"} <= {*warning.replace(",", "").split()}
     assert len(list(tmp_path.glob("quorker-run-*"))) == missing
+
+
+def test_run_in_which_a_kind_of_fault_had_no_effect_does_not_count(monkeypatch, tmp_path, capsys) -> None:
+    async def ended(*_: object) -> real_run.RealRun:
+        await trio.lowlevel.checkpoint()
+        verdict = judge(record_of(), {JOB: GOOD_RECORD}, [GOOD_RUN])
+        return real_run.RealRun({"power-cut": 1}, 1, verdict, missed={"file-rot": 1})
+
+    monkeypatch.setattr(real_run, "run_real", ended)
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    assert real_run.main(["bit-rot"]) == EXIT_REFUSED
+    assert "not tested, because these faults had no effect: file-rot" in capsys.readouterr().out

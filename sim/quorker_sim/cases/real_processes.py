@@ -1,0 +1,150 @@
+"""Decides which scenarios can run on real processes (`quorker_jepsen_like.real.run`), and why the
+others cannot. The runner and `quorker sim ls` both use this rule.
+
+Each key that a scenario sets is honoured, named in a warning, or refused. Refusal is the default,
+so a key that is added to the simulator can never be dropped silently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import is_dataclass
+from typing import Any, Final, cast
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.data import slots_of
+from quorker_sim.cases.scenario import Heading, Scenario, Seeds
+
+F, K = FaultKind, OpKind
+FAULTS: Final = frozenset(
+    {
+        *(F.CRASH, F.POWER_CUT, F.PAUSE, F.SLOW_NODE, F.TRANSFER),
+        *(F.ISOLATE, F.DEAF, F.MUTE, F.SPLIT, F.BRIDGE, F.LINK, F.RING, F.FLAPPING, F.CLOG, F.SWIZZLE),
+        *(F.THROTTLE, F.CONNECTION_RESET, F.LINE_RESET, F.LINE_STALL),
+        *(F.DISK_STALL, F.DISK_SLOW, F.FSYNC_ERROR, F.FILE_ERROR, F.FILE_FULL),
+        *(F.WIPE, F.ROLL_BACK, F.LOSE_SUFFIX, F.SPOIL_SNAPSHOT, F.FILE_ROT, F.FILE_STALE, F.FILE_MISDIRECTED),
+        *(F.CLOCK_RATE, F.WALL_JUMP, F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE),
+        *(F.CLIENT_CRASH, F.CLIENT_PAUSE, F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP),
+    }
+)
+OPS: Final = {
+    K.PROPOSE: "count",
+    K.READ: "",
+    K.ENQUEUE: "queue priority timeout delay unique key asks_existed jitter patience poison",
+    K.LOCK: "resource wait hold",
+    K.DELETE: "job",
+    K.REQUEUE: "job",
+    K.READ_LINEAR: "",
+    K.BRIEF: "draw",
+    K.BATCH: "draw",
+    K.JOIN: "draw",
+    K.CALL_OFF: "job",
+    K.RECUR: "name act interval cron misfire grace",
+    K.OFFER: "",
+    K.FETCH: "",
+    K.CANCEL_FETCH: "for",
+    K.CANCEL_LOCK: "resource after",
+    K.STRANGE: "draw",
+    **dict.fromkeys((K.ADD_VOTER, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE), ""),
+}
+"""Lists the operations that real processes perform, each with the keys that they read."""
+
+_ON_TCP: Final = "TCP does not lose, repeat or reorder single messages"
+_IN_THE_CORE: Final = "nothing outside a member can time its snapshots or slow its state machine"
+REASONS: Final[dict[str, str]] = {
+    "traps": "real members have no crash points between their steps",
+    **dict.fromkeys(
+        ("raft.pre_vote", "raft.check_quorum"), "real members always use pre-vote and check-quorum"
+    ),
+    "raft.max_append_bytes": "real members send many entries in one message",
+    **dict.fromkeys(("network.loss", "network.duplicate", "network.late", F.FILTER), _ON_TCP),
+    **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
+    K.SWAP: "real clusters change one member at a time",
+}
+"""Says why only the simulator has these keys, faults and operations."""
+NOT_BUILT: Final = "the runner does not support this"
+
+
+def _keys(table: str, names: str) -> list[str]:
+    return [f"{table}.{name}" if table else name for name in names.split()]
+
+
+HONOURED: Final = frozenset(
+    [
+        *_keys("", "name description seed voters spares chaos clocks plan ops"),
+        *_keys("raft", "election heartbeat"),  # all times are scaled to the real timeouts
+        *_keys("disk", "files segment_bytes"),
+        *_keys("machine", "snapshot_every keep_entries"),
+        *_keys("jobs", "clients colocated work max_lost_deliveries"),
+        *(key for kind in FAULTS for key in _keys(f"plan.{kind}", "at kind for target node amount peer")),
+        *(key for kind, names in OPS.items() for key in _keys(f"ops.{kind}", f"at kind node {names}")),
+    ]
+)
+LEFT_OUT: Final = frozenset(
+    [
+        *_keys("", "seeds.count sometimes expect.oracle expect.mutant calm events_max"),
+        *_keys("", "thorough steady prompt real restores ops.read-linear.draw"),
+        *_keys("network", "latency median late_max in_order queue_bytes wire_bytes"),
+        *_keys("disk", "latency median grouped_max reserve_bytes"),
+        *_keys("machine", "apply chunk_bytes keep_bytes snapshot_bytes spaced_snapshots"),
+        *_keys("machine", "snapshot_failure batch_bytes pending_bytes"),
+        *_keys("sizes", "unpacked_jobs option_sets bucket_rows chunk_items reseal_every joined_bytes"),
+        *_keys("sizes", "segment_items segment_chars snapshot_rows sync_bytes session_window group_commands"),
+        *_keys("sizes", "group_bytes overtaking_commands slots_per_step digests unconfirmed_reads"),
+        *_keys("sizes", "ended_sessions log_marks entry_work"),
+        *_keys("jobs", "visitors ttl retransmit stuck slots piece rounds history_max invisibility"),
+        *_keys("jobs", "pending_groups supports upgrades_to max_jobs least_retention"),
+        *_keys("jobs", "max_locks durable_jobs max_bytes compare_entries expire_all"),
+    ]
+)
+"""Real processes ignore these scenario keys. Released versions accept them, so they cause a warning
+instead of a refusal. Do not add keys here."""
+
+
+def obstacles(scenario: Scenario) -> dict[str, str]:
+    """Return the parts of the scenario that real processes cannot do, each with the reason."""
+    case = scenario.case
+    faults = [fault.kind for fault in case.plan if fault.kind not in FAULTS]
+    ops = [op.kind for op in case.ops if op.kind not in OPS]
+    of_these = (*(f"plan.{kind}." for kind in faults), *(f"ops.{kind}." for kind in ops))
+    keys = [
+        key for key in keys_of(scenario) if key not in HONOURED | LEFT_OUT and not key.startswith(of_these)
+    ]
+    parts = {"fault": faults, "operation": ops, "key": keys}
+    return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
+
+
+def require_possible(scenario: Scenario) -> None:
+    """Raise `InvalidInput`, which names all that real processes cannot do in the scenario."""
+    if found := obstacles(scenario):
+        problems = "; ".join(f"{part} ({reason})" for part, reason in found.items())
+        raise InvalidInput(
+            f"{scenario.name}: real processes cannot do this: {problems}. "
+            f"Run it in the simulator: quorker sim run {scenario.name}"
+        )
+
+
+def left_out(scenario: Scenario) -> list[str]:
+    """Return the keys of the scenario that real processes accept, but do not act on."""
+    return [key for key in keys_of(scenario) if key in LEFT_OUT]
+
+
+def keys_of(scenario: Scenario) -> list[str]:
+    """Return the keys whose values differ from the defaults, such as `jobs.slots` or
+    `ops.lock.wait`."""
+    seeds = Seeds(count=scenario.seeds)
+    heading = Heading(scenario.name, scenario.description, scenario.sometimes, seeds, scenario.expect)
+    return list(dict.fromkeys([*_changed(heading, ""), *_changed(scenario.case, "")]))
+
+
+def _changed(record: Any, table: str) -> Iterator[str]:
+    for slot in slots_of(record.__class__):
+        key, value = table + slot.key, getattr(record, slot.attribute)
+        if is_dataclass(value):
+            yield from _changed(value, f"{key}.")
+        elif value != slot.default:
+            yield key
+            items = cast("tuple[object, ...]", value) if isinstance(value, tuple) else ()
+            for item in items:
+                yield from _changed(item, f"{key}.{item.kind}.") if isinstance(item, Fault | Op) else ()

@@ -1,22 +1,98 @@
-"""The files and scenarios that the reading guide names exist."""
+"""The files, functions and scenarios that the reading guide names exist, and fit an afternoon."""
 
+import ast
+import inspect
 import re
+import textwrap
+from functools import cache
 from pathlib import Path
 
-from quorker_sim.cases.scenario import shipped
+import pytest
+
+from quorker_core.raft import replication
+from quorker_sim.cases.scenario import load, shipped
+from quorker_sim.oracles.checks import Oracles
+from quorker_sim.runs.cluster import run_case
 
 ROOT = Path(__file__).parents[2]
-NAMED = set(re.findall(r"`([\w./-]+)`", (ROOT / "docs/reading-guide.md").read_text()))
+GUIDE = (ROOT / "docs/reading-guide.md").read_text()
+PACKAGES = (ROOT / "core/quorker_core", ROOT / "sim/quorker_sim")
+NAMED = set(re.findall(r"`([\w./-]+)`", GUIDE))
+PARTS = re.findall(r"^## (\d)\. .*? \(([\d,]+) lines.*?\n(.*?)(?=^##)", GUIDE, re.MULTILINE | re.DOTALL)
+LINES_MAX = 4_000
+
+
+@cache
+def module(package: Path, file: str) -> ast.Module:
+    return ast.parse((package / file).read_text())
+
+
+def definition(scope, dotted_name: str):
+    for name in dotted_name.split("."):
+        found = [node for node in scope.body if getattr(node, "name", "") == name]
+        assert found, f"the reading guide names {dotted_name}, which its file does not define"
+        scope = found[0]
+    return scope
+
+
+def lines_to_read(number: str, text: str) -> int:
+    """Count the lines of a part: the docstring of each file, and the definitions named after it."""
+    package = PACKAGES[number == "3"]
+    overview = re.search(r"Begin with the overview in (`\S+`)", text)[1]
+    cells = [row.split("|")[1] for row in text.splitlines() if row.startswith("| `")]
+    lines = set()
+    for name in re.findall(r"`([\w./]+)`", " ".join([overview, *cells])):
+        if name.endswith(".py"):
+            file, node = name, module(package, name).body[0]
+        else:
+            node = definition(module(package, file), name)
+        first = min(each.lineno for each in (node, *getattr(node, "decorator_list", ())))
+        lines |= {(file, line) for line in range(first, node.end_lineno + 1)}
+    return len(lines)
+
+
+@pytest.mark.parametrize(("number", "said", "text"), PARTS, ids=[part[0] for part in PARTS])
+def test_each_part_names_existing_definitions_of_about_as_many_lines_as_it_says(number, said, text):
+    assert lines_to_read(number, text) == pytest.approx(int(said.replace(",", "")), rel=0.1)
+
+
+def test_whole_guide_fits_an_afternoon():
+    assert len(PARTS) == 3
+    assert sum(lines_to_read(number, text) for number, _, text in PARTS) <= LINES_MAX
 
 
 def test_files_in_the_reading_guide_exist():
-    packages = (ROOT / "core/quorker_core", ROOT / "sim/quorker_sim")
-    files = {name for name in NAMED if name.endswith(".py")}
+    files = {
+        name
+        for name in NAMED
+        if name.endswith((".py", "/")) and name.partition("/")[0] not in ("core", "sim")
+    }
     assert files
-    assert {name for name in files if not any((each / name).exists() for each in packages)} == set()
+    assert {name for name in files if not any((each / name).exists() for each in PACKAGES)} == set()
 
 
 def test_scenarios_in_the_reading_guide_exist():
     scenarios = {name for name in NAMED if "-" in name}
     assert scenarios
     assert scenarios <= {path.stem for path in shipped()}
+
+
+def edit(monkeypatch, owner, name: str, old: str, new: str) -> None:
+    """Change a function's source as the exercise says."""
+    function, defined = getattr(owner, name), {}
+    source = textwrap.dedent(inspect.getsource(function))
+    assert f"`{old}`" in GUIDE
+    assert source.count(f" {old}:") == 1
+    exec(source.replace(f" {old}:", f" {new}:"), function.__globals__, defined)  # noqa: S102  # our own source
+    monkeypatch.setattr(owner, name, defined[name])
+
+
+def test_exercise_ends_with_the_lost_entry_that_the_guide_shows():
+    case = load("figure-8").case
+    with pytest.MonkeyPatch.context() as oracle:
+        with pytest.MonkeyPatch.context() as raft:
+            edit(raft, replication, "maybe_commit", "or raft.log.term_at(index) != raft.term", "")
+            assert run_case(case).violation.oracle == "own-term commit"
+            edit(oracle, Oracles, "_commit", "term != raft.term", "False")
+            assert f"   {run_case(case).violation.detail}\n" in GUIDE
+        assert run_case(case).violation is None

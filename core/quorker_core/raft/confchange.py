@@ -2,6 +2,8 @@
 
 The functions are pure: they take a configuration and the followers' progress, and return new ones.
 `membership` decides when a change takes effect.
+
+This module follows the package `confchange` of etcd's Raft library, function by function.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 §9.6).
 
 A vote or a request for votes is sent only once the term and vote that it states are durable.
+
+The rules for messages of higher and lower terms follow `Step` in etcd's Raft library.
 """
 
 from __future__ import annotations

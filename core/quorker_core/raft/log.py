@@ -1,5 +1,8 @@
 """Implements the log in memory. It has the entries after a base entry, which stands for all
-compacted entries."""
+compacted entries.
+
+The searches for conflicts follow `raftLog` in etcd's Raft library.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,9 @@
 """Tracks what a leader knows about one follower's log, and how fast it may send to it.
 
 A `FollowerProgress` is a small state machine (probe, replicate, snapshot) with an in-flight window.
+
+This module follows `Progress` and `Inflights` in the package `tracker` of etcd's Raft library,
+method by method. The paper has only `next_index` and `match_index`.
 """
 
 from __future__ import annotations

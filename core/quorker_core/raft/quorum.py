@@ -1,4 +1,7 @@
-"""Computes majorities, also joint ones, over sets of node ids. Sets are sorted tuples."""
+"""Computes majorities, also joint ones, over sets of node ids. Sets are sorted tuples.
+
+This module follows the package `quorum` of etcd's Raft library.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 
 A leader numbers the reads of its term, and heartbeats carry the newest number. A response confirms
 all reads up to that number, so a repeated or late one never confirms a newer read.
+
+etcd's Raft library confirms reads in the same way, in `readOnly`.
 """
 
 from __future__ import annotations

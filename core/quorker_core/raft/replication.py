@@ -1,5 +1,9 @@
 """Implements log replication and commitment (§5.3, §5.4.2), on the leader's and on the follower's
-side."""
+side.
+
+As in etcd's Raft library, and unlike in the paper, a heartbeat is a message of its own, and a
+rejection carries a hint that lets the leader skip whole terms.
+"""
 
 from __future__ import annotations
 

@@ -103,7 +103,11 @@ class DiskFaults:
     async def roll_back(self, node: int, fault: Fault) -> bool:
         """Copy a member's directory, and put the copy back at the end of the fault."""
         cluster, copy = self._cluster, self._cluster.directory / f"n{node}.copy-{fault.at_ns}"
-        await self._while_down(node, fault, partial(shutil.copytree, cluster.data_path(node), copy))
+        keep = partial(
+            shutil.copytree, cluster.data_path(node), copy, ignore=shutil.ignore_patterns("*.sock")
+        )
+        if not await self._while_down(node, fault, keep):
+            return False
         await trio.sleep(self._pace.seconds(fault.for_ns))
         is_noticed = fault.amount != damage.UNNOTICED
         return await self._while_down(node, fault, partial(self._put_back, node, copy, rejoins=is_noticed))

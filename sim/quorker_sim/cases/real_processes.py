@@ -7,7 +7,7 @@ so a key that is added to the simulator can never be dropped silently.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import is_dataclass
 from typing import Any, Final, cast
 
@@ -60,6 +60,7 @@ REASONS: Final[dict[str, str]] = {
     "raft.max_append_bytes": "real members send many entries in one message",
     **dict.fromkeys(("network.loss", "network.duplicate", "network.late", F.FILTER), _ON_TCP),
     **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
+    F.CAMPAIGN: "nothing outside a member can make its election timer run out",
     K.SWAP: "real clusters change one member at a time",
 }
 """Says why only the simulator has these keys, faults and operations."""
@@ -111,7 +112,7 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     keys = [
         key for key in keys_of(scenario) if key not in HONOURED | LEFT_OUT and not key.startswith(of_these)
     ]
-    parts = {"fault": faults, "operation": ops, "key": keys}
+    parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
     return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 
 
@@ -132,7 +133,7 @@ def left_out(scenario: Scenario) -> list[str]:
 
 def keys_of(scenario: Scenario) -> list[str]:
     """Return the keys whose values differ from the defaults, such as `jobs.slots` or
-    `ops.lock.wait`."""
+    `ops.lock.wait`. `guarantees` and `[found]` only describe simulated runs, and do not count."""
     seeds = Seeds(count=scenario.seeds)
     heading = Heading(scenario.name, scenario.description, scenario.sometimes, seeds, scenario.expect)
     return list(dict.fromkeys([*_changed(heading, ""), *_changed(scenario.case, "")]))

@@ -37,6 +37,7 @@ from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.cases.real_processes import obstacles
 from quorker_sim.cases.real_stack import converted, unused_settings
 from quorker_sim.cases.scenario import Expect, Found, Scenario, judge, load, shipped, unreached
 from quorker_sim.mutants import matrix
@@ -131,11 +132,18 @@ def _run_with(
 
 
 def ls(*, output: Output = "table") -> int:
-    """List planted bugs, scenarios, oracles, profiles, faults, operations and crash points."""
+    """List planted bugs, scenarios, oracles, profiles, faults, operations and crash points.
+
+    It also says which scenarios run on real processes, and why the others cannot.
+    """
     scenarios = {path.stem: load(path) for path in shipped()}
+    hindered = {name: obstacles(scenario) for name, scenario in scenarios.items()}
     if output != "table":
         document = {
             "scenarios": {name: scenario.description for name, scenario in scenarios.items()},
+            "real_processes": {
+                name: {"runs": not found, "obstacles": found} for name, found in hindered.items()
+            },
             "profiles": {name: asdict(profile) for name, profile in PROFILES.items()},
             "faults": list(map(str, FaultKind)),
             "operations": list(map(str, OpKind)),
@@ -152,11 +160,15 @@ def ls(*, output: Output = "table") -> int:
         (
             name,
             each.expect.outcome.value,
+            "no" if hindered[name] else "yes",
             shortened(each.description.strip().partition("\n")[0], DESCRIPTION_WIDTH),
         )
         for name, each in scenarios.items()
     ]
-    print_table(("SCENARIO", "EXPECTED", "WHAT HAPPENS"), rows)
+    print_table(("SCENARIO", "EXPECTED", "REAL PROCESSES", "WHAT HAPPENS"), rows)
+    print()
+    reasons = [(name, "; ".join(dict.fromkeys(found.values()))) for name, found in hindered.items() if found]
+    print_table(("ONLY SIMULATED", "BECAUSE"), reasons)
     print()
     print_table(("ORACLE", "CHECKS"), [(plain_name(name), checks) for name, checks in ORACLES.items()])
     print()

@@ -265,6 +265,10 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert main(["sim", "ls", "-o", "json"]) == EXIT_OK
     document = json.loads(capsys.readouterr().out)
     assert document["oracles"] == ORACLES
+    assert re.search(r"^worker-frozen-past-its-lease +\S+ +yes ", told, re.MULTILINE)
+    assert re.search(r"^crash-at-every-step +real members have no crash points", told, re.MULTILINE)
+    assert document["real_processes"]["partition-leader"] == {"runs": True, "obstacles": {}}
+    assert [*document["real_processes"]["crash-at-every-step"]["obstacles"]] == ["the key traps"]
     assert document["mutants"] == {name: mutant.wrong for name, mutant in MUTANTS.items()}
 
 

@@ -55,13 +55,17 @@ class FullWorkload(ScenarioWorkload):
 
     async def wind_up(self, connection: Connection) -> None:
         """Pause the recurring jobs, and delete the jobs that a wrong clock has scheduled far ahead,
-        so that all work can end."""
+        so that all work can end. If the members' clocks are wrong, a job may be due at any true
+        time, so the verdict cannot say that it started early."""
         for name in self.record.schedules:
             await _try(connection, c.PauseRecurring(name, True, "end of the run", "judge"))
+        keep_time = _members_keep_time(self._case)
         for job_id, at_wt in self.record.brief.items():
-            if at_wt > wall_ms() + FAR_MS:
+            if at_wt > (wall_ms() + FAR_MS if keep_time else 0):
                 self.record.deleted.add(job_id)
                 await _try(connection, c.DeleteJob(job_id))
+        if not keep_time:
+            self.record.brief = dict.fromkeys(self.record.brief, 0)
 
     async def _create_one(self, connection: Connection, job: c.NewJob) -> list[str]:
         async def submit() -> list[tuple[str, bool]]:
@@ -169,6 +173,11 @@ class FullWorkload(ScenarioWorkload):
             return
         if position < len(MALFORMED):
             self.record.malformed[is_refused] += 1
+
+
+def _members_keep_time(case: Case) -> bool:
+    is_set_wrong = any(clock.wall_offset_ms for clock in case.clocks[: len(case.nodes)])
+    return not is_set_wrong and not any(fault.kind.startswith("wall-") for fault in case.plan)
 
 
 async def _try(connection: Connection, command: c.Command) -> Decoded:

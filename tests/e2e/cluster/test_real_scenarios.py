@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from functools import cache
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -316,8 +317,9 @@ def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.Captu
 
 
 @pytest.mark.slow
-def test_every_shipped_scenario_runs_on_real_processes_unless_it_needs_the_simulator() -> None:
-    scenarios = [load(path) for path in shipped()]
+def test_every_shipped_scenario_runs_on_real_processes_unless_it_needs_the_simulator(monkeypatch) -> None:
+    monkeypatch.setattr(real_run, "load", cache(load))
+    scenarios = [real_run.load(path) for path in shipped()]
     assert [each.name for each in scenarios if {*obstacles(each).values()} == {NOT_BUILT}] == []
     skipped: list[str] = []
     found = real_run.possible(skipped.append)

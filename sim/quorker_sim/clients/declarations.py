@@ -7,10 +7,10 @@ An *option* is a field that has a default. The options of a nested record have d
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
-from dataclasses import MISSING, fields, is_dataclass
+from dataclasses import MISSING, fields
 from functools import cache
 from types import NoneType, UnionType
-from typing import NamedTuple, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+from typing import NamedTuple, TypeVar, Union, get_args, get_origin, get_type_hints
 
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.wire_form import field_count
@@ -105,13 +105,3 @@ def job_options(level: int) -> tuple[str, ...]:
     """Return the names of a job's options at this format level. `args` is left out, because the
     arguments identify the job."""
     return tuple(name for name in options_of(NewJob, level) if name != "args")
-
-
-def words_of(value: object) -> str:
-    """Describe a record like `repr`, but without the fields that have their defaults."""
-    if hasattr(value, "_fields") or is_dataclass(value):
-        given = [each.name for each in fields_of(type(value)) if getattr(value, each.name) != each.default]
-        return f"{type(value).__name__}({', '.join(f'{name}={words_of(getattr(value, name))}' for name in given)})"
-    if isinstance(value, tuple):
-        return f"[{', '.join(map(words_of, cast('tuple[object, ...]', value)))}]"
-    return f"{value!r:.100}"

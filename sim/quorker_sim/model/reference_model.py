@@ -35,7 +35,7 @@ from quorker_sim.model.limits import holders_of, open_keys
 from quorker_sim.model.recurring import actual_rows
 from quorker_sim.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
 from quorker_sim.stories.story import LOG
-from quorker_sim.stories.words import command_words, record_words
+from quorker_sim.stories.words import command_words, record_words, result_words
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.violation import Violation
 
@@ -83,7 +83,7 @@ class ReferenceModel(ModelCommands):
                 if brief(actual) != brief(reply):
                     what = f"reply to {command_words(seq, wire)} of session {group.session}"
                     raise self._explain(outcome) or self.differ(
-                        what, _reply_words(actual), _reply_words(reply), self.promise
+                        what, result_words(actual), result_words(reply), self.promise
                     )
         check_no_more_evicted(state)
         set_minimum_retention(
@@ -334,12 +334,6 @@ class ReferenceModel(ModelCommands):
         ):
             lines.setdefault(state.start_options_of(job_id).key, []).append(job_id)
         self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
-
-
-def _reply_words(reply: Decoded) -> str:
-    if reply[0]:
-        return f"the refusal {reply[1]}"
-    return "a success" if reply[1] is None else f"a success with {record_words(reply[1])}"
 
 
 def brief(reply: Decoded) -> Decoded:

@@ -23,7 +23,7 @@ from quorker_core.wire.requests import (
     SnapshotEnd,
     decode,
 )
-from quorker_sim.stories.words import Forwarded
+from quorker_sim.stories.words import Forwarded, record_words
 from quorker_sim.world.violation import Violation
 
 LIMITS: Final = WireLimits()
@@ -77,9 +77,9 @@ class Wire:
         try:
             received = self._received(data, word)
         except ProtocolError as error:
-            raise Violation(ORACLE, f"{expected} was refused: {error}") from error
+            raise Violation(ORACLE, f"{record_words(expected)} was refused: {error}") from error
         if received != expected:
-            raise Violation(ORACLE, f"{expected} was heard as {received}")
+            raise Violation(ORACLE, f"{record_words(expected)} was heard as {record_words(received)}")
 
     def _received(self, data: bytes, word: int) -> list[object]:
         frames: list[Frame] = []

@@ -17,6 +17,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
 
 LOOK_AHEAD_EVERY: Final = 8  # `check_deadline` checks future deadlines once in this many log entries
 
@@ -55,7 +56,9 @@ def check_deadline(store: JobStore) -> None:
     lt, wt = store.next_due()
     if bool(commands) != ((lt is not None and lt <= store.lt) or (wt is not None and wt <= store.wt)):
         now = f"at log time {store.lt} and wall time {store.wt}"
-        raise Violation("store invariant", f"{now}, {commands} are due, but the deadlines are {lt} and {wt}")
+        raise Violation(
+            "store invariant", f"{now}, {record_words(commands)} are due, but the deadlines are {lt} and {wt}"
+        )
     if commands or store.applied_index % LOOK_AHEAD_EVERY:
         return
     waits = [due - now for due, now in ((lt, store.lt), (wt, store.wt)) if due is not None]
@@ -85,4 +88,6 @@ def check_windows(raft: Raft) -> None:
             if before >= raft.first_index
         ]
         if any(counted != sent for counted, sent in counts):
-            raise Violation("invariant", f"the counted and the sent bytes for n{follower} differ: {counts}")
+            raise Violation(
+                "invariant", f"the counted and the sent bytes for n{follower} differ: {record_words(counts)}"
+            )

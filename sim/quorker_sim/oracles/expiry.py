@@ -15,6 +15,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_sim.model.eviction import all_held
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 
 EXPIRES: Final = "every time to live ends"
@@ -60,7 +61,7 @@ def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
     entry = encode_entry(lt, wt, [encode_group(0, 0, [(0, command) for command in commands])])
     outcome = store.apply(index, entry)
     if outcome.faults:
-        raise Violation("entries make sense", f"index {index}: {outcome.faults}")
+        raise Violation("entries make sense", f"index {index}: {record_words(outcome.faults)}")
     model.on_entry(index, decode_entry(entry), outcome, model.state.term)
     model.compare_touched(store)
 

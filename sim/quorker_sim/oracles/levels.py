@@ -10,6 +10,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.restore import clock_position
 from quorker_core.raft.messages import NodeId
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.clock import EPOCH_MS
 
 
@@ -40,7 +41,8 @@ class Levels:
         older = [node for node in members if connected.get(node, 0) < level]
         if older:
             raise Violation(
-                "raised when all support it", f"level {level} without {older}; known: {connected}"
+                "raised when all support it",
+                f"level {level} without {record_words(older)}; known: {record_words(connected)}",
             )
 
     def on_founding(self, founding: bytes) -> None:

@@ -26,6 +26,7 @@ from quorker_sim.model.collections import ModelCollections
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import ENDED, ModelState
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 
 SURVEY: Final = "survey"
@@ -52,7 +53,11 @@ def difference(actual: Decoded, expected: Decoded) -> str:
     elif {actual.__class__, expected.__class__} <= {list, tuple} and len(actual) == len(expected):
         parts = [(position, actual[position], value) for position, value in enumerate(expected)]
     else:
-        return "" if actual == expected else f" is {actual!r:.300}, must be {expected!r:.300}"
+        return (
+            ""
+            if actual == expected
+            else f" is {record_words(actual):.300}, must be {record_words(expected):.300}"
+        )
     return next((f"[{name!r}]{found}" for name, *pair in parts if (found := difference(*pair))), "")
 
 

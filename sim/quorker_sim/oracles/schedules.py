@@ -46,6 +46,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
 
@@ -176,7 +177,7 @@ class ScheduleChecks:
         for name, slot, job_id in fired:
             schedule = self._entries.get(name)
             if schedule is None or schedule.paused:
-                raise Violation(REAL, f"{name} fires {slot} at {wt} and is {schedule}")
+                raise Violation(REAL, f"{name} fires {slot} at {wt} and is {record_words(schedule)}")
             self._judge(name, schedule, slot, wt)
             self._last[name] = schedule.last = slot
             if schedule.start_wt or schedule.end_wt:
@@ -204,14 +205,16 @@ class ScheduleChecks:
         if slot <= last or slot in schedule.fired:
             raise Violation(ONCE, f"{name} fires {slot} after {last}")
         if not schedule.is_slot(slot) or slot <= schedule.floor_wt:
-            raise Violation(REAL, f"{name} fires {slot} and is {schedule}")
+            raise Violation(REAL, f"{name} fires {slot} and is {record_words(schedule)}")
         if slot > wt:
             raise Violation(NOT_EARLY, f"{name} fires {slot} at {wt}")
         first = slot if is_anew else schedule.after(max(last, schedule.floor_wt))
         if slot > first:
             self._note("missed slots made up for")
         if not _is_as_declared(schedule, first, slot, wt):
-            raise Violation(AS_DECLARED, f"{name} fires {slot} at {wt}, {first} was next, and is {schedule}")
+            raise Violation(
+                AS_DECLARED, f"{name} fires {slot} at {wt}, {first} was next, and is {record_words(schedule)}"
+            )
 
     # ------------------------------------------------------------------ jobs and the end
 
@@ -219,7 +222,9 @@ class ScheduleChecks:
         """Check the slot headers of a granted job, on which workers rely."""
         headers = self._made.get(grant.job_id)
         if headers is not None and grant.headers != headers:
-            raise Violation(REAL, f"{grant.job_id} is of {headers} and says {grant.headers}")
+            raise Violation(
+                REAL, f"{grant.job_id} is of {record_words(headers)} and says {record_words(grant.headers)}"
+            )
 
     def owed(self, wall_ms: int, since_wt: int) -> list[str]:
         """Return the schedules that are overdue by this wall clock, or have not fired since

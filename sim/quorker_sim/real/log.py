@@ -15,7 +15,7 @@ from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.story import EventKind
-from quorker_sim.stories.words import entry_words
+from quorker_sim.stories.words import entry_words, record_words
 
 RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
 OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]
@@ -101,7 +101,7 @@ class CommittedLog:
         elif batch := batch_in(entry):
             outcome = self.general.apply(entry.index, batch)
             if outcome.faults:
-                raise Violation("entries make sense", f"index {entry.index}: {outcome.faults}")
+                raise Violation("entries make sense", f"index {entry.index}: {record_words(outcome.faults)}")
         if outcome is not None:
             self._chains.setdefault(entry.index, self.store.chain)
             if self._site.trace.story is not None:

@@ -8,6 +8,7 @@ from typing import Final
 from quorker_core.member.changes import Action, MemberChange, table_in
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import Deployment, address_of
+from quorker_sim.stories.words import record_words
 
 AS_ASKED: Final = "members change as asked"
 UNUSED: Final = 99  # an id that no member has
@@ -69,4 +70,7 @@ def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> 
         "last_voter": voters == [node] or leader is None or len(leader.replica.raft.conf_state.voters) == 1,
     }.get(reason, reason in DEPEND_ON_FAULTS)
     if not is_true:
-        raise Violation(AS_ASKED, f"{change} is refused as {reason}, with the members {members}")
+        raise Violation(
+            AS_ASKED,
+            f"{record_words(change)} is refused as {reason}, with the members {record_words(members)}",
+        )

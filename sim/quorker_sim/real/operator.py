@@ -32,6 +32,7 @@ from quorker_sim.real.member_changes import (
 )
 from quorker_sim.real.workload import TakenBackup
 from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client, open_client
@@ -112,7 +113,7 @@ class Operator:
         if leader is not None and sorted(leader.replica.raft.conf_state.voters) != voters_asked_for(
             deployment
         ):
-            return f"the leader has {leader.replica.raft.conf_state}, but the log {table_in(deployment.log.store)}"
+            return f"the leader has {record_words(leader.replica.raft.conf_state)}, but the log {record_words(table_in(deployment.log.store))}"
         level = (
             deployment.knobs.upgrades_to if self._site.case.changes_versions else deployment.knobs.supports
         )
@@ -175,14 +176,16 @@ class Operator:
         voters = voters_asked_for(self._deployment)
         await self._change(MemberChange(Action.UPDATE, node, f"127.0.0.2:{node}"))
         if voters != voters_asked_for(self._deployment):
-            raise Violation(AS_ASKED, f"a new address of n{node} changes the voters {voters}")
+            raise Violation(AS_ASKED, f"a new address of n{node} changes the voters {record_words(voters)}")
 
     async def _ask_the_impossible(self, draw: Stream) -> None:
         for change in draw.sample([*impossible_changes(self._deployment)], 3):
             with suppress(OperationError):
                 async with self.connect(writes=True) as client:
                     await client.change_member(change)
-                raise Violation(AS_ASKED, f"{change} is accepted by the members {self._deployment.members}")
+                raise Violation(
+                    AS_ASKED, f"{record_words(change)} is accepted by the members {self._deployment.members}"
+                )
         if len(voters_asked_for(self._deployment)) == len(self._deployment.members) == 3 and draw.below(3):
             leader = self._deployment.leader
             followers = [
@@ -230,7 +233,7 @@ class Operator:
 
     async def _change(self, change: MemberChange) -> None:
         """Repeat a change until it is made or refused for good."""
-        self._tell(f"asks for {change}")
+        self._tell(f"asks for {record_words(change)}")
         if (leader := self._deployment.leader) is not None and is_cut_off(self._site):
             await self._ask_a_leader_that_is_cut_off(f"n{leader.node_id}", change)
         while True:
@@ -275,7 +278,9 @@ class Operator:
     def _check_made(self, change: MemberChange) -> None:
         if not is_made(self._deployment, change):
             table = table_in(self._deployment.log.store)
-            raise Violation(AS_ASKED, f"{change} was acknowledged, but the log has {table}")
+            raise Violation(
+                AS_ASKED, f"{record_words(change)} was acknowledged, but the log has {record_words(table)}"
+            )
 
     # ------------------------------------------------------------------ backups
 

@@ -93,7 +93,9 @@ class Steadiness:
         yield self._timeouts(SETTLES)
         leadership = self._current_leader()
         if leadership != self._leadership:
-            raise Violation("stable leader [A2]", f"one follower ended {self._leadership}: {leadership}")
+            raise Violation(
+                "stable leader [A2]", f"a single follower has replaced {self._leadership} by {leadership}"
+            )
         self._world.note("stable leader kept")
 
     # ------------------------------------------------------------------ the leader must be replaced
@@ -168,7 +170,10 @@ class Steadiness:
                 break
             yield self._timeouts(1)
         if not self._is_succeeded():
-            raise Violation(oracle, f"no successor of {self._leadership} in time: {self._current_leader()}")
+            raise Violation(
+                oracle,
+                f"nobody succeeds {self._leadership} in time: the cluster has {self._current_leader()}",
+            )
         self._world.note(situation)
 
     def _timeouts(self, count: int) -> simpy.Timeout:

@@ -13,6 +13,7 @@ from quorker_sim.cases.store_moves import COMMANDS
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 
 STRANGE: Final[tuple[object, ...]] = (
@@ -64,7 +65,7 @@ def check_spoiled_entries(drawn: DrawnCommands) -> None:
 def _apply(store: JobStore, entry: bytes) -> None:
     faults = store.apply(store.applied_index + 1, entry).faults
     if any(fault.startswith("bug") for fault in faults):
-        raise Violation("entries make sense", f"{entry!r:.200} leads to {faults}")
+        raise Violation("entries make sense", f"{entry!r:.200} leads to {record_words(faults)}")
 
 
 def check_spoiled_snapshot(content: bytes, draw: Stream) -> None:

@@ -14,7 +14,6 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import DRAW_MAX, Case
 from quorker_sim.cases.sizes import resized
-from quorker_sim.clients.declarations import words_of
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.model.state import CLOCK_ERROR_MS
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
@@ -33,6 +32,7 @@ from quorker_sim.store.reads import check_drawn_queries
 from quorker_sim.store.traffic import LogItem, Raise, Traffic
 from quorker_sim.stories.story import LOG, EventKind
 from quorker_sim.stories.trace import Trace, What
+from quorker_sim.stories.words import record_words, result_words
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
@@ -103,7 +103,9 @@ class StoreRun:
             if self.trace.story is not None:
                 self._tell_entry(batch, store.outcome)
         if outcome.faults:
-            raise Violation("entries make sense", f"index {store.applied_index}: {outcome.faults}")
+            raise Violation(
+                "entries make sense", f"index {store.applied_index}: {record_words(outcome.faults)}"
+            )
         if self._model is not None:
             self._model.on_entry(store.applied_index, batch, outcome)
             self._model.compare_touched(store)
@@ -158,9 +160,15 @@ class StoreRun:
         for session, seq, wire in _commands_in(batch):
             sender = f"{seq} of session {session}" if session else "a member"
             reply = replies.get((session, seq), "deferred") if seq else "done"
-            self._tell(CLIENTS, EventKind.OPERATION, f"{entry}, {sender}: {_words(wire)} -> {reply}")
+            self._tell(
+                CLIENTS,
+                EventKind.OPERATION,
+                f"{entry}, {sender}: {_words(wire)} -> {reply if isinstance(reply, str) else result_words(reply)}",
+            )
         for notice in outcome.notices:
-            self._tell(LOG, EventKind.DECISION, f"session {notice.session} gets {words_of(notice.payload)}")
+            self._tell(
+                LOG, EventKind.DECISION, f"session {notice.session} gets {record_words(notice.payload)}"
+            )
         for job_id in outcome.finished:
             self._tell(
                 LOG, EventKind.DECISION, f"{job_id} ends: {self.store.jobs.state_of(job_id) or 'gone'}"
@@ -181,6 +189,6 @@ def _commands_in(batch: CommandBatch) -> Iterator[tuple[int, int, Decoded]]:
 
 def _words(wire: Decoded) -> str:
     try:
-        return words_of(c.decode(wire))
+        return record_words(c.decode(wire))
     except BadCommand:
-        return f"{wire!r:.200}"
+        return f"{record_words(wire):.200}"

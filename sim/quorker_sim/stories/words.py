@@ -75,13 +75,22 @@ def record_words(value: object) -> str:
         return f"{value.__class__.__name__} with {fields_words(value)}"
     if isinstance(value, dict):
         pairs = cast("dict[object, object]", value).items()
-        return listed([f"{key} {record_words(each)}" for key, each in pairs])
+        return listed([f"{key} {_item_words(each)}" for key, each in pairs])
     if isinstance(value, tuple | list):
-        items = [record_words(each) for each in cast("Sequence[object]", value)]
+        items = [_item_words(each) for each in cast("Sequence[object]", value)]
         return listed(items) if items else "an empty list"
     if isinstance(value, bytes):
         return repr(value[:VALUE_CHARS_MAX])[1:]
     return "nothing" if value is None or value == "" else str(value)
+
+
+def _item_words(item: object) -> str:
+    """Describe a part of a value, in brackets if it has parts itself."""
+    return (
+        f"[{record_words(item)}]"
+        if isinstance(item, tuple | list | dict) or is_dataclass(item)
+        else record_words(item)
+    )
 
 
 def fields_words(record: Any) -> str:
@@ -302,6 +311,13 @@ def reply_words(reply: Decoded) -> str:
     return "done" if not reply[0] else f"refused, {reply[1]}"
 
 
+def result_words(reply: Decoded) -> str:
+    """Describe a reply of the job store with its value."""
+    if reply[0]:
+        return f"the refusal {reply[1]}"
+    return "a success" if reply[1] is None else f"a success with {record_words(reply[1])}"
+
+
 def machine_reply_words(reply: Decoded) -> str:
     """Describe what a user's state machine has answered."""
     return reply_words(reply) if reply[0] else value_words(unpack_value(reply[1]))
@@ -317,7 +333,7 @@ def read_words(asked: str, number: int, linearizable: bool) -> str:
     return f"{asked} as read {number}{'' if linearizable else ', locally'}"
 
 
-def _result_words(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
+def _packed_reply_words(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
     """Describe a state machine's packed result, or any other reply as `otherwise` does."""
     match reply:
         case [0, bytes()]:
@@ -347,10 +363,10 @@ _ON_A_LINE: Final[Mapping[str, tuple[str, Callable[[Arguments], str]]]] = {
     "on_opened": ("opened", lambda given: f"session {given[1]}"),
     "on_reply": (
         "reply",
-        lambda given: f"{_result_words(given[2], reply_words)} to {given[1]} of session {given[0]}",
+        lambda given: f"{_packed_reply_words(given[2], reply_words)} to {given[1]} of session {given[0]}",
     ),
     "on_query": ("query", lambda given: _query_words(given[1])),
-    "on_answer": ("answer", lambda given: f"{_result_words(given[2], value_words)} to read {given[0]}"),
+    "on_answer": ("answer", lambda given: f"{_packed_reply_words(given[2], value_words)} to read {given[0]}"),
     "on_notice": ("notice", lambda given: notice_words(given[0])),
     "on_refused": ("refused", lambda given: f"{shortened([str(seq) for seq in given[0].seqs])}, try again"),
     "on_route_changed": ("route changed", lambda _: "there is another leader"),

@@ -24,6 +24,7 @@ from quorker_sim.mutants.hunt import HuntResult, digests, digests_in, hunt, run_
 from quorker_sim.mutants.matrix import Row, is_accepted, measure, replayed
 from quorker_sim.mutants.mutant import PlantError, around, bug, instead, planted
 from quorker_sim.runs.cluster import run_case
+from tests.support.plain_words import assert_plain
 
 pytestmark = pytest.mark.slow
 
@@ -71,6 +72,8 @@ def test_planted_bug_is_described_and_finds_the_code_to_patch(name):
 def test_planted_bug_is_found(name):
     finding = found(name)
     assert finding.verdict is HuntResult.FOUND, finding.violation
+    if finding.violation.oracle != "exception":  # That one quotes Python's own message.
+        assert_plain(str(finding.violation))
 
 
 @pytest.mark.sim_self_test

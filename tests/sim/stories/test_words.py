@@ -33,6 +33,7 @@ from quorker_sim.stories.words import (
     message_words,
     notice_words,
     persist_words,
+    record_words,
 )
 
 _codec: Any = msgpack
@@ -110,6 +111,12 @@ def test_notices_to_clients_have_descriptions() -> None:
         {"message": "reply"},
     )
     assert line_words("on_something_new", ())[1] == {"message": "on_something_new"}
+
+
+def test_records_and_sequences_are_described_without_pythons_notation() -> None:
+    assert record_words(HardState(3, 1)) == "HardState with term 3, voted_for 1"
+    assert record_words([(1, "a"), (), None]) == "[1 and a], [an empty list] and nothing"
+    assert record_words(SnapshotMeta(4, 2, ConfState((1, 2)))).endswith("conf_state (voters 1 and 2)")
 
 
 def test_names_of_members_and_clients_are_extracted_from_a_text() -> None:

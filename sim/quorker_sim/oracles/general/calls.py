@@ -25,6 +25,7 @@ from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARAN
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"
 IN_ORDER: Final = "calls keep their order [F3]"
@@ -194,7 +195,9 @@ class Calls:
                 self._join_line(rules.key, job_id)
         elif job is not None and job_id not in self.foreign:
             if not spec.unique_key or spec.unique_key != job.spec.unique_key:
-                raise Violation(ACCOUNTED, f"{job_id}, which is {job.spec}, stands for {spec}")
+                raise Violation(
+                    ACCOUNTED, f"{job_id}, which is {record_words(job.spec)}, stands for {record_words(spec)}"
+                )
             if rules.debounce:
                 self._on_merged(job, spec, job_id)
                 job.may_be_deleted |= may_be_deleted
@@ -245,7 +248,10 @@ class Calls:
         asked = spec.task, spec.timeout_ms, spec.batch_id, (spec.start or _NO_RULES).tenant, spec.headers
         given = grant.task, grant.timeout_ms, grant.batch_id, grant.tenant, grant.headers[: len(spec.headers)]
         if given != asked:
-            raise Violation(ACCOUNTED, f"{grant.job_id} is granted with {given} instead of {asked}")
+            raise Violation(
+                ACCOUNTED,
+                f"{grant.job_id} is granted with {record_words(given)} instead of {record_words(asked)}",
+            )
         job.is_owed = False
         self._started.append(grant.job_id)
 
@@ -267,5 +273,6 @@ class Calls:
         if job_id in line and (first := next(iter(line))) != job_id:
             call, earlier = self.jobs[job_id].args, self.jobs[first].args
             raise Violation(
-                IN_ORDER, f"{job_id} starts with {call!r} before {first} with {earlier!r}, of {key}"
+                IN_ORDER,
+                f"{job_id} starts with {record_words(call)} before {first} with {record_words(earlier)}, of {record_words(key)}",
             )

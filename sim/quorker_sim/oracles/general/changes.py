@@ -11,6 +11,7 @@ from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.copies import first_difference
+from quorker_sim.stories.words import record_words
 
 WATCHED_EVERY: Final = 3  # Refusals are checked for one of this many commands, because snapshots are slow.
 
@@ -32,5 +33,7 @@ class WatchedStore(MeteredStore):
         before = self.snapshot() if is_watched else None
         reply = super().perform(seq, wire)
         if before and reply[0] and (change := first_difference(self.snapshot().rows(), before.rows())):
-            self._wrong = Violation("honest refusal [C3]", f"{wire} gets {reply}, and leaves {change}")
+            self._wrong = Violation(
+                "honest refusal [C3]", f"{record_words(wire)} gets {record_words(reply)}, and leaves {change}"
+            )
         return reply

@@ -45,6 +45,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
+from quorker_sim.stories.words import record_words
 
 # ---------------------------------------------------------------------- loaded from a snapshot
 
@@ -55,7 +56,9 @@ _PARTS: Final = ("replies", "notices", "finished", "evicted", "deferred", "recor
 def first_difference(actual: Iterable[object], expected: Iterable[object]) -> str:
     """Describe the first items that differ, or return "" if there are none."""
     pairs = (pair for pair in zip_longest(actual, expected) if pair[0] != pair[1])
-    return next((f"{one!r:.400} instead of {other!r:.400}" for one, other in pairs), "")
+    return next(
+        (f"{record_words(one):.400} instead of {record_words(other):.400}" for one, other in pairs), ""
+    )
 
 
 def copy_miscounts(running: JobStore, loaded: JobStore) -> None:
@@ -253,7 +256,8 @@ def check_drains(running: JobStore) -> None:
         rows = [*table.freeze()()]
         if (rows or table.size()) and table is not store.collections and table is not store.history:
             raise Violation(
-                DRAINED, f"{type(table).__name__} counts {table.size()} bytes, and has {rows[:3]}"
+                DRAINED,
+                f"{type(table).__name__} counts {table.size()} bytes, and has {record_words(rows[:3])}",
             )
 
 
@@ -279,4 +283,4 @@ def _apply(store: JobStore, after_ms: int, commands: Sequence[c.Wire]) -> None:
     group = encode_group(0, 0, [(0, wire) for wire in commands])
     entry = encode_entry(store.lt + after_ms, store.wt + after_ms, [group])
     if faults := store.apply(store.applied_index + 1, entry).faults:
-        raise Violation("entries make sense", f"while the store is drained: {faults}")
+        raise Violation("entries make sense", f"while the store is drained: {record_words(faults)}")

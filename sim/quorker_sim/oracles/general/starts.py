@@ -22,6 +22,7 @@ from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted, enqueued_by
+from quorker_sim.stories.words import record_words
 
 LIMITED: Final = "within its limit [J21]"
 PACED: Final = "within its rate [J22]"
@@ -134,7 +135,9 @@ class Starts:
         if grant.is_prefetched and (job := self._store.jobs.get(grant.job_id)):
             is_early = job.spec.start or job.spec.unique_ms == UNTIL_START or job.lost or grant.steps
             if is_early:
-                raise Violation(LIMITED, f"{job.id} is prefetched, but it is {job.spec} and lost {job.lost}")
+                raise Violation(
+                    LIMITED, f"{job.id} is prefetched, but it is {record_words(job.spec)} and lost {job.lost}"
+                )
 
     def _check_limits(self, job: Job) -> None:
         if job.id not in self._foreign and (obstacle := self._obstacle(job, job.token)):
@@ -153,7 +156,9 @@ class Starts:
         if rules.rate:
             spent_us = max(now_us, spent_us if known == pace else 0)
             if (early_us := spent_us - (rules.burst - 1) * rules.interval_us - now_us) > 0:
-                raise Violation(PACED, f"{job.id} starts {early_us} µs earlier than its rate {pace} allows")
+                raise Violation(
+                    PACED, f"{job.id} starts {early_us} µs earlier than its rate {record_words(pace)} allows"
+                )
             self._paces[rules.key] = pace, spent_us + rules.interval_us
 
     # ------------------------------------------------------------------ jobs that wait

@@ -20,6 +20,7 @@ from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import UNDO
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted
+from quorker_sim.stories.words import record_words
 
 RECORDED: Final = "recorded steps stay [W1]"
 WOKEN: Final = "no wake-up is lost [W3]"
@@ -184,7 +185,11 @@ class StepRecords:
         if is_certain:
             kept, dropped = split_at_restart(before, ledger.state, command)
             left = [place for place in dropped if place in ledger.records]
-            ledger.require(not left, RECORDED, f"keeps {left} after {command}, in the state {ledger.state}")
+            ledger.require(
+                not left,
+                RECORDED,
+                f"keeps {record_words(left)} after {record_words(command)}, in the state {ledger.state}",
+            )
         else:
             kept = {place: record for place, record in before.items() if ledger.records.get(place) == record}
         is_from_step = isinstance(command, c.RequeueJob) and command.from_step
@@ -207,7 +212,9 @@ class StepRecords:
 
     def _on_changed(self, ledger: JobLedger, old: StepRecord | None, new: StepRecord) -> None:
         if old is not None:
-            ledger.require(old.state not in _DECIDED, RECORDED, f"changes {old} to {new}")
+            ledger.require(
+                old.state not in _DECIDED, RECORDED, f"changes {record_words(old)} to {record_words(new)}"
+            )
             is_same_wait = old.state == new.state == "waiting"
             ledger.require(not is_same_wait or old.due_wt == new.due_wt, WOKEN, f"restarts {new.place}")
         if new.state == "timed_out" or (new.kind, new.state) == ("sleep", "done"):
@@ -238,7 +245,9 @@ class StepRecords:
             return
         states = [self.store.jobs.state_of(job_id) for job_id in job_ids]
         ledger.require(
-            {*states} <= {None, *_FINISHED}, WOKEN, f"ends {record.place} while it waits for {states}"
+            {*states} <= {None, *_FINISHED},
+            WOKEN,
+            f"ends {record.place} while it waits for {record_words(states)}",
         )
         if record.kind == "job":
             told = unpackb(record.value)[0]
@@ -248,7 +257,9 @@ class StepRecords:
             is_true = is_gone or (told in _FINISHED and states[0] in (None, told))
             is_true &= (record.state == "done") == (told == "Succeeded")
             ledger.require(
-                is_true, WOKEN, f"is told at {record.place} that {job_ids[0]} is {told!r}, not {states[0]}"
+                is_true,
+                WOKEN,
+                f"is told at {record.place} that {job_ids[0]} is {record_words(told)}, not {states[0]}",
             )
 
     def _check_signals(self, ledger: JobLedger) -> None:
@@ -261,7 +272,11 @@ class StepRecords:
             is_in_order = sorted(sent[: len(taken)]) == sorted(taken) and sent[len(taken) :] == left
             if ledger.is_out_of_order:
                 is_in_order = sorted(sent) == sorted(taken + left)
-            ledger.require(is_in_order, RECEIVED, f"was sent {sent}, has received {taken}, and lists {left}")
+            ledger.require(
+                is_in_order,
+                RECEIVED,
+                f"was sent {record_words(sent)}, has received {record_words(taken)}, and lists {record_words(left)}",
+            )
 
     def _check_state(self, ledger: JobLedger, job: Job) -> None:
         if job.is_parked:

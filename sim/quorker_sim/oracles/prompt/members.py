@@ -36,6 +36,7 @@ from quorker_core.wire.records import session_of
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
 
 ANSWERS: Final = "members answer at once"
 NOTABLE: Final = frozenset({Persist, Forward, Refused, LeaderChanged})
@@ -174,7 +175,7 @@ class WatchedMember(Member[SimConnection]):
                 for due, clock in zip(deadlines, clocks, strict=True)
             ):
                 raise self._broken(
-                    f"sleeps for {sleep_ms} ms at {clocks}, with maintenance due at {deadlines}"
+                    f"sleeps for {sleep_ms} ms at {record_words(clocks)}, with maintenance due at {record_words(deadlines)}"
                 )
 
     def _check_snapshot(self) -> None:

@@ -33,6 +33,7 @@ from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message, NodeId
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_sim.oracles.checks import Violation, has_quorum
+from quorker_sim.stories.words import record_words
 
 M = TypeVar("M")
 
@@ -324,7 +325,9 @@ class WatchedRequests(Watched):
             case [Accepted(index=index)] if not obstacles:
                 (entry,) = self.log.entries(index, index + 1)
                 if entry.kind is NORMAL or decode_change(entry.data, entry.kind) != change:
-                    raise Violation(REQUESTS, f"{self} appends {entry} for {change}")
+                    raise Violation(
+                        REQUESTS, f"{self} appends {record_words(entry)} for {record_words(change)}"
+                    )
             case outcome:
                 self._check_outcome(outcome, obstacles)
 
@@ -345,7 +348,10 @@ class WatchedRequests(Watched):
             case [Dropped(reason=reason)] if reason in obstacles:
                 pass
             case _:
-                raise Violation(REQUESTS, f"{self} answers a proposal with {outcome}; obstacles: {obstacles}")
+                raise Violation(
+                    REQUESTS,
+                    f"{self} answers a proposal with {record_words(outcome)}; obstacles: {record_words(obstacles)}",
+                )
 
     def applied(self, index: int) -> None:
         entries = self.log.entries(self.config_index + 1, index + 1)
@@ -355,7 +361,10 @@ class WatchedRequests(Watched):
             if entry.kind in CONFIG_KINDS and not self.is_silent:
                 members = _requested(members, decode_change(entry.data, entry.kind))
         if members is not self.conf_state and members != self.conf_state:
-            raise Violation(REQUESTS, f"{self} has {self.conf_state} at {index}, but {members} was requested")
+            raise Violation(
+                REQUESTS,
+                f"{self} has {record_words(self.conf_state)} at {index}, but {record_words(members)} was requested",
+            )
         if self.log.last_index != last_index and not members.auto_leave:
             raise Violation(REQUESTS, f"{self} appends an entry that nobody requested")
 

@@ -28,6 +28,7 @@ from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUA
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import SHARED, TaskCall, ms_of
 from quorker_sim.real.application.workflows import UNDONE, Workflow
+from quorker_sim.stories.words import record_words
 
 HEADER: Final = "call"
 ENDED: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
@@ -108,7 +109,7 @@ class JobTimeline:
     def call_of(self, job: Job) -> TaskCall:
         call = self._intents.calls.get(name_of(job))
         if call is None:
-            raise Violation("no job from nowhere [J2]", f"{job.id} is {job.spec}")
+            raise Violation("no job from nowhere [J2]", f"{job.id} is {record_words(job.spec)}")
         return call
 
     def parents_of(self, job: Job) -> list[Job]:

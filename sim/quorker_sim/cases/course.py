@@ -59,7 +59,8 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
         return f"{scenario.name} {change}, but it still breaks {found.oracle}"
     return (
         f"{scenario.name} {change}. It may no longer reach its bug. To check, undo the fix and replay it. "
-        f"If it passes then, find the failure again with {_search(scenario)}, and replace this file"
+        f"If it fails then, renew the file with `quorker sim shrink FILE --to FILE`. If it passes, find the "
+        f"failure again with {_search(scenario)}, and replace the file"
     )
 
 

@@ -102,7 +102,7 @@ def test_failure_shrinks_to_a_few_moves_that_replay_and_are_explained(monkeypatc
     story = Story()
     assert run_case(saved, story=story).digest == found.report.digest
     told = "\n".join(explain(story))
-    assert told.index("EnqueueJobs(jobs=[NewJob(") < told.index("DeleteJob(job_id=")
+    assert told.index("EnqueueJobs with jobs") < told.index("DeleteJob with job_id")
     assert "DeleteJob" in page_of(story, "title")
 
 

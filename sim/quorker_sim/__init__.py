@@ -29,6 +29,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
+    from quorker_sim.cases.course import CourseChanged
     from quorker_sim.custom.checkers import ExactlyOnce, Linearizable
     from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
     from quorker_sim.custom.hosts import Host
@@ -42,6 +43,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "ClientCall",
+    "CourseChanged",
     "CustomFault",
     "ExactlyOnce",
     "Host",
@@ -63,6 +65,7 @@ __all__ = [
 ]
 
 _MODULES: Final = {
+    "cases.course": ("CourseChanged",),
     "custom.checkers": ("ExactlyOnce", "Linearizable"),
     "custom.handles": ("ClientCall", "SimulatedClient", "SimulatedCluster"),
     "custom.hosts": ("Host",),

@@ -235,3 +235,11 @@ LOSSES: Final = {
     oracle: loss for loss, names in _BY_LOSS.items() for oracle in ORACLES if plain_name(oracle) in names
 }
 """Says for each oracle what a user would have lost if its violation had happened in production."""
+
+
+def consequences_of(oracle: str) -> list[str]:
+    """Return the sentences that follow a violation. A user's own oracles have none."""
+    loss = LOSSES.get(oracle)
+    return (
+        [f"The guarantee: {ORACLES[oracle]}.", f"In production: {loss[0].lower()}{loss[1:]}"] if loss else []
+    )

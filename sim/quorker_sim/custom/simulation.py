@@ -24,7 +24,9 @@ from quorker_sim.cases.case import (
     RunReport,
     by_time,
 )
+from quorker_sim.cases.course import found_in, warn_of_another_course
 from quorker_sim.cases.limits import check_case, checked_seed
+from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, load, save
 from quorker_sim.cases.simulation_files import import_variable, reference_to
@@ -136,16 +138,20 @@ class Simulation:
 
     def run(self, what: int | Case | str | Path = 0) -> SimulationRun:
         """Run a seed, a case, a replay token or a scenario file once. A violation is stored in the
-        returned run, and is not raised."""
+        returned run, and is not raised. A saved failure may warn with `CourseChanged`."""
+        saved = None
         if isinstance(what, str) and what.startswith(PREFIX):
             case = case_of(what)[0]
         elif isinstance(what, str | Path):
-            case = load(what).case
+            saved = load(what)
+            case = saved.case
         else:
             case = what if isinstance(what, Case) else self.case(what)
         case = replace(case, simulation=self._reference())
         check_case(case, "case")
         report, cluster = self._run(case, Trace())
+        if saved is not None:
+            warn_of_another_course(saved, report)
         return SimulationRun(self, report, cluster.history, cluster.journal, cluster.undecided)
 
     def report(self, case: Case, trace: Trace) -> RunReport:
@@ -299,7 +305,8 @@ class SimulationRun(Pictures):
         __tracebackhide__ = True
         if self.violation is None:
             return self
-        self.violation.__notes__ = [f"\n{describe(self.case)}:\n{self.outline()}\n", f"Again: {self.replay}"]
+        story = "\n".join([self.outline(), *consequences_of(self.violation.oracle)])
+        self.violation.__notes__ = [f"\n{describe(self.case)}:\n{story}\n", f"Again: {self.replay}"]
         raise self.violation.with_traceback(None)
 
     def repeated(self) -> SimulationRun:
@@ -363,6 +370,7 @@ class SimulationRun(Pictures):
         Path(path).write_text(page, encoding="utf-8")
 
     def save_scenario(self, path: str | Path) -> None:
-        """Write the case as a scenario file that expects the run to pass."""
-        found = f"This case broke {self.violation}" if self.violation else ""
-        save(Scenario(Path(path).stem, self.case, found), Path(path))
+        """Write the case as a scenario file that expects the run to pass. The file of a failure
+        records its version and its course."""
+        broke = f"This case broke {self.violation}" if self.violation else ""
+        save(Scenario(Path(path).stem, self.case, broke, found=found_in(self.report)), Path(path))

@@ -329,7 +329,9 @@ class FileDisk(SimDisk):
         directory, incarnation = self._opened
         self._opened = (identity.dir_uuid, identity.incarnation)
         if identity.incarnation <= incarnation and (identity.dir_uuid == directory or not self.damaged):
-            raise Violation("incarnations grow", f"{self._name} has {identity.incarnation} twice")
+            raise Violation(
+                "incarnations grow", f"{self._name} starts twice as incarnation {identity.incarnation}"
+            )
         marks = [self._acknowledged.hard_state.forgotten]
         marks += [
             record.hard_state.forgotten for record, _ in self._doubtful if record.hard_state is not None

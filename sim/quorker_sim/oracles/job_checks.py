@@ -277,12 +277,15 @@ class JobOracles:
         now_ns = self._made_ns[entry.index, entry.term]
         index, last_lt, last_wt, last_ns = self._last
         if lt < last_lt or (wt < last_wt and not self._wall_follows):
-            raise Violation("time goes on [T1]", f"from {last_lt}, {last_wt} at {index} to {lt}, {wt}")
+            raise Violation(
+                "time goes on [T1]",
+                f"log time and wall time go from {last_lt} and {last_wt} ms in entry {index} to {lt} and {wt} ms",
+            )
         most_ms = (now_ns - last_ns) * (1_000_000 + self._rate_ppm) // 1_000_000 // MS + ROUNDING_MS
         if self.judges_time and index and lt - last_lt > most_ms:
             raise Violation(
                 "log time is slow enough [T1]",
-                f"{lt - last_lt} ms from index {index} to {entry.index}, at most {most_ms} can have passed",
+                f"log time advances by {lt - last_lt} ms up to entry {entry.index}, but at most {most_ms} ms have passed",
             )
         if self._wall_follows and last_wt + lt - last_lt - wt > CLOCK_ERROR_MS:
             self.schedules.on_set_back()

@@ -125,7 +125,7 @@ class LateEnds:
         if last_term and lt - last_lt < least_ms:
             raise Violation(
                 "log time is fast enough [T5]",
-                f"{lt - last_lt} ms passed, at least {least_ms} must",
+                f"log time advances by {lt - last_lt} ms, but at least {least_ms} ms have passed",
             )
         self._last = term, lt, written_ns
 

@@ -53,8 +53,9 @@ class Levels:
         found = store.level, store.chain
         known = self._states.setdefault(store.applied_index, found)
         if found != known:
-            text = f"n{node_id} is at level {found[0]} and not {known[0]}, or has another chain"
-            raise Violation("replicas are equal [C5]", f"{text}, at {store.applied_index}")
+            what = "other results" if found[0] == known[0] else "another level"
+            text = f"n{node_id} has {what} than the others after entry {store.applied_index}"
+            raise Violation("replicas are equal [C5]", text)
         if store.at_level.has_identity:
             self._check_identity(node_id, store)
 

@@ -21,7 +21,7 @@ from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.oracle_names import LOSSES, ORACLES
+from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.disks.disk import SimDisk
@@ -156,14 +156,8 @@ def end_story(story: Story, violation: Violation) -> None:
     # code has raised.
     is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
     blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
-    story.violation(
-        oracle,
-        detail,
-        lanes_named(detail),
-        blames,
-        guarantee=ORACLES.get(oracle, ""),
-        loss=LOSSES.get(oracle, ""),
-    )
+    consequences = "\n".join(consequences_of(oracle))
+    story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
 
 
 def report_of(cluster: AnyPhases) -> RunReport:

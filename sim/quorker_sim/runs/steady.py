@@ -42,6 +42,9 @@ class TermLeader:
     leader: NodeId
     term: int
 
+    def __str__(self) -> str:
+        return f"the leader n{self.leader} of term {self.term}" if self.leader else "no leader"
+
 
 class Steadiness:
     """Runs the steady phase: one fault at a time, each followed by a check of its outcome."""

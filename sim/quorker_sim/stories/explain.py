@@ -49,6 +49,7 @@ HEARTBEATS: Final = ("Heartbeat", "HeartbeatResponse", "AppendEntries (empty)")
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 CULPRITS: Final = {LOG: "the job store", RUN: "the run"}
 LANES: Final = {
+    "n0": "is the client",  # of a user's protocol
     "n": "is a member",
     "d": "is a member's disk",
     "c": "is a client",
@@ -227,7 +228,7 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     shown, whole = chosen(story, event.number, limit)
     keys = set(_key_events(story, event.number, limit))
     yield f"{CULPRITS.get(event.lane, event.lane)} {_short(event.text)}"
-    yield from consequences(str(event.details.get("guarantee", "")), str(event.details.get("loss", "")))
+    yield from str(event.details.get("consequences", "")).splitlines()
     yield ""
     yield f"{len(shown)} of the {whole} events that led to it, of {len(story.events)} in the run."
     yield _legend(story[each].lane for each in shown) + (". * marks the key events." if keys else ".")
@@ -237,14 +238,9 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     yield from _logs(story, event)
 
 
-def consequences(guarantee: str, loss: str) -> list[str]:
-    """Return the sentences that follow a violation. A user's own oracles have none."""
-    return [f"The guarantee: {guarantee}.", f"In production: {loss[0].lower()}{loss[1:]}"] if loss else []
-
-
 def _legend(lanes: Iterable[str]) -> str:
     """Say what the first lane of each sort stands for."""
-    firsts = {lane.rstrip(digits): lane for lane in sorted(lanes, reverse=True)}
+    firsts = {lane if lane in LANES else lane.rstrip(digits): lane for lane in sorted(lanes, reverse=True)}
     return ", ".join(f"{firsts[sort]} {meaning}" for sort, meaning in LANES.items() if sort in firsts)
 
 

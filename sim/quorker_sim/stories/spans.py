@@ -72,7 +72,7 @@ class _Spans:
             case EventKind.LET_GO:
                 self._end(("hold", lane, _held(event)), event.at_ns)
             case EventKind.FAULT:  # a fault without an end event lasts for its duration
-                span = self._begin("fault", event, event.number, event.text)
+                span = self._begin("fault", event, event.number, _label(event))
                 span.to_ns = event.at_ns + int(str(details.get("for_ns", self._end_ns)))
             case EventKind.FAULT_END:
                 self._end(("fault", lane, str(details["began"])), event.at_ns)
@@ -107,6 +107,13 @@ class _Spans:
         for key, span in list(self._lasting.items()):
             if key[0] == "fault":
                 self._end(key, min(latest_ns, span.to_ns))
+
+
+def _label(fault: StoryEvent) -> str:
+    """Return words for a fault that are short enough for its band in a diagram."""
+    kind, is_described, _ = fault.text.partition(": ")
+    node = fault.details.get("node")
+    return f"{kind} on n{node}" if is_described and node else kind
 
 
 def _held(event: StoryEvent) -> str:

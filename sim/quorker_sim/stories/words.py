@@ -128,7 +128,10 @@ def conf_words(conf_state: m.ConfState) -> str:
         ("leaving voters", conf_state.voters_outgoing),
         ("learners to be", conf_state.learners_next),
     )
-    return ", ".join(f"{name} {' '.join(map(str, members))}" for name, members in parts if members)
+    return (
+        ", ".join(f"{name} {' '.join(map(str, members))}" for name, members in parts if members)
+        or "no voters"
+    )
 
 
 def change_words(change: ConfigChange) -> str:

@@ -9,10 +9,11 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_result
-from quorker.cli.sim.runs import Bug, Output, check_writable, consequences_of, with_bug, writing
+from quorker.cli.sim.runs import Bug, Output, check_writable, with_bug, writing
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.shrink import describe
+from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.custom.simulation import SEEDS, SHRINK_RUNS, SimulationRun, simulation_at
 from quorker_sim.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.oracles.checks import Violation

@@ -14,7 +14,7 @@ from typing import Annotated, Final
 from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
-from quorker.cli.sim.runs import Output, consequences_of, writing
+from quorker.cli.sim.runs import Output, writing
 from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
@@ -29,6 +29,7 @@ from quorker_sim.campaign.fuzz import (
 from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
+from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
 from quorker_sim.score.functions import EXCUSES, function_probe

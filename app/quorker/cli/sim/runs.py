@@ -36,7 +36,7 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import change_of_course, found_in
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.oracle_names import LOSSES, ORACLES
+from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
@@ -47,7 +47,7 @@ from quorker_sim.mutants.mutant import planted
 from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain, consequences
+from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation
 from quorker_sim.stories.story import Story
 from quorker_sim.world.violation import plain_name
@@ -227,10 +227,6 @@ def print_story(scenario: Scenario, case: Case) -> None:
     if scenario.description:
         print(scenario.description.strip())
     print("", *summary(scenario, case), sep="\n")
-
-
-def consequences_of(oracle: str) -> list[str]:
-    return consequences(ORACLES.get(oracle, ""), LOSSES.get(oracle, ""))
 
 
 def note_course(scenario: Scenario, reports: Sequence[RunReport], mutant: str = "") -> str:

@@ -31,6 +31,7 @@ NOT_SIMULATED: Final[Mapping[str, str]] = {
         ("App.on_process_start", "App.on_process_stop", "App.load_imports"), "a run has no worker processes"
     ),
     "App.step": "it only makes a `Step`, and the steps of all runs are made once, without an App",
+    "App.connected_cluster": "only calls that mix two Apps need it, and each process has one",
     "App.testing": "it replaces the cluster with a store in memory",
     "App.loop_of": "it chooses between asyncio and trio, and all tasks of a run name trio",
     "Lock.__enter__": "its thread would wait for the event loop, which stands still while a thread runs",

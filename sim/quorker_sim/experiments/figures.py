@@ -80,7 +80,8 @@ def sizes(steps: Sequence[ShrinkStep]) -> Drawing:
     for position, name in enumerate(
         ("faults and traps", "operations", "members", "clients", "changed settings")
     ):
-        axes.step(runs, [step.size[position] for step in steps], where="post", label=name)
+        if any(counts := [step.size[position] for step in steps]):
+            axes.step(runs, counts, where="post", label=name)
     axes.set(xlabel="runs tried", ylabel="number remaining")
     _tidy_axes(axes)
     return axes

@@ -153,9 +153,10 @@ def faults_among(story: Story, spans: Iterable[StorySpan]) -> Iterator[StorySpan
 
 
 def members_in(story: Story) -> list[str]:
-    """Return the lanes of the members. Raises `InvalidInput` if there are none."""
+    """Return the lanes of the members, or else of a user's programs. Raises `InvalidInput` if there
+    are none."""
     lanes = {event.lane for event in story.events if event.kind is EventKind.START}
     found = sorted(int(lane[1:]) for lane in lanes if lane[0] == "n" and lane[1:].isdigit())
-    if not found:
+    if not lanes:
         raise InvalidInput("this run has no members to draw: a run with [store] tests one job store alone")
-    return [f"n{number}" for number in found]
+    return [f"n{number}" for number in found] or sorted(lanes)

@@ -16,6 +16,7 @@ from quorker_sim.stories.subjects import events_about
 
 LIMIT_MAX: Final = 200
 COLUMN_INCHES: Final = 0.62
+BOLD_INCHES: Final = 0.074  # the average width of a bold character
 K = EventKind
 MARKS: Final = {  # the marker, its color and size, and its name in the legend
     K.VIOLATION: ("*", c.RED, 14, ""),
@@ -44,10 +45,13 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     arrivals = {_sent(event): event for event in reversed(story.events) if _sent(event) in numbers}
     used = {_process(lane) for event in events for lane in (event.lane, str(event.details.get("to", RUN)))}
     lanes = [lane for lane in lanes_of(story) if lane in used - {NEMESIS, RUN}]
-    columns = {lane: (position + 0.4) * COLUMN_INCHES for position, lane in enumerate(lanes)}
+    apart = max(COLUMN_INCHES, *((len(lane) + 2) * BOLD_INCHES for lane in lanes), 0)
+    columns = {lane: (position + 0.4) * apart for position, lane in enumerate(lanes)}
+    width = len(lanes) * apart + max(len(c.printable(_words(event))) for event in events) * BOLD_INCHES
     keys = {violation.number, *events_about(story, violation.number)}
     axes = c.axes_of(figure, title, len(events) + 1.2, 0.215)
-    axes.set_xlim(0, c.WIDTH)
+    figure.set_figwidth(width)
+    axes.set_xlim(0, width)
     for lane, x in columns.items():
         c.write(axes, x, 0.45, lane, ha="center", weight="bold")
         axes.vlines(x, 1, len(events) + 1.2, color=c.tint(c.GREY, 0.4), linewidth=1.2, zorder=1)
@@ -70,19 +74,23 @@ def _process(lane: str) -> str:
     return f"n{lane[1:]}" if lane[0] == "d" and lane[1:].isdigit() else lane
 
 
+def _words(event: StoryEvent) -> str:
+    text = event.text.replace("->", "→", 1) if event.kind is K.SEND else event.text
+    return text if event.lane in (NEMESIS, RUN) else f"{_process(event.lane)} {text}"
+
+
 def _draw_event(
     axes: c.Drawing, event: StoryEvent, y: float, columns: Mapping[str, float], *, is_key: bool
 ) -> None:
     marker, color, size, label = MARKS.get(event.kind, USUAL_MARK)
-    lane, text_x = _process(event.lane), (len(columns) + 0.1) * COLUMN_INCHES
+    lane, text_x = _process(event.lane), max(columns.values(), default=0) + 0.7 * COLUMN_INCHES
     if lane in columns:
         axes.plot([columns[lane]], [y], marker, color=color, markersize=size, zorder=6, label=label)
     if color == c.RED:
         axes.axhspan(y - 0.5, y + 0.5, color=c.tint(c.RED, 0.08), linewidth=0, zorder=0)
-    text = f"{lane} {event.text}" if lane in columns else event.text
     ink = color if color in (c.RED, c.BLUE) else c.INK
     weight = "bold" if is_key else "normal"
-    c.write(axes, text_x, y, text.replace("->", "→", event.kind is K.SEND), color=ink, weight=weight)
+    c.write(axes, text_x, y, _words(event), color=ink, weight=weight)
 
 
 def _draw_message(

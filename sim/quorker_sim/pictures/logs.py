@@ -17,6 +17,7 @@ COLUMNS: Final = 28
 COLUMNS_MIN: Final = 14  # Fewer boxes are not stretched over the whole width.
 BEFORE: Final = 6  # how many entries are shown before the first difference
 INSTANTS_MAX: Final = 8
+CUTS_MAX: Final = 2
 HEADING: Final = 1.3  # the rows between the logs of two instants
 
 
@@ -40,7 +41,7 @@ def draw_logs(
         )
     spans, lanes = spans_of(story), c.members_in(story)
     end_ns = story.events[-1].at_ns
-    instants = [min(at_ns, end_ns) for at_ns in instants] or _around_first_fault(story, spans)
+    instants = [min(at_ns, end_ns) for at_ns in instants] or _telling_instants(story, spans)
     moments = [[_log_at(story, spans, lane, at_ns) for lane in lanes] for at_ns in instants]
     logs = [log for moment in moments for log in moment]
     longest = max(1, *(len(log.terms) for log in logs))
@@ -64,10 +65,20 @@ def draw_logs(
     c.legend(axes, below_points=10)
 
 
-def _around_first_fault(story: Story, spans: Sequence[StorySpan]) -> list[int]:
-    """Return the instants just before the first fault, just before its end, and at the end."""
-    fault, end_ns = next(c.faults_among(story, spans), None), story.events[-1].at_ns
-    return sorted({max(0, fault.from_ns - 1), max(0, fault.to_ns - 1), end_ns} if fault else {end_ns})
+def _telling_instants(story: Story, spans: Sequence[StorySpan]) -> list[int]:
+    """Return the instants just before the first fault, just before the first truncations or else
+    the end of that fault, and at the end. Leave out those before anything was written."""
+    fault, changes = next(c.faults_among(story, spans), None), story.facts.log_changes
+    lengths: dict[int, int] = {}
+    cuts: dict[tuple[int, ...], int] = {}  # Members that drop their entries for the same ones count once.
+    for change in changes:
+        if change.kept < lengths.get(change.member, 0):
+            cuts.setdefault((change.kept, *change.terms[:1]), change.at_ns)
+        lengths[change.member] = change.kept + len(change.terms)
+    later = [*cuts.values()][:CUTS_MAX] or ([fault.to_ns] if fault else [])
+    written_ns = next((change.at_ns for change in changes if any(change.terms)), 0)
+    before = {at_ns - 1 for at_ns in (fault.from_ns if fault else 0, *later) if at_ns > written_ns}
+    return sorted({*before, story.events[-1].at_ns})
 
 
 def _log_at(story: Story, spans: Sequence[StorySpan], lane: str, at_ns: int) -> _Log:

@@ -44,7 +44,8 @@ def draw_members(
     _draw_faults(axes, faults)
     for lane, y in rows.items():
         c.write_left(axes, y, lane, weight="bold")
-        axes.axhline(y, color=c.PALE, linewidth=1, zorder=0)
+        if not story.facts.log_changes:  # Users' hosts have no roles.
+            c.box(axes, begin_ns / MS, min(end_ns, last_ns) / MS, y, BAR, color=c.PALE, label="running")
     for span in spans:
         if span.lane in rows and span.to_ns > span.from_ns:
             _draw_span(axes, span, rows[span.lane], char_ms)
@@ -95,6 +96,7 @@ def _draw_span(axes: c.Drawing, span: StorySpan, y: float, char_ms: float) -> No
         ink = "white" if span.text == "leader" else c.INK
         c.write(axes, middle, y, c.fitting(texts, chars), ha="center", color=ink)
     elif span.kind == "down":
+        c.box(axes, left, right, y, BAR + 0.04, color="white")
         axes.plot([left, right], [y, y], ":", color=c.RED, linewidth=1.5)
         c.write(axes, left, y, c.fitting(["down"], chars - 1), (8, 7), color=c.RED)
     elif span.kind == "frozen":
@@ -115,8 +117,8 @@ def _draw_events(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, f
             style = {"color": c.RED, "markeredgewidth": 2, "zorder": 6, "label": "crash"}
             axes.plot([event.at_ns / MS], [rows[event.lane]], "x", **style)
         elif event.kind is EventKind.VIOLATION:
-            label = "a guarantee breaks"
-            axes.axvline(event.at_ns / MS, color=c.RED, linewidth=3, clip_on=False, zorder=7, label=label)
+            style = {"color": c.RED, "linewidth": 3, "clip_on": False, "label": "a guarantee breaks"}
+            axes.vlines(event.at_ns / MS, min(rows.values()) - 0.4, max(rows.values()) + 0.4, **style)
 
 
 def _draw_messages(axes: c.Drawing, events: list[StoryEvent], rows: Mapping[str, float]) -> None:

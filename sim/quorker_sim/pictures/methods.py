@@ -52,8 +52,8 @@ class Pictures(ABC):
         memory when it crashed.
 
         Args:
-            *instants: When to look. The default is before the first fault, at the end of that
-                fault, and at the end of the run.
+            *instants: When to look. The default is before the first fault, before members first
+                truncate their logs, and at the end of the run.
             first: The first index to draw. The default is shortly before the logs differ.
         """
         picture = Picture(f"logs of {self.title}")

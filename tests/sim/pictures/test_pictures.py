@@ -1,5 +1,6 @@
 """The pictures of a run show what happened in it, and keep users' text as text."""
 
+import asyncio
 import sys
 import time
 from functools import cache
@@ -11,7 +12,7 @@ import pytest
 from quorker import App
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
-from quorker_sim import Simulation, Workload, run
+from quorker_sim import Programs, Simulation, Workload, run
 from quorker_sim.cases.scenario import parse
 from quorker_sim.stories.facts import IN_SNAPSHOT
 
@@ -63,10 +64,25 @@ class Marks(Workload):
         raise AssertionError(MARKUP)
 
 
+async def idle():
+    await asyncio.Event().wait()
+
+
+class Calls(Workload):
+    requests = 2
+
+    def request(self, client, draw):
+        yield client.call(asyncio.sleep, 0.01)
+        yield self.cluster.inject("crash", "web-server", ms=50)
+        raise AssertionError("too late")
+
+
 @cache
 def ran(name):
     if name == "simulation":
         return Simulation(Echo, Marks, faults=[]).run(0)
+    if name == "programs":
+        return Simulation(Programs({"web-server": idle}), Calls, faults=[]).run(0)
     return run(parse(SCENARIOS[name], name=MARKUP) if name in SCENARIOS else name)
 
 
@@ -111,7 +127,7 @@ def test_logs_show_the_tail_of_a_deposed_leader_and_its_truncation():
 def test_logs_of_a_long_run_begin_shortly_before_their_first_difference():
     finished = ran("partition-leader")
     cut_off = min(finished.at("899ms").nodes, key=lambda node: node.commit_index)
-    heading = next(row for row in rows(finished.plot_logs()) if row[0] == "at 900 ms")
+    heading = [row for row in rows(finished.plot_logs()) if row[0].startswith("at ")][1]
     assert heading[1] != "1"
     assert str(cut_off.commit_index + 1) in heading
 
@@ -142,6 +158,11 @@ def test_calls_show_each_request_with_its_result_and_the_violation():
     assert [f"c{finished.history[0].client} submits {MARKUP!r}", repr(MARKUP)] in drawn
     assert [MARKUP + r"\n\x1b[0m"] in drawn
     assert drawn[-1] == [f"breaks Marks: {MARKUP}"]
+
+
+def test_hosts_of_programs_are_drawn_by_their_names():
+    assert "web-server" in texts(ran("programs").plot_members())
+    assert "web-server" in texts(ran("programs").plot_explanation())
 
 
 def test_run_of_an_app_on_the_real_stack_has_members_logs_and_leases():
@@ -202,6 +223,7 @@ def test_no_two_labels_overlap(name, method):
         ("freeze", lambda r: r.plot_lease("nope"), r"no worker got the job 'nope' in this run: try \w+"),
         ("partition", lambda r: r.plot_torn_write(), "no torn write to draw.*files = true"),
         ("power cut", lambda r: r.plot_torn_write(2), "has the torn writes 1 to 1"),
+        ("programs", lambda r: r.plot_logs(), "no Raft logs"),
         ("partition", lambda r: r.plot_calls(), "no calls to draw"),
         ("simulation", lambda r: r.plot_calls("1h"), "no call begins from"),
         ("partition", lambda r: r.plot_explanation(), "kept every guarantee"),

@@ -209,6 +209,8 @@ class ModelState:
         self.reserve_percent = DEFAULT_LIMITS.reserve_percent
         self.jobs_max, self.locks_max = DEFAULT_LIMITS.max_jobs, DEFAULT_LIMITS.max_locks
         self.least_ms = self.least_since = 0  # the minimum retention, and since when it applies
+        self.least_changed_lt = 0  # when one minimum retention last replaced another
+        self.outlived_until = -1  # Jobs that ended by this time have outlived a former minimum retention.
         self.evicted: Iterator[str] = iter(())  # the jobs that the store evicted in this entry
         # The fetched jobs by lease token, ordered by the last renewal of their leases.
         self.fetched: dict[int, Fetched] = {}

@@ -30,9 +30,13 @@ def begin_evicting(state: ModelState) -> None:
 
 
 def set_minimum_retention(state: ModelState, least_ms: int) -> None:
-    """Adopt the minimum retention that is set at the end of an entry."""
+    """Adopt the minimum retention that is set at the end of an entry. A job that has outlived the
+    former retention may stay evictable, and the store measures ages anew for a shorter one."""
     if not state.least_ms:
         state.least_since = state.lt
+    elif least_ms != state.least_ms:
+        state.outlived_until = max(state.outlived_until, state.lt - state.least_ms)
+        state.least_changed_lt = state.lt
     state.least_ms = least_ms
 
 
@@ -83,8 +87,10 @@ def _rank(state: ModelState) -> Callable[[ModelJob], tuple[bool, int, str, int, 
 def _is_old(state: ModelState, job: ModelJob, surely: bool) -> bool:
     if not state.least_ms:
         return True
-    age_ms = state.lt - job.entered_lt
-    return job.entered_lt + surely <= state.least_since or age_ms >= state.least_ms * (1 + surely)
+    if surely:
+        age_ms = state.lt - max(job.entered_lt, state.least_changed_lt)
+        return job.entered_lt < state.least_since or age_ms >= 2 * state.least_ms
+    return job.entered_lt <= max(state.least_since, state.outlived_until, state.lt - state.least_ms)
 
 
 def fits(state: ModelState, jobs: int, needed: Collection[str], *, actual: bool) -> bool:

@@ -223,9 +223,8 @@ class DrawnCommands(StateValues):
             return c.WriteStep(command.job_id, command.token, record)
         prefix = UNDO if bool(durable.progress.closing) != self.is_rare() else draw.choice(BRANCHES)
         place = KEEPS_CHILDREN if self.is_rare() else f"{prefix}call#{self.number()}"
-        kind = draw.choice(
-            (*get_args(StepKind), "step", "command", "command", *["receive"] * (1 + 2 * len(durable.mailbox)))
-        )
+        kinds: list[StepKind] = [*get_args(StepKind), "step", "command", "command", "receive"]
+        kind = draw.choice(kinds + kinds[-1:] * 2 * len(durable.mailbox))  # Unread signals ask for a receive.
         children = [child for each in durable.records.values() for child in each.jobs]
         record = self._of_kind(StepRecord(place, kind, tries=1), children)
         if self.is_rare():

@@ -23,7 +23,7 @@ from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.expansion import HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
+from quorker_sim.cases.expansion import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
 from quorker_sim.mutants.cases import store_alone
 from quorker_sim.mutants.mutant import Original, always, around, before, bug, instead
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
@@ -53,6 +53,10 @@ def of_workflows(seed: int) -> Case:
 
 def of_product(seed: int) -> Case:
     return expand(seed, PRODUCT)
+
+
+def of_api(seed: int) -> Case:
+    return expand(seed, API)
 
 
 def of_enqueues(seed: int) -> Case:
@@ -135,6 +139,8 @@ OF_THE_APP: Final = (
     bug("app-result-loses-its-type", "A result is returned as plain data instead of its annotated type.",
         instead("quorker.application.App", "read_result", lambda _app, _task, value: value),
         oracles=("readers get what was stored", "tasks get what was sent", RECORDED), case=of_product),
+    bug("app-ignores-expected-states", "A job is changed in any state, although its caller has named the states.",
+        instead("quorker.jobs", "checked_states", always(())), oracles=("the API does what is asked",), case=of_api),
     bug("worker-ignores-timeouts", "A worker lets a task run beyond its timeout.",
         instead("quorker.worker.attempts", "timeout_seconds", always(None)), oracles=("workers keep their bounds",), case=of_product),
     bug("busy-parent-lends-its-place", "A job lends its place under a limit while one of its subtasks works.",

@@ -424,15 +424,13 @@ def _may_be_deleted(job: Job, call: TaskCall) -> bool:
 def _further_pairs(call: TaskCall, spec: NewJob) -> Iterator[tuple[str, object, object]]:
     """Like `_pairs`, for the options in which a debounced job can mix several calls."""
     options, retry, asked = call.options, spec.retry or RetryPolicy(), call.retry
-    delays, kept = tuple(map(ms_of, asked.delays)), options.get("retention", 0)  # type: ignore[arg-type]
+    delays: Any = asked.delays
+    kept: Any = options.get("retention", 0)
+    retention = ms_of(kept) if isinstance(kept, int | float) else RetentionByEnd(ms_of(kept[SUCCEEDED]))
     backoff = ms_of(asked.base or 0), ms_of(asked.cap or 0), bool(asked.base or asked.jitter)
-    yield "retries", (retry.attempts, retry.delays_ms), (asked.max, delays)
+    yield "retries", (retry.attempts, retry.delays_ms), (asked.max, tuple(map(ms_of, delays)))
     yield "backoff", (retry.base_ms, retry.cap_ms, retry.jitter), backoff
-    yield (
-        "retention",
-        spec.retention_ms,
-        RetentionByEnd(ms_of(kept[SUCCEEDED])) if type(kept) is dict else ms_of(kept),
-    )
+    yield "retention", spec.retention_ms, retention
     yield "timeout", spec.timeout_ms, ms_of(options.get("timeout", 0))
     yield "queue", spec.queue, options.get("queue", "default")
     yield "tags", [*spec.tags], options.get("tags", [])

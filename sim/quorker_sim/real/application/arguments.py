@@ -66,7 +66,7 @@ class Arguments:
 
     def states(self, among: Sequence[str] = (*UNFINISHED, *ENDED)) -> object:
         """Return one state, or a list of states."""
-        states = self.draw.sample(among, self.draw.between(1, 4))
+        states = self.draw.sample(sorted(among), self.draw.between(1, 4))
         return states if states[1:] else states[0]
 
     def span(self) -> tuple[datetime | None, datetime | None]:

@@ -62,10 +62,10 @@ class Simulation:
     """Tests a state machine, an App, ordinary programs or a sans-IO protocol under faults.
 
     `target` is a subclass of `StateMachine`, an `App`, `Programs` or `Hosts`. `members` is the size
-    of the cluster, if there is one. Each of the `parts` is a `Workload`, an
-    `Oracle`, a `CustomFault`, or a generator function that takes the cluster and runs as a simpy
-    process. Pass a class, or an instance that each run copies. `faults` names the built-in faults
-    that seeds may draw. By default they draw all kinds, and also a bad network and crashes at
+    of the cluster, if there is one. Each of the `parts` is a `Workload`, an `Oracle`, a
+    `CustomFault`, or a generator function that takes the cluster and runs as a simpy process. Pass
+    a class, or an instance that each run copies. `faults` names the built-in faults that seeds may
+    draw. By default they draw all kinds that suit the target, and also a bad network and crashes at
     particular steps. `wait_seconds` is the simulated time that requests get after the faults have
     ended; raise it if a workload waits for a long lease. Raises `InvalidInput`.
     """

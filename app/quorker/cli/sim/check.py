@@ -33,7 +33,7 @@ def run_tests(
     to: Annotated[Path, option("Scenario file for the shrunk run.")] = Path("shrunk.toml"),
     output: Output = "table",
 ) -> int:
-    """Test your own state machine or App under faults. Exit code 1 means a broken guarantee.
+    """Test your state machine, App or programs under faults. Exit code 1 means a broken guarantee.
 
     The first failing run is shrunk, printed as a story, and saved as a scenario file.
     """

@@ -7,10 +7,8 @@ from typing import TYPE_CHECKING
 import trio
 
 from quorker.cli import serving
-from quorker.cli.values import read_members
 from quorker.connection_context import new_monitor
 from quorker.machines import StateMachine, open_member
-from quorker.runtime.environment import tls_paths
 from quorker_core.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -27,19 +25,8 @@ async def run_machine(machine: type[StateMachine], options: NodeOptions) -> None
     member = open_member(
         machine,
         options.data_dir,
-        node_id=options.node_id,
-        listen=options.listen,
-        members=read_members(options.members),
-        join=[address for given in options.join for address in given.split(",")],
+        **options.member_arguments(),
         cluster=options.cluster or "default",
-        secret=options.secret_file,
-        tls=tls_paths(options.tls_certificate, options.tls_key, options.tls_authority),
-        insecure_no_auth=options.insecure_no_auth,
-        profile=options.profile,
-        election_timeout=options.election_timeout,
-        snapshot_mib=options.snapshot_mib,
-        rejoin=options.rejoin,
-        rejoin_if_empty=options.rejoin_if_empty,
         observe=None if options.http is None else new_monitor(options.http).observe,
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Any
 
 import trio
 from cyclopts import App as Program
@@ -133,6 +133,23 @@ class NodeOptions:
     def data_dir(self) -> Path:
         return expand_home(self.data) if self.data else Path(f".quorker/n{self.node_id}")
 
+    def member_arguments(self) -> dict[str, Any]:
+        """Return the arguments that a member of a job store and one of a state machine share."""
+        return {
+            "node_id": self.node_id,
+            "listen": self.listen,
+            "members": read_members(self.members),
+            "join": [address for given in self.join for address in given.split(",")],
+            "secret": self.secret_file,
+            "tls": tls_paths(self.tls_certificate, self.tls_key, self.tls_authority),
+            "insecure_no_auth": self.insecure_no_auth,
+            "profile": self.profile,
+            "election_timeout": self.election_timeout,
+            "snapshot_mib": self.snapshot_mib,
+            "rejoin": self.rejoin,
+            "rejoin_if_empty": self.rejoin_if_empty,
+        }
+
 
 node_program = Program(
     name="node",
@@ -169,19 +186,8 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
 async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnection]) -> None:
     member = app.node(
         options.data_dir,
-        node_id=options.node_id,
-        listen=options.listen,
-        members=read_members(options.members),
-        join=[address for given in options.join for address in given.split(",")],
+        **options.member_arguments(),
         cluster=options.cluster,
-        secret=options.secret_file,
-        tls=tls_paths(options.tls_certificate, options.tls_key, options.tls_authority),
-        insecure_no_auth=options.insecure_no_auth,
-        profile=options.profile,
-        election_timeout=options.election_timeout,
-        snapshot_mib=options.snapshot_mib,
-        rejoin=options.rejoin,
-        rejoin_if_empty=options.rejoin_if_empty,
         workers=read_workers(options.workers),
         queues=read_queues(options.queues),
         shutdown_timeout=options.shutdown_timeout,

@@ -1,6 +1,7 @@
 """`make test-versions`: the tests with the newest versions that `pyproject.toml` allows on each
 Python that users may have, and with the lowest versions on the oldest of these Pythons. Many of the
-lowest versions cannot be installed on a later one.
+lowest versions cannot be installed on a later one, so the second Python tests only the bounds that
+depend on the version of Python.
 
 Each combination has its own environment in `.venv/versions/`. The last lines say how each one
 ended, and which Python was not found.
@@ -22,18 +23,24 @@ SUPPORTED: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 PYTHONS: Final = os.environ.get("PYTHONS", "").split() or SUPPORTED
 """Versions or paths of interpreters, the oldest first."""
 FOR_TOOLS: Final = ("bench", "docs", "lint", "notebooks", "test")  # extras that no user of quorker needs
+FOR_OLD_VERSIONS: Final = (
+    "httpx",  # The test client of an old Starlette does not know httpx2.
+    "werkzeug==2.0.0",  # Flask 2.0 fails with Werkzeug 3, but does not exclude it.
+)
 NAME_AND_LOWEST: Final = re.compile(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)(?:,<[\w.]+)?(?:; *(.*))?")
 
 
-def lowest_versions() -> str:
-    """Constraints for pip: each dependency at the lowest version that is declared."""
+def lowest_versions(*, only_with_marker: bool) -> list[str]:
+    """Requirements for pip: each dependency at the lowest version that is declared."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     extras = [needs for extra, needs in project["optional-dependencies"].items() if extra not in FOR_TOOLS]
     found = [
         NAME_AND_LOWEST.fullmatch(need) for needs in (project["dependencies"], *extras) for need in needs
     ]
     pins = [each.groups(default="") for each in found if each is not None]
-    return "".join([f"{name}=={version}{marker and '; '}{marker}\n" for name, version, marker in pins])
+    marked = [f"{name}=={version}; {marker}" for name, version, marker in pins if marker]
+    plain = [f"{name}=={version}" for name, version, marker in pins if not marker]
+    return marked if only_with_marker else [*marked, *plain, *FOR_OLD_VERSIONS]
 
 
 def find_python(version: str) -> str | None:
@@ -55,11 +62,13 @@ def prepare(python: str, version: str, *, lowest: bool) -> Path:
     inside = home / "bin/python"
     if not inside.exists():
         subprocess.run([python, "-m", "venv", home], check=True)
-    constraints = home / "constraints.txt"
-    constraints.write_text(lowest_versions() if lowest else "")
-    install = [inside, "-m", "pip", "install", "--quiet", "--upgrade", "--upgrade-strategy", "eager"]
-    for_old_starlette = ["httpx"] if lowest else []  # Its test client does not know httpx2.
-    subprocess.run([*install, "-c", constraints, "-e", f"{ROOT}[all,test]", *for_old_starlette], check=True)
+    install = [inside, "-m", "pip", "install", "--quiet", "--no-warn-conflicts"]
+    subprocess.run(
+        [*install, "--upgrade", "--upgrade-strategy", "eager", "-e", f"{ROOT}[all,test]"], check=True
+    )
+    if lowest:  # This is a second step, because tools such as JupyterLab ask for later versions.
+        pins = lowest_versions(only_with_marker=version != PYTHONS[0])
+        subprocess.run([*install, "-e", f"{ROOT}[all]", *pins], check=True)
     return inside
 
 
@@ -76,7 +85,7 @@ def installed_pythons(results: dict[str, str]) -> Iterator[tuple[str, str]]:
 def main(arguments: list[str]) -> int:
     results: dict[str, str] = {}
     for version, python in installed_pythons(results):
-        for lowest in (True, False) if version == PYTHONS[0] else (False,):
+        for lowest in (True, False) if version in PYTHONS[:2] else (False,):
             name = f"Python {version}, {'lowest' if lowest else 'newest'} versions"
             print(f"--- {name}", flush=True)
             try:

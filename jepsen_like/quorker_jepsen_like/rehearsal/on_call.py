@@ -137,7 +137,7 @@ class Operator:
                 return None
             return ran
 
-        ran = await eventually(attempt, f"`{line}` finds a leader")
+        ran = await eventually(attempt, f"`{line}` finds a leader and ends")
         wanted = f"`{line}` should exit with {code} and print {says!r}"
         is_right = code in (ran.code, None) and re.search(says, ran.out + ran.err)
         self.check(is_right, f"{wanted}, but exits with {ran.code}:\n{ran.out[:1000]}{ran.err}")

@@ -309,7 +309,7 @@ def test_confirmation_is_asked_on_the_terminal_before_changes(
         (("worker", "tasks:app", "--max-tasks-per-child", "4"), "write --max-jobs-per-process"),
         (("tail", "-c"), "Unknown option: -c"),
         (("job", "purge"), 'Unknown command "purge"'),
-        (("completion", "tcsh"), 'Choose from: "bash", "zsh", "fish"'),
+        (("completion", "tcsh"), "fish"),  # The choices are listed, in words that depend on cyclopts.
     ],
 )  # fmt: skip
 def test_usage_errors_are_one_line_and_exit_code_2(

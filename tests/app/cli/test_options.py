@@ -117,7 +117,7 @@ def test_job_delete_takes_no_filters_from_the_environment(
         ("[clients]\n", "there is no table named 'clients'. Did you mean 'client'?"),
         ("client = 1\n", "client must be a table: write [client]"),
         ('[client]\ntimeout = "soon"\n', "'soon' is not a duration"),
-        ('[client]\noutput = "xml"\n', 'Choose from: "table", "json", "jsonl"'),
+        ('[client]\noutput = "xml"\n', "jsonl"),
         ("[client]\ntimeout = -1\n", "--timeout is -1.0: give 0.01 to 2592000 seconds"),
         ('[client]\naddress = ["here"]\n', "address 'here' has no port"),
         (b"\xff", "cannot read the configuration file"),

@@ -25,7 +25,7 @@ PYTHONS: Final = os.environ.get("PYTHONS", "").split() or SUPPORTED
 FOR_TOOLS: Final = ("bench", "docs", "lint", "notebooks", "test")  # extras that no user of quorker needs
 FOR_OLD_VERSIONS: Final = (
     "httpx",  # The test client of an old Starlette does not know httpx2.
-    "werkzeug<2.3",  # Flask 2.0 fails with later versions, but does not exclude them.
+    "werkzeug==2.0.0",  # Flask 2.0.0 fails with later versions, but does not exclude them.
     *("fastapi", "opentelemetry-sdk"),  # pip chooses the versions that fit Starlette and the API.
 )
 NAME_AND_LOWEST: Final = re.compile(r"([\w.-]+)(?:\[.*\])?>=([\w.]+)(?:,<[\w.]+)?(?:; *(.*))?")

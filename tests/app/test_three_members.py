@@ -254,7 +254,7 @@ def test_starlette_and_flask_apps_can_enqueue_jobs_as_clients() -> None:
     wsgi = Flask("shop")
     opener = init_flask(wsgi, web, web.connect(ADDRESSES[2]))
     wsgi.add_url_rule("/", view_func=lambda: str(web.tasks["double"].enqueue(5).result()))
-    assert wsgi.test_client().get("/").text == "10"
+    assert wsgi.test_client().get("/").data.decode() == "10"
     opener.close()
 
 

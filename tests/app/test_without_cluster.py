@@ -83,7 +83,7 @@ def test_web_page_that_enqueues_nothing_works_while_the_cluster_is_down(address,
     with TestClient(fastapi) as client:
         assert [client.get(path).json() for path in ("/", "/job")] == ["hello", "later"]
     client = flask.test_client()
-    assert [client.get(path).text for path in ("/", "/job")] == ["hello", "later"]
+    assert [client.get(path).data.decode() for path in ("/", "/job")] == ["hello", "later"]
     flask.extensions["quorker"].close()
 
 

@@ -217,11 +217,12 @@ def _used_in(namespace: Mapping[str, UserValue]) -> Iterator[str]:
     function or class. This works without the module's source."""
     for value in list(namespace.values()):
         kind = type(cast(object, value))  # `isinstance` would evaluate Django's lazy objects.
-        if kind is ModuleType:
+        if issubclass(kind, ModuleType):  # Some modules have a class of their own, as trio 0.29 has.
+            name = inspect.getattr_static(value, "__name__", "")  # A lazy module stays unloaded.
             # Skip a package's own submodules: they become its attributes when any code imports
             # them.
-            if not value.__name__.startswith(f"{namespace.get('__name__')}."):
-                yield value.__name__
+            if not name.startswith(f"{namespace.get('__name__')}."):
+                yield name
         elif (kind is FunctionType or issubclass(kind, type)) and isinstance(value.__module__, str):
             yield value.__module__
 

@@ -454,7 +454,7 @@ def test_app_testing_replaces_the_connection_of_web_apps(app: App, tmp_path: Pat
 
     web = Starlette(routes=[Route("/", view)], lifespan=app.lifespan(app.node(tmp_path / "asgi")))
     with app.testing() as quorker, TestClient(web) as client:
-        ids = [client.get("/").json(), flask_app.test_client().get("/").text]
+        ids = [client.get("/").json(), flask_app.test_client().get("/").data.decode()]
         assert [row.id for row in quorker.jobs()] == ids
     assert list(tmp_path.iterdir()) == []
 

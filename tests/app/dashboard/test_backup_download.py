@@ -30,16 +30,16 @@ def test_only_administrators_download_backups_and_change_the_history(shop, tmp_p
         job = shop.tasks["welcome"].enqueue(1)
         for path in (PAGE, API, "/store/history/rule", "/api/v1/store/history/forget-gaps"):
             assert browser.post(f"/q{path}", headers=OWN_SITE).status_code == 403
-        assert "Only administrators" in browser.get(f"/q{PAGE}").text
-        assert "method_not_allowed" in browser.get(f"/q{API}").text
+        assert "Only administrators" in browser.get(f"/q{PAGE}").data.decode()
+        assert "method_not_allowed" in browser.get(f"/q{API}").data.decode()
         role = "administer"
         assert browser.post(f"/q{API}", headers={"Sec-Fetch-Site": "cross-site"}).status_code == 403
-        assert "the members are 1" in browser.post(f"/q{API}?member=2").text
+        assert "the members are 1" in browser.post(f"/q{API}?member=2").data.decode()
         answer = browser.post(f"/q{PAGE}", headers=OWN_SITE)
-        assert answer.status_code == 200, answer.text
+        assert answer.status_code == 200, answer.data.decode()
         file.write_bytes(answer.data)
         (entry,) = browser.get("/q/api/v1/audit").json["entries"]
-        assert "The last complete backup is" in browser.get(f"/q{PAGE}").text
+        assert "The last complete backup is" in browser.get(f"/q{PAGE}").data.decode()
     assert (entry["user"], entry["what"]) == ("ada", "Download: backup from member 1")
     assert job.id in read_input(file)[1].jobs
 

@@ -64,6 +64,7 @@ def library(name, requires):
         ("from trio.lowlevel import checkpoint", {}, "trio"),
         ("def later():\n    import trio", {}, "trio"),
         ("import importlib\nt = importlib.import_module('trio')", {}, "trio"),
+        ("import types\nclass Own(types.ModuleType): ...\nt = Own('trio')", {}, "trio"),
         ("from .waiting import SECONDS", {"shop/waiting.py": "import trio\nSECONDS = 1"}, "trio"),
         ("from . import a", {"shop/a.py": "import b, shop.tasks", "b.py": "from trio import sleep"}, "trio"),
         ("def later():\n    from .net.deep import a", {"shop/net/deep/a.py": "import trio\n1 / 0"}, "trio"),

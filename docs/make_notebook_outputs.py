@@ -1,4 +1,5 @@
-"""Runs the notebooks and stores their outputs: `make notebook-outputs`.
+"""Runs the notebooks and stores their outputs: `make notebook-outputs`. As arguments, this script
+takes the notebooks to run instead of all.
 
 The stored outputs are for readers on a code host and on the documentation site. They are kept
 small, and contain nothing of the machine that made them. So a widget or a timeline is stored as a
@@ -8,25 +9,41 @@ picture, for which Chromium must be installed.
 import os
 import re
 import subprocess
+import sys
 from base64 import b64decode, b64encode
 from io import BytesIO
+from math import dist
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import nbformat
+import numpy as np
 from nbclient import NotebookClient
 from PIL import Image
 
 NOTEBOOKS = Path(__file__).resolve().parents[1] / "notebooks"
 WIDGET = "application/vnd.jupyter.widget-view+json"
+COLORS_MAX = 96
+AREA_PIXELS = 1_000  # A color with fewer pixels is a line or the edge of a letter.
 COLOR_CODE = re.compile(r"\x1b\[[\d;]*m")
 CELL_FILE = re.compile(r"[\w/.-]*\b\d{4,}\.py")  # IPython names each cell like a temporary file
 
 
 def smaller_png(encoded: str) -> str:
-    """Return the picture with a palette of colors, which needs a fraction of the space."""
-    picture, file = Image.open(BytesIO(b64decode(encoded))).convert("RGB"), BytesIO()
-    picture.quantize(128, Image.Quantize.MAXCOVERAGE).save(file, "png", optimize=True)
+    """Return the picture with a palette, which needs a fraction of the space. The palette has the
+    most frequent colors that can be told apart, so that areas keep their exact color."""
+    picture, file, colors = Image.open(BytesIO(b64decode(encoded))).convert("RGB"), BytesIO(), []
+    for count, color in sorted(picture.getcolors(1 << 24), reverse=True):
+        apart = 5 if count > AREA_PIXELS else 16
+        if len(colors) < COLORS_MAX and all(dist(color, other) > apart for other in colors):
+            colors.append(color)
+    # `Image.quantize` finds the nearest color only roughly, and would tint a white background.
+    packed, pixels = np.unique(np.asarray(picture) @ [1 << 16, 1 << 8, 1], return_inverse=True)
+    distinct = packed[:, None, None] >> [16, 8, 0] & 255
+    nearest = ((distinct - colors) ** 2).sum(axis=2).argmin(axis=1).astype(np.uint8)
+    small = Image.frombytes("P", picture.size, nearest[pixels].tobytes())
+    small.putpalette([part for color in colors for part in color])
+    small.save(file, "png", optimize=True)
     return b64encode(file.getvalue()).decode()
 
 
@@ -58,7 +75,7 @@ def reduce_output(client: NotebookClient, output: nbformat.NotebookNode) -> None
     elif "text/html" in data:
         output.data = {"image/png": smaller_png(screenshot(data["text/html"]))}
     elif "image/png" in data:
-        data["image/png"] = smaller_png(data["image/png"])
+        output.data = {"image/png": smaller_png(data["image/png"])}
     elif output.output_type == "error":
         output.traceback = [CELL_FILE.sub("cell", COLOR_CODE.sub("", line)) for line in output.traceback]
 
@@ -76,5 +93,5 @@ def store_outputs(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    for each in sorted(NOTEBOOKS.glob("*.ipynb")):
+    for each in map(Path, sys.argv[1:]) if sys.argv[1:] else sorted(NOTEBOOKS.glob("*.ipynb")):
         store_outputs(each)

@@ -23,7 +23,7 @@ def jupyter(tmp_path):
     """Serves the notebook up to its widget, and stays away from the user's own Jupyter files."""
     notebook = nbformat.read(NOTEBOOK, as_version=4)
     sources = [cell.source for cell in notebook.cells if cell.cell_type == "code"]
-    code = "\n".join([*sources[:2], sources[sources.index("explore(r)")]])
+    code = "\n".join([sources[0], *(source for source in sources if source.startswith("explore("))])
     notebook.cells = [nbformat.v4.new_code_cell(code)]
     nbformat.write(notebook, tmp_path / NOTEBOOK.name)
     folders = ("JUPYTER_CONFIG_DIR", "JUPYTER_DATA_DIR", "JUPYTER_RUNTIME_DIR", "IPYTHONDIR")

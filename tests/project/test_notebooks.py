@@ -1,21 +1,28 @@
-"""Notebooks run from top to bottom and store small outputs. Those about the simulator contain only
-calls and plots."""
+"""Notebooks run from top to bottom, and their stored outputs are small and current. Each asks a
+question and draws the answer. Those about the simulator contain only calls and plots."""
 
 from __future__ import annotations
 
 import ast
 import os
 import re
+import runpy
+from base64 import b64decode, b64encode
+from copy import deepcopy
+from io import BytesIO
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import nbformat
 import pytest
 from nbclient import NotebookClient
+from PIL import Image, ImageChops, ImageDraw
 
 pytestmark = pytest.mark.slow
 
 NOTEBOOKS = sorted((Path(__file__).resolve().parents[2] / "notebooks").glob("*.ipynb"))
+MAKER = runpy.run_path(str(NOTEBOOKS[0].parents[1] / "docs/make_notebook_outputs.py"))
 LOGIC = (
     ast.FunctionDef,
     ast.AsyncFunctionDef,
@@ -36,8 +43,11 @@ NAMES = [
     "5_searching_for_bugs",
     "6_another_protocol",
     "7_break_your_own_job",
+    "8_your_own_state_machine",
 ]
-HAS_JOBS = "7_break_your_own_job"  # this notebook defines jobs that the reader changes
+HAVE_CODE = NAMES[-3:]  # these define hosts, tasks and state machines that the reader changes
+SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
+STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
 FAILS = "raises-exception"  # the tag with which Jupyter continues after a cell that fails
 
 
@@ -47,6 +57,24 @@ def read(path: Path) -> Any:
 
 def code_of(notebook: Any) -> list[Any]:
     return [cell for cell in notebook.cells if cell.cell_type == "code"]
+
+
+def picture_in(output: Any) -> str:
+    return output.get("data", {}).get("image/png", "")
+
+
+def text_in(output: Any) -> str:
+    return output.get("text") or "\n".join(output.get("traceback", [])) or output.data["text/plain"]
+
+
+def differ(stored: Any, fresh: Any) -> bool:
+    """Compare texts exactly, and pictures with room for another machine's antialiasing."""
+    if not (picture_in(stored) and picture_in(fresh)):
+        return bool(picture_in(stored) or picture_in(fresh)) or text_in(stored) != text_in(fresh)
+    old, new = (Image.open(BytesIO(b64decode(picture_in(each)))).convert("RGB") for each in (stored, fresh))
+    return old.size != new.size or any(
+        high > SHADES for _, high in ImageChops.difference(old, new).getextrema()
+    )
 
 
 def logic_in(source: str) -> list[str]:
@@ -74,7 +102,7 @@ def test_index_links_every_notebook() -> None:
 
 
 @pytest.mark.parametrize(
-    "path", [path for path in NOTEBOOKS if path.stem != HAS_JOBS], ids=lambda path: path.stem
+    "path", [path for path in NOTEBOOKS if path.stem not in HAVE_CODE], ids=lambda path: path.stem
 )
 def test_notebook_contains_only_calls_and_plots(path: Path) -> None:
     for cell in code_of(read(path)):
@@ -96,30 +124,59 @@ def test_logic_in_a_notebook_cell_is_detected(source: str, found: list[str]) -> 
 
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_has_a_heading_and_enough_text(path: Path) -> None:
-    """It starts with a heading and has text before at least every second code cell."""
+def test_notebook_asks_a_question_and_explains_each_picture(path: Path) -> None:
     cells = read(path).cells
-    assert cells[0].source.startswith("# ")
-    kinds = "".join("c" if cell.cell_type == "code" else "m" for cell in cells)
-    assert "ccc" not in kinds
+    assert re.match(r"# \d\. .*\?\n", cells[0].source)
+    assert "**The answer:**" in cells[-1].source
+    assert "ccc" not in "".join(cell.cell_type[0] for cell in cells)
+    captions = [after for cell, after in pairwise(cells) if any(map(picture_in, cell.get("outputs", [])))]
+    assert captions
+    assert all(cell.cell_type == "markdown" and not cell.source.startswith("#") for cell in captions)
 
 
 @pytest.fixture(scope="module")
 def client(tmp_path_factory):
     """All notebooks share one kernel, because its start and the imports take most of the time."""
-    settings = {"MPLBACKEND": "agg", "IPYTHONDIR": str(tmp_path_factory.mktemp("ipython"))}
-    client = NotebookClient(nbformat.v4.new_notebook(), timeout=CELL_SECONDS, kernel_name="python3")
+    settings = {
+        "MPLBACKEND": "module://matplotlib_inline.backend_inline",
+        "IPYTHONDIR": str(tmp_path_factory.mktemp("ipython")),
+    }
+    client = NotebookClient(
+        nbformat.v4.new_notebook(), timeout=CELL_SECONDS, kernel_name="python3", coalesce_streams=True
+    )
     with client.setup_kernel(env=os.environ | settings):
         yield client
 
 
 @pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_runs(path: Path, client: NotebookClient) -> None:
+def test_notebook_runs_and_gives_its_stored_outputs(path: Path, client: NotebookClient) -> None:
     client.nb = notebook = read(path)
+    stored = deepcopy(code_of(notebook))
     notebook.cells.insert(0, nbformat.v4.new_code_cell("%reset -f"))
     for position, cell in enumerate(notebook.cells):
         client.execute_cell(cell, position)
-    for cell in code_of(notebook):
+    for old, cell in zip(stored, code_of(notebook)[1:], strict=True):
         failed = [output.ename for output in cell.outputs if output.output_type == "error"]
         assert failed == (["AssertionError"] if FAILS in cell.metadata.get("tags", []) else [])
         assert not [output.text for output in cell.outputs if output.get("name") == "stderr"]
+        assert len(cell.outputs) == len(old.outputs), f"{STALE}: {cell.source}"
+        for before, output in zip(old.outputs, cell.outputs, strict=True):
+            if "text/html" not in output.get("data", {}):  # A screenshot would need Chromium.
+                MAKER["reduce_output"](client, output)
+                assert not differ(before, output), f"{STALE}: {cell.source}"
+
+
+def test_one_changed_digit_makes_an_output_stale() -> None:
+    def drawn(text: str) -> Any:
+        picture, file = Image.new("RGB", (900, 300), "white"), BytesIO()
+        ImageDraw.Draw(picture).text((10, 10), text, "black")
+        picture.save(file, "png")
+        return nbformat.v4.new_output("display_data", {"image/png": b64encode(file.getvalue()).decode()})
+
+    def printed(text: str) -> Any:
+        return nbformat.v4.new_output("stream", text=text)
+
+    for output in (drawn, printed):
+        assert not differ(output("term 2"), output("term 2"))
+        assert differ(output("term 2"), output("term 3"))
+    assert differ(drawn("term 2"), printed("term 2"))

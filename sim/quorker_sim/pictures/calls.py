@@ -42,10 +42,10 @@ def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_n
             f"this run has calls from {c.ms_text(calls[0].from_ns)} to {c.ms_text(calls[-1].from_ns)}"
         )
     rows = sorted(every, key=lambda row: (row.from_ns, row.number))[-ROWS_MAX:]
-    part = f": the last {ROWS_MAX} of {len(every)} rows" if len(every) > ROWS_MAX else ""
+    part = f", last {ROWS_MAX} of {len(every)} rows" if len(every) > ROWS_MAX else ""
     violation = c.violation_in(story)
     violation = violation if violation and violation.at_ns <= end_ns else None
-    axes = c.axes_of(figure, title + part, len(rows) + bool(violation) + 0.3, 0.25)
+    axes = c.axes_of(figure, f"{title}: the calls{part}", len(rows) + bool(violation) + 0.3, 0.25)
     figure.set_figwidth(c.WIDTH * 0.75)  # The names of the rows need the rest.
     first_ns = rows[0].from_ns
     final_ns = max(first_ns + MS, *(row.from_ns if row.kind == "fault" else row.to_ns for row in rows))
@@ -55,7 +55,7 @@ def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_n
         _draw_row(axes, row, position + 0.5, margin_ns / 4)
     if violation is not None:
         place = {"xycoords": ("axes fraction", "data"), "ha": "right"}
-        c.write(axes, 1, len(rows) + 0.6, violation.text, color=c.RED, weight="bold", **place)
+        c.write(axes, 1, len(rows) + 0.6, violation.text, (0, 0), color=c.RED, weight="bold", **place)
     c.legend(axes)
 
 

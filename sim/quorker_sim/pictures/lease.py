@@ -13,6 +13,7 @@ from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancellation, Notice, Reply
 from quorker_core.member.log_time import batch_in
+from quorker_core.packing import Decoded
 from quorker_sim.pictures import canvas as c
 from quorker_sim.stories.facts import AppliedEntry
 from quorker_sim.stories.spans import StorySpan, spans_of
@@ -74,19 +75,20 @@ class Leases:
             self._on_notice(notice)
 
     def _on_command(self, session: int, wire: Sequence[object], reply: Reply) -> None:
+        value: Decoded = reply[1]  # the result, or the reason of a refusal
+        refusal = value if reply[0] else ""
         match command := commands.decode(wire):
-            case commands.OpenSession() if not reply[0]:
-                self._names[reply[1]] = command.name
-            case commands.FetchJobs() if not reply[0]:
-                for grant in reply[1]:
+            case commands.OpenSession() if not refusal:
+                self._names[value] = command.name
+            case commands.FetchJobs() if not refusal:
+                for grant in value:
                     self._on_granted(session, commands.grant_from_wire(grant))
             case commands.CompleteJob() | commands.FailJob() | commands.ReleaseJob():
-                self._on_report(command.token, REPORTS[type(command)], reply[1] if reply[0] else "")
+                self._on_report(command.token, REPORTS[type(command)], refusal)
             case commands.CompleteJobs():
                 for each in command.tokens:
-                    stale = not reply[0] and each in reply[1]
-                    refusal = reply[1] if reply[0] else "lease_lost" if stale else ""
-                    self._on_report(command.base + each, "result", refusal)
+                    reason = refusal or ("lease_lost" if each in value else "")
+                    self._on_report(command.base + each, "result", reason)
             case _:
                 pass
 

@@ -100,5 +100,5 @@ class Pictures(ABC):
             limit: The highest number of events.
         """
         picture = Picture(f"explanation of {self.title}")
-        draw_explanation(picture.figure, self.story, self.title, limit)
+        draw_explanation(picture.figure, self.story, f"{self.title}: what led to the violation", limit)
         return picture

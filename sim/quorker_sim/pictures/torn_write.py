@@ -94,7 +94,7 @@ def _draw_records(
     axes: c.Drawing, records: Iterable[_Record], y: float, shown: range, lost: Iterable[int]
 ) -> None:
     """Draw the records. What the write put into the `lost` sectors is drawn as a hole."""
-    c.box(axes, shown.start, shown.stop, y, BAR, color="#f3f4f6", label="zeros")
+    c.box(axes, shown.start, shown.stop, y, BAR, color="#f3f4f6", label="zeros", zorder=0)
     holes = [range(sector * SECTOR_BYTES, (sector + 1) * SECTOR_BYTES) for sector in lost]
     for record in records:
         start, end = max(record.start, shown.start), min(record.end, shown.stop)
@@ -116,7 +116,9 @@ def _draw_records(
 
 def _draw_sectors(axes: c.Drawing, torn: TornWrite, sectors: range, rows: int) -> None:
     borders = [sector * SECTOR_BYTES for sector in (*sectors, sectors.stop)]
-    axes.vlines(borders, 0.1, TOP + rows - 0.2, color=c.INK, linewidth=0.7, linestyle=":", clip_on=False)
+    axes.vlines(
+        borders, 0.1, TOP + rows - 0.2, color=c.INK, linewidth=0.7, linestyle=":", zorder=0.5, clip_on=False
+    )
     chars = c.WIDTH / len(sectors) / c.CHAR_INCHES
     for sector in sectors:
         middle = (sector + 0.5) * SECTOR_BYTES

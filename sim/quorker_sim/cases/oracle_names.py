@@ -241,5 +241,7 @@ def consequences_of(oracle: str) -> list[str]:
     """Return the sentences that follow a violation. A user's own oracles have none."""
     loss = LOSSES.get(oracle)
     return (
-        [f"The guarantee: {ORACLES[oracle]}.", f"In production: {loss[0].lower()}{loss[1:]}"] if loss else []
+        [f"The guarantee: {ORACLES[oracle]}.", f"If this happened in production, {loss[0].lower()}{loss[1:]}"]
+        if loss
+        else []
     )

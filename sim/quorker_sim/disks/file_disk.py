@@ -29,7 +29,7 @@ from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.storage_ledger import NO_SNAPSHOT, StorageLedger, StoredData, held_by
 from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.words import record_words
-from quorker_sim.world.kernel import MS, Callback, SimKernel
+from quorker_sim.world.kernel import MS, Callback, SimKernel, ignore
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import key, mix
 from quorker_sim.world.violation import Violation
@@ -118,6 +118,7 @@ class FileDisk(SimDisk):
         self._found_damaged: Mapping[str, bytes] | None = None
         self.happened: list[str] = []  # the rare situations that this disk has reached
         self.facts: Facts | None = None  # records torn writes, if the run has a story
+        self.tell: Callable[[str], object] = ignore  # adds an event to the run's story
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
         self._name = f"n{node_id}"
         self._file_key = key(seed, "disk files", node_id)
@@ -254,6 +255,14 @@ class FileDisk(SimDisk):
             self.fs.power_cut(self._below)
         if self.facts is not None:
             self.facts.on_disk_crashed(self._node_id, self._opened[0], unsynced, self.fs.image())
+            self._tell_of_crash(unsynced)
+
+    def _tell_of_crash(self, unsynced: Mapping[str, tuple[bytes, bytes]]) -> None:
+        left = self.fs.image()
+        lost = [path for path, (_, written) in unsynced.items() if left.get(path) != written]
+        if lost:
+            when = "while its member starts" if self.storage is None else "while its member runs"
+            self.tell(f"loses power {when}, and with it writes that had no fsync, in {listed(sorted(lost))}")
 
     def _may_die(self, calls: int) -> int:
         """Return a random number below 16. If it is 0 and faults have not ended, the process will
@@ -383,7 +392,11 @@ class FileDisk(SimDisk):
         )
 
     def _last_crash(self) -> str:
-        return f"; its last crash found unsynced writes in {listed(self._unsynced)}" if self._unsynced else ""
+        return (
+            f"; no fault has damaged its disk, but at its last crash {listed(self._unsynced)} had writes without an fsync"
+            if self._unsynced and not self.damaged
+            else ""
+        )
 
     def _refuse(self, why: str, before: Image) -> None:
         """Handle a disk that cannot be opened. A simulated operator reads the error, and makes the

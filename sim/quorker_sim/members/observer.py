@@ -6,7 +6,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from quorker_core.raft import effects as e
 from quorker_core.raft import invariants
@@ -18,7 +18,7 @@ from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.bookkeeping import check_windows
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import conf_words, persist_words
+from quorker_sim.stories.words import conf_words, message_details, persist_words
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.violation import Violation
 
@@ -52,6 +52,7 @@ class Observer:
         self.on_send: Callable[[Message], None] = partial(world.oracles.on_send, node_id)
         if self._story is not None and isinstance(disk, FileDisk):
             disk.facts = self._story.facts
+            disk.tell = partial(self._story.add, f"d{node_id}", EventKind.NOTE)
 
     def tell(self, kind: EventKind, text: str) -> None:
         """Add a rare event to the story, which is the run's list of events."""
@@ -152,7 +153,7 @@ class Observer:
                 "leader is a voter", f"n{self._id} still leads with {conf_words(raft.conf_state)}"
             )
         self._world.elections.on_config(self._id, effect.conf_state)
-        self.tell(EventKind.CONFIG, f"has {conf_words(effect.conf_state)} since {effect.index}")
+        self.tell(EventKind.CONFIG, f"has {conf_words(effect.conf_state)} since entry {effect.index}")
 
     def on_disk_went_back(self, effect: e.DiskWentBack) -> None:
         if effect.node == self._id and not self._disk.may_have_lost:
@@ -209,6 +210,7 @@ class Observer:
                 cut=record.truncate_from or 0,
                 first=record.entries[0].index if record.entries else 0,
                 last=record.entries[-1].index if record.entries else 0,
+                **_vote_in(record),
             )
 
     def on_durable(self, record: e.Persist, problem: str) -> None:
@@ -240,3 +242,9 @@ class Observer:
 
     def _record(self, what: What, first: int, second: int = 0) -> None:
         self._trace.record(self._world.kernel.now, what, self._id, first, second)
+
+
+def _vote_in(record: e.Persist) -> dict[str, Any]:
+    """Return the term and the candidate of a vote that waits for this write, if there is one."""
+    votes = (each for send in record.then if "votes_for" in (each := message_details(send.message)))
+    return next(({"term": vote["term"], "votes_for": vote["votes_for"]} for vote in votes), {})

@@ -52,7 +52,7 @@ from quorker_sim.model.state import ModelBatch, ModelJob, ModelLock, ModelSessio
 from quorker_sim.model.storage_api import STORAGE_CALLS, perform_call
 from quorker_sim.model.strange import MALFORMED
 from quorker_sim.stories.story import LOG
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import record_words, result_words
 from quorker_sim.world.violation import Violation
 
 ANY_ANSWER: Final = "witness [C1]"
@@ -208,7 +208,7 @@ class ModelCommands:
             self.promise = "one holder [J10]"
 
     def differ(self, what: str, actual: object, expected: object, promise: str = ANY_ANSWER) -> Violation:
-        found = f"the store has {record_words(actual)}, but the rules give {record_words(expected)}"
+        found = f"the store has {record_words(actual)}, but a correct store has {record_words(expected)}"
         return Violation(promise, f"{what} in entry {self.state.index}: {found}", blames=LOG)
 
     def take_token(self, kind: str, token: int) -> int:
@@ -383,7 +383,7 @@ class ModelCommands:
         if refusal is not None:
             return (1, refusal, "")
         if self.actual[0]:
-            raise self.differ("reply to new jobs", self.actual, "made")
+            raise self.differ("reply to new jobs", result_words(self.actual), "made them")
         made = self._make_all(command.jobs, self.actual[1])
         if len(self.state.queues) > MANY_QUEUES:
             self.state.note("more than 256 queues")
@@ -467,7 +467,7 @@ class ModelCommands:
             self.promise = "one job per key" if refusal == "key_held" else WHOLE
             return (1, refusal, "")
         if self.actual[0]:
-            raise self.differ("reply to a batch", self.actual, "made")
+            raise self.differ("reply to a batch", result_words(self.actual), "made them")
         batch_id, ids, callback_ids = self.actual[1]
         if (len(ids), len(callback_ids)) != (len(command.jobs), len(command.callbacks)):
             raise self.differ(f"batch {batch_id}", (ids, callback_ids), "whole", WHOLE)
@@ -660,7 +660,7 @@ class ModelCommands:
         actual: Decoded = self.actual[1] if not self.actual[0] else ()
         if len(actual) != len(command.ops):
             raise self.differ(
-                f"reply to a transaction of {len(command.ops)}", self.actual, "a value for each"
+                f"reply to a transaction of {len(command.ops)}", result_words(self.actual), "a value for each"
             )
         return (0, tuple([self._operate(op, value) for op, value in zip(command.ops, actual, strict=True)]))
 

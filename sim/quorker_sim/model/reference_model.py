@@ -82,9 +82,7 @@ class ReferenceModel(ModelCommands):
                 reply = self.answer(group.session, seq, wire, actual)
                 if brief(actual) != brief(reply):
                     what = f"reply to {command_words(seq, wire)} of session {group.session}"
-                    raise self._explain(outcome) or self.differ(
-                        what, result_words(actual), result_words(reply), self.promise
-                    )
+                    raise self._explain(outcome) or self._wrong_reply(what, actual, reply)
         check_no_more_evicted(state)
         set_minimum_retention(
             state, int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0)
@@ -120,6 +118,15 @@ class ReferenceModel(ModelCommands):
             if session.suspended:
                 session.suspended = False
                 give_slots(self.state, session)
+
+    def _wrong_reply(self, what: str, actual: Decoded, expected: Decoded) -> Violation:
+        found, right = result_words(actual), result_words(expected)
+        if self.promise == "applied once [C2]":
+            found, right = (
+                f"executed the repeated command again ({found})",
+                f"repeated its first reply ({right})",
+            )
+        return self.differ(what, found, right, self.promise)
 
     def _explain(self, outcome: ApplyResult) -> Violation | None:
         """Return a violation if the store has started a job that must not start, or else None. That
@@ -173,10 +180,12 @@ class ReferenceModel(ModelCommands):
             promise = "callbacks come [J20]"
         elif grant is None and expected and state.start_options_of(expected[1]).tenant:
             promise = "no slot idles for fairness [F2]"
-        actual = "no grant" if grant is None else f"job {grant.job_id} for session {to}"
-        right = "no grant" if expected is None else f"job {expected[1]} for session {expected[0]}"
+        actual = "granted nothing" if grant is None else f"granted job {grant.job_id} to session {to}"
+        right = (
+            "granted nothing" if expected is None else f"granted job {expected[1]} to session {expected[0]}"
+        )
         if grant is not None and promise:
-            right = "no start of that job now"
+            right = "to keep that job waiting"
         return self.differ("grants", actual, right, promise or ANY_ANSWER)
 
     def _agree(self, what: str, actual: object, expected: object) -> None:

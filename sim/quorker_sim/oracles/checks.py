@@ -215,7 +215,8 @@ class Oracles:
             raise Violation(
                 "own-term commit",
                 f"n{node_id} leads term {raft.term} and commits entry {commit_index}, which is of the older "
-                f"term {term}; a later leader may still replace that entry",
+                f"term {term}. It counts the copies on {members_words(self._holders(commit_index, term or 0))}, "
+                f"although the first entry of its own term is not committed",
             )
         # `held` also counts an entry that damage has destroyed after its member acknowledged it.
         if not any(

@@ -226,9 +226,11 @@ class JobOracles:
         batch = decode_entry(batch_in(entry))
         self._judge_time(entry, batch.lt, batch.wt)
         self._judge_commands(batch, outcome, entry.term)
-        for session, _, reason in outcome.notices:
-            if isinstance(reason, str):  # told before the model may object to it
-                self.on_event(f"session {session} ends: {reason}")
+        for session, _, news in outcome.notices:  # They are told before the model may object to them.
+            if isinstance(news, str):
+                self.on_event(f"session {session} ends: {news}")
+            elif isinstance(news, c.JobGrant):
+                self._tell_grant(session, news)
         if self.model is not None:
             self.model.on_entry(entry.index, batch, outcome, entry.term)
         for notice in outcome.notices:
@@ -335,7 +337,8 @@ class JobOracles:
                 self._has_retention_rule = True
             case c.FetchJobs() if value:
                 for wire in value:
-                    self._on_granted(session, c.grant_from_wire(wire), term)
+                    self._tell_grant(session, grant := c.grant_from_wire(wire))
+                    self._on_granted(session, grant, term)
             case c.AcquireLock(resource) if value and value[0] == "granted":
                 self.on_event(f"{resource} is granted to session {session} with token {value[1]}")
             case c.ReleaseLock():
@@ -370,8 +373,10 @@ class JobOracles:
             case _:
                 self._on_session_closed(notice.session, str(notice.payload))
 
-    def _on_granted(self, session: int, grant: c.JobGrant, term: int) -> None:
+    def _tell_grant(self, session: int, grant: c.JobGrant) -> None:
         self.on_event(f"{grant.job_id} is granted to session {session} with token {grant.token}")
+
+    def _on_granted(self, session: int, grant: c.JobGrant, term: int) -> None:
         self.schedules.on_granted(grant)
         order = self.orders.get(name_in(grant.args))
         if order is not None and order.batch and grant.job_id not in order.ids:

@@ -97,7 +97,9 @@ def require_invariants(name: str, store: JobStore, restored: JobStore | None = N
     try:
         check_store(store, restored)
     except (AssertionError, LookupError) as error:
-        raise Violation("store invariant", f"{name} at {store.applied_index}: {error!r}") from error
+        raise Violation(
+            "store invariant", f"{name} at {store.applied_index}: {type(error).__name__}: {error}"
+        ) from error
 
 
 def _tracked(store: JobStore) -> dict[str, set[QueueEntry]]:

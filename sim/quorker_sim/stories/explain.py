@@ -13,12 +13,12 @@ import re
 from collections import Counter
 from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from math import ceil
-from string import digits
 from typing import Final
 
+from quorker_sim.stories.glossary import glossary
 from quorker_sim.stories.logs import log_table
 from quorker_sim.stories.story import LOG, NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import ENTRY, IDENTIFIER, events_about, subjects_of
+from quorker_sim.stories.subjects import ENTRY, JOB, events_about, events_around, subjects_of
 
 EVENTS_MAX: Final = 40
 RARE: Final = frozenset(
@@ -48,21 +48,11 @@ ROUTINE: Final = frozenset(
 HEARTBEATS: Final = ("Heartbeat", "HeartbeatResponse", "AppendEntries (empty)")
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 CULPRITS: Final = {LOG: "the job store", RUN: "the run"}
-LANES: Final = {
-    "n0": "is the client",  # of a user's protocol
-    "n": "is a member",
-    "d": "is a member's disk",
-    "c": "is a client",
-    LOG: "is the replicated state",
-    NEMESIS: "injects faults",
-}
 LONG_NUMBER: Final = re.compile(r"\b((?:token|session) )\d{10,}(\d{7})\b")
 OUTLINED: Final = (RARE | OF_THINGS) - {EventKind.CONFIG, EventKind.SNAPSHOT}
 OUTLINE_MAX: Final = 60
 PROBE: Final = re.compile(r"c\d{3}")  # matches the clients that only test the recovery
 NO_PROCESS: Final = re.compile(rf"d\d+|{RUN}|{LOG}|{NEMESIS}")  # matches lanes
-NAMING: Final = 3  # how many direct causes are searched for names of jobs and sessions
-COMMON: Final = 40  # names that occur in more events than this are ignored
 
 
 class NothingToExplain(ValueError):
@@ -122,23 +112,23 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     troubles = _troubles(story.events[: number - 1])
     is_violation = story[number].kind is EventKind.VIOLATION  # A silent peer is no cause, but matters.
     past = sorted({*causal_past(story, number), *about, *(troubles if is_violation else ())})
+    related = _about_same_jobs(story, past, [*about, number])
     if len(past) <= limit:
-        return past, len(past)
-    news = _without_background(story, past)
-    direct = [each for each in direct_past(story, number) if story[each].kind is not EventKind.TIMER]
+        return related, len(past)
+    news = _without_background(story, related)
+    direct = sorted({*direct_past(story, number)} & {*news})
     things = [each for each in news if story[each].kind in OF_THINGS | {EventKind.NOTE}]
     blamed = {story[number].lane, story[number].lane.replace("n", "d", 1)}
     has_raft = any("term" in story[each].details for each in past)
+    has_subject = any(JOB.search(story[each].text) for each in (*about, number))
     kept = {number}
     for group, share in (
         (about, 1),
         (direct, 1 / 8),
         (sorted({*troubles} & {*past}), 1 / 3),
-        (_same_things(story, [*about, *direct[-NAMING:]], things), 1 / 4),
-        (_causes_of(story, about), 1 / 4),
+        (sorted({*_causes_of(story, about)} & {*related}), 1 / 4),
         ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
-        ([each for each in things if story[each].lane == LOG or "call" in story[each].details], 1),
-        ([each for each in things if story[each].kind is EventKind.OPERATION], 1 / 8),
+        ([each for each in things if _is_call(story[each], has_subject=has_subject)], 1),
         ([each for each in past if story[each].details.get("outlined")], 1),  # what programs do
         ([] if has_raft and is_violation else news, 1),  # Raft's other messages would only distract.
     ):
@@ -149,22 +139,40 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
 
 def _key_events(story: Story, number: int, limit: int) -> list[int]:
     """Return the first and the last events that concern the same things as event `number`. They
-    take up to half of `limit`."""
+    take up to half of `limit`, and those around them up to a quarter."""
     life, most = events_about(story, number), limit // 2
     if len(life) > most:  # Leave out the replication and the disk writes.
         life = [each for each in life if not _is_replication(story[each])] or life
     first = most // 3
-    return life if len(life) <= most else life[:first] + life[len(life) - most + first :]
+    life = life if len(life) <= most else life[:first] + life[len(life) - most + first :]
+    return sorted({*life, *events_around(story, [*life, number])[-limit // 4 :]})
+
+
+def _about_same_jobs(story: Story, numbers: Sequence[int], keys: Sequence[int]) -> list[int]:
+    """Leave out the events that are only about other jobs, if the key events name any job."""
+    jobs = {job for each in keys for job in JOB.findall(story[each].text)}
+    named = {each: JOB.findall(story[each].text) for each in numbers}
+    return [each for each, found in named.items() if not (jobs and found and jobs.isdisjoint(found))]
+
+
+def _is_call(event: StoryEvent, *, has_subject: bool) -> bool:
+    """Return whether an event is a user's call, a request to a member, or, unless the explanation
+    follows a job, a decision of the replicated state."""
+    is_request = event.kind is EventKind.OPERATION and not event.text.startswith("is asked to")
+    is_request |= event.kind is EventKind.OPERATION and event.lane[0] == "n"
+    return "call" in event.details or (not has_subject and (event.lane == LOG or is_request))
 
 
 def _is_replication(event: StoryEvent) -> bool:
     return event.kind in ROUTINE and event.lane[0] != "c" and "votes_for" not in event.details
 
 
-def _troubles(events: Iterable[StoryEvent]) -> list[int]:
+def _troubles(events: Sequence[StoryEvent]) -> list[int]:
     """Return the faults, crashes, restarts and new leaders. A real member repeats its role."""
     firsts: dict[object, int] = {}
     for event in filter(_is_trouble, events):
+        if event.kind is EventKind.PHASE and not any(each.kind is EventKind.FAULT for each in events):
+            continue
         firsts.setdefault(
             (event.lane, event.text) if event.kind is EventKind.ROLE else event.number, event.number
         )
@@ -209,15 +217,6 @@ def _causes_of(story: Story, numbers: Iterable[int]) -> list[int]:
     return sorted(each for each in causes if story[each].kind in (EventKind.DELIVER, EventKind.PERSIST))
 
 
-def _same_things(story: Story, naming: Iterable[int], others: Iterable[int]) -> list[int]:
-    """Return the events of `others` that name the same jobs, tokens or sessions as `naming`."""
-    texts = [story[each].text for each in naming if story[each].kind in OF_THINGS]
-    names = {name for text in texts for name in IDENTIFIER.findall(text)}
-    named = {each: names.intersection(IDENTIFIER.findall(story[each].text)) for each in others}
-    common = Counter(name for found in named.values() for name in found)
-    return [each for each, found in named.items() if any(common[name] <= COMMON for name in found)]
-
-
 def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) -> Iterator[str]:
     """Yield lines that explain what led to the violation, or to event `number`."""
     if limit < 1:
@@ -227,27 +226,39 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     event = violation_of(story) if number is None else story[number]
     shown, whole = chosen(story, event.number, limit)
     keys = set(_key_events(story, event.number, limit))
-    yield f"{CULPRITS.get(event.lane, event.lane)} {_short(event.text)}"
+    yield f"{CULPRITS.get(event.lane, event.lane)} {_short(_with_rule(event))}"
     yield from str(event.details.get("consequences", "")).splitlines()
     yield ""
     yield f"{len(shown)} of the {whole} events that led to it, of {len(story.events)} in the run."
-    yield _legend(story[each].lane for each in shown) + (". * marks the key events." if keys else ".")
+    yield from glossary([story[each] for each in shown])
+    yield from ["* marks the key events."] if keys else []
     yield ""
     for each in shown:
-        yield _line(story[each], len(str(event.number)), "*" if each in keys else " ", shown)
+        yield _line(
+            story[each],
+            len(str(event.number)),
+            "*" if each in keys else " ",
+            _causes_shown(story, each, shown),
+        )
     yield from _logs(story, event)
 
 
-def _legend(lanes: Iterable[str]) -> str:
-    """Say what the first lane of each sort stands for."""
-    firsts = {lane if lane in LANES else lane.rstrip(digits): lane for lane in sorted(lanes, reverse=True)}
-    return ", ".join(f"{firsts[sort]} {meaning}" for sort, meaning in LANES.items() if sort in firsts)
+def _with_rule(event: StoryEvent) -> str:
+    rule = event.details.get("oracle", "")
+    return event.text.replace(f"breaks {rule}", f'breaks the rule "{rule}"', 1) if rule else event.text
 
 
-def _line(event: StoryEvent, width: int, mark: str, shown: Container[int]) -> str:
-    causes = [f"#{cause}" for cause in event.causes if cause in shown]
+def _causes_shown(story: Story, number: int, shown: Container[int]) -> list[str]:
+    """Return the causes that are worth naming. A decision always follows the previous one, and a
+    violation the last event of each process that it names."""
+    event = story[number]
+    causes = event.causes[:1] if event.kind is EventKind.VIOLATION else event.causes
+    return [f"#{each}" for each in causes if each in shown and not story[each].lane == LOG == event.lane]
+
+
+def _line(event: StoryEvent, width: int, mark: str, causes: Sequence[str]) -> str:
     why = f"   (after {', '.join(causes)})" if causes else ""
-    text = f"breaks {event.details['oracle']}" if "oracle" in event.details else _short(event.text)
+    text = _short(_with_rule(event))
     return f"#{event.number:<{width}} {mark}{event.at_ns / 1e6:10.3f} ms  {event.lane:<7} {text}{why}"
 
 
@@ -261,7 +272,7 @@ def _logs(story: Story, event: StoryEvent) -> Iterator[str]:
     entry = ENTRY.search(event.text)
     if entry and story.facts.log_changes and not subjects_of(event.text) and event.lane != LOG:
         yield ""
-        yield "The logs at that moment, with the term of each entry:"
+        yield "The logs at that moment, with the term of each entry (s: in a snapshot):"
         yield from log_table(story.facts, event.at_ns, int(entry[1]))
 
 

@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
 
 IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
 """Matches the id of a job, a token or a session. Terms and log indexes are shorter."""
@@ -18,6 +18,8 @@ LOCK: Final = re.compile(r"\b(?:(?:resource|leased) \d+|owned)\b")
 """Matches the names that the clients give their locks."""
 COMMAND: Final = re.compile(r"\b(\d+)((?: (?:for|with) \w+ \w+(?: \d+)?)*) of session (\d+)\b")
 SESSION: Final = re.compile(r"\bsession \d+")
+JOB: Final = re.compile(r"\b\w000[0-9A-Z]{9}\b")
+KEY: Final = re.compile(r"\bkey \w+")
 QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
 ENTRY: Final = re.compile(r"\bentry (\d+)\b")
 TERM: Final = re.compile(r"\bterm (\d+)\b")
@@ -44,13 +46,45 @@ def events_about(story: Story, number: int) -> list[int]:
     if subjects := subjects_of(text):
         return [event.number for event in earlier if subjects.search(event.text)]
     found = {each for index in ENTRY.findall(text) for each in _life_of_entry(earlier, int(index))}
-    terms = {int(term) for term in TERM.findall(text)[:1]}
+    terms = set[int]() if " commits " in text else {int(term) for term in TERM.findall(text)[:1]}
     found |= {event.number for event in earlier if event.details.get("term") in terms and _elects(event)}
+    lane = story[number].lane
+    if "voters" in text:
+        found |= {event.number for event in earlier if (event.kind, event.lane) == (EventKind.CONFIG, lane)}
+    if "crash" in text:
+        found |= {
+            event.number for event in earlier if (event.kind, event.lane) == (EventKind.NOTE, f"d{lane[1:]}")
+        }
+    return sorted(found) or _life_of_call(story, number)
+
+
+def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
+    """Return what decides the fate of the jobs in these events: the start, the last renewal and the
+    end of their sessions, and the decisions about jobs that share a key with them. The last of
+    `numbers` is the event to explain."""
+    texts, earlier = "\n".join(story[each].text for each in numbers), story.events[: numbers[-1] - 1]
+    decisions = [event for event in earlier if event.kind is EventKind.DECISION]
+    sessions, keys = {*SESSION.findall(texts)}, {*KEY.findall(texts)}
+    rivals = {event.text.split()[0] for event in decisions if keys.intersection(KEY.findall(event.text))}
+    found = [event.number for event in decisions if " ".join(event.text.split()[:2]) in sessions]
+    found += [event.number for event in decisions if event.text.split()[0] in rivals]
+    if "lease" in story[numbers[-1]].text:
+        replies = [each for each in earlier if each.kind is EventKind.DELIVER and " reply: " in each.text]
+        last = {name: each.number for each in replies for name in SESSION.findall(each.text)}
+        found += [last[name] for name in sessions if name in last]
     return sorted(found)
 
 
+def _life_of_call(story: Story, number: int) -> list[int]:
+    """Return the events of the user's call whose answer has led to event `number`, if any."""
+    answer = next((story[each] for each in story[number].causes if "call" in story[each].details), None)
+    request = "" if answer is None else answer.text.rpartition(" for ")[2]
+    calls = (event for event in story.events[: number - 1] if "call" in event.details or event.lane == LOG)
+    return [event.number for event in calls if request and request in event.text]
+
+
 def _elects(event: StoryEvent) -> bool:
-    if event.kind is EventKind.SEND:
+    if event.kind in (EventKind.SEND, EventKind.PERSIST):
         return "votes_for" in event.details
     return event.kind is EventKind.ROLE and event.details["role"] in ("candidate", "leader")
 

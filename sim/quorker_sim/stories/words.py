@@ -19,7 +19,7 @@ from quorker_core.packing import Decoded, unpackb
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ConfigChange
 from quorker_core.raft.effects import Persist
-from quorker_sim.world.phrases import listed
+from quorker_sim.world.phrases import counted, listed
 
 COMMANDS_SHOWN: Final = 4
 ENTRIES_SHOWN: Final = 3
@@ -86,11 +86,8 @@ def record_words(value: object) -> str:
 
 def _item_words(item: object) -> str:
     """Describe a part of a value, in brackets if it has parts itself."""
-    return (
-        f"[{record_words(item)}]"
-        if isinstance(item, tuple | list | dict) or is_dataclass(item)
-        else record_words(item)
-    )
+    words = record_words(item)
+    return f"[{words}]" if isinstance(item, tuple | list | dict) or is_dataclass(item) else words
 
 
 def fields_words(record: Any) -> str:
@@ -125,7 +122,7 @@ def conf_words(conf_state: m.ConfState) -> str:
     parts = (
         ("voters", conf_state.voters),
         ("learners", conf_state.learners),
-        ("leaving voters", conf_state.voters_outgoing),
+        ("old voters", conf_state.voters_outgoing),
         ("learners to be", conf_state.learners_next),
     )
     return (
@@ -306,7 +303,7 @@ def persist_words(record: Persist) -> str:
         state = record.hard_state
         vote = f", vote for n{state.voted_for}" if state.voted_for else ""
         parts.append(f"term {state.term}{vote}, commit {state.commit_index}")
-    waiting = f"; {len(record.then)} messages wait for it" if record.then else ""
+    waiting = f"; it holds back {counted(len(record.then), 'message')}" if record.then else ""
     return f"write {record.seq}: {', '.join(parts) or 'nothing'}{waiting}"
 
 
@@ -318,7 +315,7 @@ def result_words(reply: Decoded) -> str:
     """Describe a reply of the job store with its value."""
     if reply[0]:
         return f"the refusal {reply[1]}"
-    return "a success" if reply[1] is None else f"a success with {record_words(reply[1])}"
+    return "a success" if reply[1] is None else f"a success with the result {record_words(reply[1])}"
 
 
 def machine_reply_words(reply: Decoded) -> str:

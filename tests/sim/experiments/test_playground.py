@@ -14,6 +14,7 @@ from random import Random
 import pytest
 
 from quorker_sim import run
+from quorker_sim.cases.oracle_names import LOSSES
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground import Playground
 from quorker_sim.experiments.playground.controls import SENTENCES
@@ -22,6 +23,7 @@ from quorker_sim.experiments.playground.page import WORK_MAX, PlaygroundPage
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.stories.story import EventKind, line_of
+from tests.support.plain_words import assert_plain
 
 PICTURE = ("members", "links", "messages", "jobs", "events", "now_ms")
 
@@ -200,7 +202,7 @@ def test_dropped_message_never_arrives_and_the_others_do():
     replies = [each["from"] for each in view["messages"] if each["kind"] == "vote reply"]
     assert replies == [second["to"]]
     assert states[first["to"]].startswith("Has not voted")
-    assert not [each for each in told(page.playground) if "scenario" in each]
+    assert not [each for each in told(page.playground) if "are lost for" in each]
     assert picture(ask(PlaygroundPage(), "open_link", page.link())) == picture(view)
     exported = run(parse(page.export()["text"]).case).check()
     assert course(exported.story, view["now_ms"]) == course(page.playground.story, view["now_ms"])
@@ -318,6 +320,8 @@ def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exporte
     _, oracle, state = ENDINGS[name]
     assert (view["lesson"]["outcome"], view["jobs"][-1]["state"]) == ("broken", state)
     assert page.playground.violation.oracle == oracle
+    assert told(page.playground)[-2] == LOSSES[oracle]
+    assert_plain("\n".join(told(page.playground)))
     assert page.export()["command"].endswith(f"--mutant {LESSONS[name].mutant}")
     with planted(MUTANTS[LESSONS[name].mutant]):
         assert run(parse(page.export()["text"]).case).violation.oracle == oracle

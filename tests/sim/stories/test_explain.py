@@ -21,6 +21,7 @@ from quorker_sim.stories.explain import (
     violation_of,
 )
 from quorker_sim.stories.story import LOG, RUN, EventKind, Story
+from quorker_sim.stories.subjects import JOB
 from quorker_sim.world.violation import Violation
 from tests.support.plain_words import assert_plain
 
@@ -114,7 +115,7 @@ def test_violation_of_a_cluster_wide_guarantee_depends_on_all_events() -> None:
 def test_explanation_of_a_violation_lists_its_causes_in_order(broken: Story) -> None:
     lines = list(explain(broken))
     last = violation_of(broken)
-    assert lines[0] == f"{last.lane} {last.text}"
+    assert lines[0].replace('the rule "', "").replace('"', "") == f"{last.lane} {last.text}"
     told = [int(line.split()[0].removeprefix("#")) for line in lines[3:] if line.startswith("#")]
     assert told == sorted(told)
     assert told[-1] == last.number
@@ -136,7 +137,7 @@ def explained(bug: str) -> tuple[str, list[str]]:
         run_case(case, story=story)
     text = "\n".join(explain(story))
     assert_plain(text)
-    assert "In production: " in text
+    assert "in production, " in text
     return text, re.findall(r"^#\d+ +\* +[\d.]+ ms  (\w+ +.*)", text, re.MULTILINE)
 
 
@@ -144,18 +145,21 @@ def explained(bug: str) -> tuple[str, list[str]]:
 def test_explanation_of_a_double_vote_has_both_votes() -> None:
     text, keys = explained("several-votes-per-term")
     voter, first, second, term = re.match(
-        r"(n\d) breaks one vote: \1 votes for (n\d) and then for (n\d) in term (\d+)", text
+        r'(n\d) breaks the rule "one vote": \1 votes for (n\d) and then for (n\d) in term (\d+)', text
     ).groups()
     assert any(
         re.match(f"{voter} +-> {first} VoteResponse of term {term}: votes for you", key) for key in keys
     )
-    assert re.search(f"d{voter[1:]} +write .*term {term}, vote for {second}", text)
+    for candidate in (first, second):
+        assert any(re.match(f"d{voter[1:]} +write .*term {term}, vote for {candidate}", key) for key in keys)
 
 
 @pytest.mark.sim_self_test
 def test_explanation_of_a_lost_entry_shows_how_it_was_written_and_committed() -> None:
     text, keys = explained("vote-for-any-log")
-    assert re.match(r"(n\d) breaks leader completeness: \1 leads term \d+ without the committed entry", text)
+    assert re.match(
+        r"(n\d) breaks the rule .leader completeness.: \1 leads term \d+ without the committed entry", text
+    )
     for step in ("write ", "has it to", "commits to", "votes for you", "becomes leader"):
         assert any(step in key for key in keys), step
     assert "The logs at that moment" in text
@@ -167,6 +171,19 @@ def test_explanation_of_a_stale_report_blames_the_store_and_shows_the_lease() ->
     assert text.startswith("the job store breaks ")
     token = re.search(r"with token (\S+)", text)[1]
     assert any("is granted to" in key and token in key for key in keys)
+    assert len({*JOB.findall(text)}) == 1
+
+
+@pytest.mark.sim_self_test
+def test_explanation_of_an_exceeded_limit_shows_the_other_jobs_of_the_key() -> None:
+    _, keys = explained("limits-are-off-by-one")
+    assert len({key.split()[1] for key in keys if "is granted to" in key}) > 1
+
+
+@pytest.mark.sim_self_test
+def test_explanation_of_lost_data_shows_what_the_crash_took() -> None:
+    _, keys = explained("fsync-skipped")
+    assert any("writes that had no fsync" in key for key in keys)
 
 
 @pytest.mark.parametrize(

@@ -92,7 +92,7 @@ def test_description_of_a_write_counts_the_messages_that_wait_for_it() -> None:
     beat = Send(2, Heartbeat(1, 2, 3, 4))
     record = Persist(9, HardState(3, 1, 4), 5, (Entry(3, 5),), SnapshotMeta(4, 2), then=(beat,))
     assert persist_words(record) == (
-        "write 9: cut from 5, snapshot to 4, entries 5, term 3, vote for n1, commit 4; 1 messages wait for it"
+        "write 9: cut from 5, snapshot to 4, entries 5, term 3, vote for n1, commit 4; it holds back 1 message"
     )
     assert persist_words(Persist(9)) == "write 9: nothing"
 
@@ -121,4 +121,4 @@ def test_records_and_sequences_are_described_without_pythons_notation() -> None:
 
 def test_names_of_members_and_clients_are_extracted_from_a_text() -> None:
     assert lanes_named("n3 sends to n1, c2 and n3; on2 and n are none") == ["n3", "n1", "c2"]
-    assert conf_words(ConfState((1, 2), (3,), (1,))) == "voters 1 2, learners 3, leaving voters 1"
+    assert conf_words(ConfState((1, 2), (3,), (1,))) == "voters 1 2, learners 3, old voters 1"

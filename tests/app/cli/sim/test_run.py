@@ -60,7 +60,7 @@ def test_replay_of_a_failure_ends_with_what_a_user_would_lose(capsys: Capture) -
     told = capsys.readouterr().out
     assert "Member 1 wins the election, and leads term 4." in told
     assert "n1 leads term 4 and commits entry 2, which is of the older term 2" in told
-    assert "In production: a write that was acknowledged" in told
+    assert "in production, a write that was acknowledged" in told
     assert "guarantee held" not in told
 
 

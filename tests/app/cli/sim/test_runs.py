@@ -29,7 +29,7 @@ def test_explain_prints_the_same_for_a_seed_and_for_its_replay_token(capsys: Cap
     del hasty
     assert main(["sim", "explain", "--seed", "3"]) == EXIT_REFUSED
     by_seed = capsys.readouterr().out
-    assert by_seed.startswith("n3 breaks durable before sent: n3 sends to n1 RequestVote of term 2")
+    assert by_seed.startswith('n3 breaks the rule "durable before sent": n3 sends to n1 RequestVote')
     assert re.search(r"^51 of the 51 events that led to it|^\d+ of the \d+ events", by_seed, re.MULTILINE)
     assert main(["sim", "explain", token_of(expand(3))]) == EXIT_REFUSED
     assert capsys.readouterr().out == by_seed

@@ -116,7 +116,8 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     if len(past) <= limit:
         return related, len(past)
     news = _without_background(story, related)
-    direct = sorted({*direct_past(story, number)} & {*news})
+    nearest = {*story[number].causes} & {*related}  # They count even if they are heartbeats.
+    direct = sorted({*direct_past(story, number)} & {*news, *nearest})
     things = [each for each in news if story[each].kind in OF_THINGS | {EventKind.NOTE}]
     blamed = {story[number].lane, story[number].lane.replace("n", "d", 1)}
     has_raft = any("term" in story[each].details for each in past)
@@ -132,8 +133,8 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
         ([each for each in past if story[each].details.get("outlined")], 1),  # what programs do
         ([] if has_raft and is_violation else news, 1),  # Raft's other messages would only distract.
     ):
-        nearest = [each for each in reversed(group) if each not in kept]
-        kept.update(nearest[: min(ceil(limit * share), limit - len(kept))])
+        latest = [each for each in reversed(group) if each not in kept]
+        kept.update(latest[: min(ceil(limit * share), limit - len(kept))])
     return sorted(kept), len(past)
 
 

@@ -55,7 +55,7 @@ def events_about(story: Story, number: int) -> list[int]:
         found |= {
             event.number for event in earlier if (event.kind, event.lane) == (EventKind.NOTE, f"d{lane[1:]}")
         }
-    return sorted(found) or _life_of_call(story, number)
+    return sorted(found) or _life_of_cause(story, number)
 
 
 def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
@@ -75,8 +75,11 @@ def events_around(story: Story, numbers: Sequence[int]) -> list[int]:
     return sorted(found)
 
 
-def _life_of_call(story: Story, number: int) -> list[int]:
-    """Return the events of the user's call whose answer has led to event `number`, if any."""
+def _life_of_cause(story: Story, number: int) -> list[int]:
+    """Return the events of the job, or of the user's call, that has led to event `number`."""
+    jobs = [job for each in story[number].causes[:1] for job in JOB.findall(story[each].text)]
+    if jobs:
+        return [event.number for event in story.events[: number - 1] if jobs[0] in event.text]
     answer = next((story[each] for each in story[number].causes if "call" in story[each].details), None)
     request = "" if answer is None else answer.text.rpartition(" for ")[2]
     calls = (event for event in story.events[: number - 1] if "call" in event.details or event.lane == LOG)

@@ -122,15 +122,17 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     blamed = {story[number].lane, story[number].lane.replace("n", "d", 1)}
     has_raft = any("term" in story[each].details for each in past)
     has_subject = any(JOB.search(story[each].text) for each in (*about, number))
+    of_programs = [each for each in past if story[each].details.get("outlined")]
     kept = {number}
     for group, share in (
         (about, 1),
+        ([each for each in of_programs if story[each].kind is EventKind.PERSIST], 1 / 5),
         (direct, 1 / 8),
         (sorted({*troubles} & {*past}), 1 / 3),
         (sorted({*_causes_of(story, about)} & {*related}), 1 / 4),
         ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
         ([each for each in things if _is_call(story[each], has_subject=has_subject)], 1),
-        ([each for each in past if story[each].details.get("outlined")], 1),  # what programs do
+        (of_programs, 1),
         ([] if has_raft and is_violation else news, 1),  # Raft's other messages would only distract.
     ):
         latest = [each for each in reversed(group) if each not in kept]

@@ -42,7 +42,7 @@ def test_corrected_program_passes(name):
 def test_two_phase_commit_is_explained_by_the_names_of_its_hosts(tmp_path):
     smallest = two_phase_commit.simulation.search(30).failure.shrink(runs=40)
     assert "ends as" in smallest.violation.detail
-    assert re.search(r"(east|west) +writes 't\d+ abort", "\n".join(smallest.explain(limit=500).splitlines()))
+    assert re.search(r"(east|west) +writes 't\d+ abort", smallest.explain())
     assert not re.search(r"\bn\d\b", smallest.outline())
     smallest.save_timeline(tmp_path / "run.html")
     smallest.save_scenario(tmp_path / "run.toml")

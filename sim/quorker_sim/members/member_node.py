@@ -42,7 +42,7 @@ from quorker_sim.oracles.memory import LogShare, weigh
 from quorker_sim.oracles.prompt.members import WatchedMember
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
-from quorker_sim.stories.words import Forwarded, record_words
+from quorker_sim.stories.words import Forwarded
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.naming import BETWEEN_MEMBERS
@@ -470,7 +470,8 @@ class MemberNode(MemberHost):
         self.reaches(AFTER_APPLY)
 
     def _contradicted(self, effect: Contradicted | Diverged) -> None:
-        raise Violation("members agree on their state [C5]", f"n{self.id}: {record_words(effect)}")
+        culprit = f"n{self.id}: " if isinstance(effect, Diverged) else ""  # Any member may see a difference.
+        raise Violation("members agree on their state [C5]", f"{culprit}{effect}")
 
     def _judge_to(self, index: int) -> None:
         oracles = self.world.oracles

@@ -72,6 +72,8 @@ def record_words(value: object) -> str:
     if isinstance(value, Enum):
         return value.name.lower()
     if _is_record(value):
+        if "__str__" in vars(value.__class__):  # It has words of its own.
+            return str(value)
         return f"{value.__class__.__name__} with {fields_words(value)}"
     if isinstance(value, dict):
         pairs = cast("dict[object, object]", value).items()
@@ -80,7 +82,12 @@ def record_words(value: object) -> str:
         items = [_item_words(each) for each in cast("Sequence[object]", value)]
         return listed(items) if items else "an empty list"
     if isinstance(value, bytes):
-        return repr(value[:VALUE_CHARS_MAX])[1:]
+        text = value[:VALUE_CHARS_MAX].decode("latin-1")
+        return (
+            repr(text)
+            if text.isascii() and text.isprintable()
+            else f"0x{value[: VALUE_CHARS_MAX // 2].hex()}"
+        )
     return "nothing" if value is None or value == "" else str(value)
 
 

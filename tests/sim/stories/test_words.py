@@ -10,6 +10,7 @@ import pytest
 from quorker_core.jobs.commands.catalogue import CompleteJob, KeepAlive, encode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
+from quorker_core.member.divergence import Contradicted
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import (
     AppendEntries,
@@ -115,6 +116,8 @@ def test_notices_to_clients_have_descriptions() -> None:
 
 def test_records_and_sequences_are_described_without_pythons_notation() -> None:
     assert record_words(HardState(3, 1)) == "HardState with term 3, voted_for 1"
+    assert record_words((b"job 1", b"\x00\xbb")) == "'job 1' and 0x00bb"
+    assert record_words(Contradicted(9, ())).startswith("members differ in their state at index 9")
     assert record_words([(1, "a"), (), None]) == "[1 and a], [an empty list] and nothing"
     assert record_words(SnapshotMeta(4, 2, ConfState((1, 2)))).endswith("conf_state (voters 1 and 2)")
 

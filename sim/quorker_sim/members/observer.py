@@ -247,4 +247,4 @@ class Observer:
 def _vote_in(record: e.Persist) -> dict[str, Any]:
     """Return the term and the candidate of a vote that waits for this write, if there is one."""
     votes = (each for send in record.then if "votes_for" in (each := message_details(send.message)))
-    return next(({"term": vote["term"], "votes_for": vote["votes_for"]} for vote in votes), {})
+    return next(({"term": vote["term"], "votes_for": vote["votes_for"]} for vote in votes), dict[str, Any]())

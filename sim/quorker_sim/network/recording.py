@@ -44,6 +44,11 @@ class RecordingKernel(SimKernel):
         self._story.follow(before)  # skipped on an exception, so that the violation keeps its cause
 
 
+def lane_of(node: int) -> str:
+    """Return the lane of an end of a link. Node 0 is the client of a user's protocol."""
+    return f"n{node}" if node else "c1"
+
+
 class TracedMessage(tuple[object, ...]):
     """Holds a message with the number of the event that sent it."""
 
@@ -75,8 +80,10 @@ class RecordingNetwork(Network):
         self, source: int, target: int, name: int, item: Any, size_delay_ns: int = 0, *, once: bool = False
     ) -> bool:
         story, message = self._story, item[0]
-        text = f"-> n{target} {message_words(message)}"
-        number = story.append(f"n{source}", EventKind.SEND, text, to=f"n{target}", **message_details(message))
+        text = f"-> {lane_of(target)} {message_words(message)}"
+        number = story.append(
+            lane_of(source), EventKind.SEND, text, to=lane_of(target), **message_details(message)
+        )
         before, story.cause = story.cause, number
         arrives = super().send(source, target, name, TracedMessage(number, item), size_delay_ns, once=once)
         story.cause = before
@@ -117,8 +124,8 @@ class RecordingNetwork(Network):
         source, target, item = call.payload
         story, number = self._story, item.number
         released, story.cause = story.cause, number
-        message, lane = item[0], f"n{target}"
-        text = f"<- n{source} {message_words(message)}"
+        message, lane = item[0], lane_of(target)
+        text = f"<- {lane_of(source)} {message_words(message)}"
         if story.is_down(lane):
             text += "  (the process is down)"
         about = message_details(message)

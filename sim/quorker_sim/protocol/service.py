@@ -19,6 +19,7 @@ from quorker_sim.custom.hosts import CLIENT, Host, send
 from quorker_sim.custom.on_hosts import FAULTS, POLL_NS, SIMULATOR, HostHandle, violation_of
 from quorker_sim.custom.parts import Workload
 from quorker_sim.members.world import SimWorld
+from quorker_sim.network.recording import lane_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import MS, SECOND
@@ -96,7 +97,7 @@ class ServiceWorkload(Workload):
 
     def request(self, client: SimulatedClient, draw: Stream) -> None:
         if (story := self.cluster.run.world.trace.story) is not None:
-            story.enter(f"n{CLIENT}", EventKind.OPERATION, "asks")
+            story.enter(lane_of(CLIENT), EventKind.OPERATION, "begins a request")
         with _located():
             self._service.request(draw)
 

@@ -105,7 +105,7 @@ class Holder:
             self.running.remove(grant)
             self._checks.beliefs.let_go(grant.job_id, grant.token)
             with process.judging():
-                self._check_lease(f"still runs {grant.job_id}")
+                self._check_lease(f"has run {grant.job_id} until now")
         if not is_calm and self._is_retried_soon(grant) and process.draw.random() < FAILURES:
             return Failure(("Error",), "it happens", "")
         self._checks.returned.add(grant.job_id)

@@ -232,7 +232,7 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     yield f"{CULPRITS.get(event.lane, event.lane)} {_short(_with_rule(event))}"
     yield from str(event.details.get("consequences", "")).splitlines()
     yield ""
-    yield f"{len(shown)} of the {whole} events that led to it, of {len(story.events)} in the run."
+    yield f"{len(shown)} of the {whole} events that led to it:"
     yield from glossary([story[each] for each in shown])
     yield from ["* marks the key events."] if keys else []
     yield ""

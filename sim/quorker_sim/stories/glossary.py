@@ -10,7 +10,6 @@ from typing import Final
 from quorker_sim.stories.story import LOG, NEMESIS, EventKind, StoryEvent
 
 LANES: Final = {
-    "n0": "is the client",  # of a user's protocol
     "n": "is a member",
     "d": "is a member's disk",
     "c": "is a client",
@@ -24,13 +23,16 @@ PHRASES: Final = {
     r"the leader: \w+ 0": "The leader itself appends commands such as ReleaseDue, which starts due jobs.",
     r"start \(.*key": "Jobs with the same key share a limit on how many run at once, or a rate.",
     "unless renewed": "Each answered command renews a session. Its leases end with it.",
+    "lease may have ended": (
+        "A worker trusts a lease for less than its time to live, counted from when it sent its last renewal."
+    ),
 }
 
 
 def glossary(events: Sequence[StoryEvent]) -> Iterator[str]:
     """Yield the lines that a reader of these events needs. The last event is the explained one."""
     lanes = sorted((event.lane for event in events), reverse=True)
-    firsts = {lane if lane in LANES else lane.rstrip(digits): lane for lane in lanes}
+    firsts = {lane.rstrip(digits): lane for lane in lanes}
     if known := [f"{firsts[sort]} {meaning}" for sort, meaning in LANES.items() if sort in firsts]:
         yield f"{', '.join(known)}."
     texts = "\n".join(event.text for event in events)

@@ -143,7 +143,8 @@ async def tally(remembers):
 async def count(word):
     while True:
         try:
-            return await asyncio.wait_for(count_once(word), 0.4)
+            async with asyncio.timeout(0.4):
+                return await count_once(word)
         except (OSError, EOFError):
             await asyncio.sleep(0.1)
 

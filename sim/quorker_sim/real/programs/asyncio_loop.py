@@ -92,6 +92,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     def __init__(self, process: ProgramProcess) -> None:
         self.process, self.hashes = process, Random(process.draw.getrandbits(64))
+        # Timers have their own draws, because versions of Python make different numbers of futures.
+        self._jitter = Random(self.hashes.getrandbits(64))
         self._polling = _Selector(process, self._on_poll)
         super().__init__(self._polling)
         self.set_debug(False)
@@ -205,7 +207,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
         self._wake()
-        when -= self.hashes.random() * JITTER_SECONDS
+        when -= self._jitter.random() * JITTER_SECONDS
         return super().call_at(when, callback, *args, context=self._in_process(context))
 
     def create_future(self) -> asyncio.Future[Any]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from copy import deepcopy
-from dataclasses import dataclass
 from typing import Final
 from zlib import crc32
 
@@ -23,7 +22,7 @@ from quorker_sim.members.world import SimWorld
 from quorker_sim.network.links import KIND_SHIFT
 from quorker_sim.network.recording import inbox_for
 from quorker_sim.stories.story import NOTHING, EventKind
-from quorker_sim.stories.words import Foreign
+from quorker_sim.stories.words import Foreign, Reply, Request
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.naming import BETWEEN_MEMBERS
@@ -36,20 +35,6 @@ SYNCS: Final = frozenset({"fdatasync", "fsync_dir"})
 
 class Died(BaseException):
     """Ends the code of a process that has crashed, wherever it is."""
-
-
-@dataclass(frozen=True, slots=True)
-class Request:
-    """Carries a call of `SimulatedClient.ask`."""
-
-    number: int
-    value: UserValue
-
-
-@dataclass(frozen=True, slots=True)
-class Reply:
-    number: int
-    value: UserValue
 
 
 class Host(ABC):

@@ -29,7 +29,7 @@ from quorker_sim.cases.expansion import Profile, expand
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.custom.director import Director, Hooks, Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
-from quorker_sim.custom.hosts import CLIENT, Host, Reply, Request, ServiceMachine, send
+from quorker_sim.custom.hosts import CLIENT, Host, ServiceMachine, send
 from quorker_sim.custom.subjects import Subject
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
@@ -39,6 +39,7 @@ from quorker_sim.runs.phases import HEALTHY_NETWORK, Phases, Recovery
 from quorker_sim.stories.explain import explain, outline
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.stories.trace import Trace, What
+from quorker_sim.stories.words import Reply, Request
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import Stream

@@ -8,6 +8,7 @@ each other.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import fields, is_dataclass
 from functools import cache, lru_cache
 from typing import Any, Final
 
@@ -26,6 +27,8 @@ from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.words import record_words
+from quorker_sim.world.violation import error_words
 
 WALL_FOLLOWS: Final = 4  # the first format level at which the wall time of a store may go back
 INDEXES: Final = (
@@ -81,8 +84,8 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
     restored = restored or JobStore.restore(store.snapshot().chunks())
     kept, made = _of_object(store), _contents_once(restored)
     problems = [
-        *_differences("store", {name: kept[name] for name in made}, made),  # A subclass may have more.
-        *_differences("queue entries", *map(_tracked, (store, restored))),
+        *_differences((), {name: kept[name] for name in made}, made),  # A subclass may have more.
+        *_differences(("queue entries",), *map(_tracked, (store, restored))),
         *[problem for table in store.all_tables for problem in table.problems()],
         *_jobs(store),
         *_queues(store),
@@ -97,9 +100,9 @@ def require_invariants(name: str, store: JobStore, restored: JobStore | None = N
     try:
         check_store(store, restored)
     except (AssertionError, LookupError) as error:
-        raise Violation(
-            "store invariant", f"{name} at {store.applied_index}: {type(error).__name__}: {error}"
-        ) from error
+        problem = str(error) if isinstance(error, AssertionError) else ""
+        problem = problem or f"its check stops with {error_words(error)}"
+        raise Violation("store invariant", f"{name} at index {store.applied_index}: {problem}") from error
 
 
 def _tracked(store: JobStore) -> dict[str, set[QueueEntry]]:
@@ -181,14 +184,33 @@ FORMS: Final[dict[type, Callable[[Any], Any]]] = {
 }
 
 
-def _differences(where: str, kept: Any, made: Any) -> Iterator[str]:
+def _differences(path: tuple[str, ...], kept: Any, made: Any) -> Iterator[str]:
     if kept == made:
         return
     if kept.__class__ is made.__class__ is dict:
         for key in kept | made:
-            yield from _differences(f"{where}.{key}", kept.get(key), made.get(key))
+            yield from _differences((*path, record_words(key)), kept.get(key), made.get(key))
     else:
-        yield f"{where} is {kept!r:.200}, and {made!r:.200} after a restore"
+        yield _difference_words(path, kept, made)
+
+
+def _difference_words(path: tuple[str, ...], kept: Any, made: Any) -> str:
+    """Describe the first part in which two unequal values differ."""
+    if kept.__class__ is made.__class__:
+        ours, theirs = _parts(kept), _parts(made)
+        for name in ours | theirs:
+            if ours.get(name) != theirs.get(name):
+                return _difference_words((*path, name), ours.get(name), theirs.get(name))
+    change = f"from {record_words(kept):.200} to {record_words(made):.200}"
+    return f'a restore changes "{path[-1]}" {change} (in {" > ".join(path[:-1]) or "the store"})'
+
+
+def _parts(value: Any) -> dict[str, Any]:
+    """Return the fields of a record or the items of a list by name. Other values have no parts."""
+    if value.__class__ is list:
+        return {f"item {number}": each for number, each in enumerate(value, 1)}
+    names = [each.name for each in fields(value)] if is_dataclass(value) else getattr(value, "_fields", ())
+    return {name: getattr(value, name) for name in names}
 
 
 # Records ------------------------------------------------------------------------------------------
@@ -203,7 +225,7 @@ def _jobs(store: Tables) -> Iterator[str]:
         # A restored cluster begins a new log, so the order of indexes is checked only before a
         # restore.
         if not store.epoch and job.states and entries != sorted(entries):
-            yield f"{job.id} came to its states at the entries {entries[1:-1]} of {store.applied_index}"
+            yield f"{job.id} came to its states at the entries {record_words(entries[1:-1])} of {store.applied_index}"
         parent_id = job.spec.parent_id
         parent_state = store.state_of_parent(parent_id) if parent_id else None
         if parent_state is not None and _overdue(store, job, parent_state):
@@ -251,4 +273,7 @@ def _limits(store: Tables) -> Iterator[str]:
             is_behind,
         )
         if (line.key, *entry) != expected:
-            yield f"line of {line.key} in {line.queue.name} has {entry}, which has {rules}"
+            yield (
+                f"the line of {line.key} in {line.queue.name} has {record_words(entry)}, "
+                f"but the job has {record_words(rules)}"
+            )

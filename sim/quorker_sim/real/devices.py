@@ -33,6 +33,7 @@ from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
+from quorker_sim.world.violation import error_words
 from quorker_transport.machine import Machine, running_on
 from quorker_transport.network.stream import ConnectionLost
 
@@ -106,7 +107,7 @@ class Site:
         if isinstance(error, Violation):
             self.violation = error
         else:
-            self.violation = Violation("exception", f"{type(error).__name__}: {error}")
+            self.violation = Violation("exception", error_words(error))
             self.violation.__cause__ = error
         self.end()
 

@@ -38,6 +38,7 @@ from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named, subject_of
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.violation import error_words
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -142,7 +143,7 @@ def _violation_in(run: Callable[[], None], story: Story | None) -> Violation | N
         except Violation as found:
             violation = found
         except BUGS as error:
-            violation = Violation("exception", f"{type(error).__name__}: {error}")
+            violation = Violation("exception", error_words(error))
             violation.__cause__ = error
     if violation is not None and story is not None:
         end_story(story, violation)

@@ -18,7 +18,7 @@ from typing import Final
 from quorker_sim.stories.glossary import glossary
 from quorker_sim.stories.logs import log_table
 from quorker_sim.stories.story import LOG, NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import ENTRY, JOB, events_about, events_around, subjects_of
+from quorker_sim.stories.subjects import ENTRY, JOB, REPEATS_MAX, events_about, events_around, subjects_of
 
 EVENTS_MAX: Final = 40
 RARE: Final = frozenset(
@@ -46,7 +46,6 @@ ROUTINE: Final = frozenset(
 )
 """These kinds of events are most of a run."""
 HEARTBEATS: Final = ("Heartbeat", "HeartbeatResponse", "AppendEntries (empty)")
-REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 CULPRITS: Final = {LOG: "the job store", RUN: "the run"}
 LONG_NUMBER: Final = re.compile(r"\b((?:token|session) )\d{10,}(\d{7})\b")
 OUTLINED: Final = (RARE | OF_THINGS) - {EventKind.CONFIG, EventKind.SNAPSHOT}

@@ -2,11 +2,13 @@
 
 Oracles name things in a few fixed ways: a job, token or session by its id, a command as "7 of
 session S", a log entry as "entry 7" and an election as "term 7". A user's oracle quotes values.
+If the violation of a user's protocol names nothing, the last steps of its hosts stand in.
 """
 
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -23,6 +25,8 @@ KEY: Final = re.compile(r"\bkey \w+")
 QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
 ENTRY: Final = re.compile(r"\bentry (\d+)\b")
 TERM: Final = re.compile(r"\bterm (\d+)\b")
+HOST: Final = re.compile(r"n\d+")  # matches lanes
+REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 
 
 def subjects_of(text: str) -> re.Pattern[str] | None:
@@ -42,12 +46,19 @@ def subjects_of(text: str) -> re.Pattern[str] | None:
 
 def events_about(story: Story, number: int) -> list[int]:
     """Return the earlier events that concern the same things as event `number`, in order."""
+    return _named_by(story, number) or _last_steps(story, number)
+
+
+def _named_by(story: Story, number: int) -> list[int]:
     text, earlier = story[number].text, story.events[: number - 1]
     if subjects := subjects_of(text):
         return [event.number for event in earlier if subjects.search(event.text)]
     found = {each for index in ENTRY.findall(text) for each in _life_of_entry(earlier, int(index))}
-    terms = set[int]() if " commits " in text else {int(term) for term in TERM.findall(text)[:1]}
-    found |= {event.number for event in earlier if event.details.get("term") in terms and _elects(event)}
+    terms = [] if " commits " in text else TERM.findall(text)
+    for term in map(int, terms):  # A later term counts only if nothing else was found.
+        found |= {event.number for event in earlier if event.details.get("term") == term and _elects(event)}
+        if found:
+            break
     lane = story[number].lane
     if "voters" in text:
         found |= {event.number for event in earlier if (event.kind, event.lane) == (EventKind.CONFIG, lane)}
@@ -84,6 +95,29 @@ def _life_of_cause(story: Story, number: int) -> list[int]:
     request = "" if answer is None else answer.text.rpartition(" for ")[2]
     calls = (event for event in story.events[: number - 1] if "call" in event.details or event.lane == LOG)
     return [event.number for event in calls if request and request in event.text]
+
+
+def _last_steps(story: Story, number: int) -> list[int]:
+    """Return the last steps of the host that a violation of a user's protocol blames, or of every
+    host if it blames none."""
+    violation, earlier = story[number], story.events[: number - 1]
+    if violation.kind is not EventKind.VIOLATION or any("term" in event.details for event in earlier):
+        return []
+    lanes = {violation.lane} if HOST.fullmatch(violation.lane) else {event.lane for event in earlier}
+    by_host = ([event for event in earlier if event.lane == lane] for lane in lanes if HOST.fullmatch(lane))
+    return sorted({each for events in by_host for each in _last_steps_of(events)})
+
+
+def _last_steps_of(events: Sequence[StoryEvent]) -> list[int]:
+    """Return a host's last message that is no heartbeat, the input on which it last changed a file,
+    and what it wrote and sent in response to both."""
+    received = [event for event in events if event.kind is EventKind.DELIVER]
+    counts = Counter(event.text for event in received)
+    news = [event.number for event in received if counts[event.text] <= REPEATS_MAX]
+    written = [cause for event in events if event.kind is EventKind.PERSIST for cause in event.causes[:1]]
+    inputs = {*news[-1:], *written[-1:]}
+    acts = (event for event in events if event.kind in (EventKind.PERSIST, EventKind.SEND))
+    return [*inputs, *(event.number for event in acts if inputs.intersection(event.causes[:1]))]
 
 
 def _elects(event: StoryEvent) -> bool:

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.catalogue import COMMANDS, decode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.member.state_machine import MachineCommand, unpack_value
-from quorker_core.packing import Decoded, unpackb
+from quorker_core.packing import Decoded, UserValue, unpackb
 from quorker_core.raft import messages as m
 from quorker_core.raft.confchange import ChangeKind, ConfigChange
 from quorker_core.raft.effects import Persist
@@ -51,6 +51,22 @@ class Foreign:
     said: object
 
 
+@dataclass(frozen=True, slots=True)
+class Request:
+    """Carries a call of `SimulatedClient.ask`."""
+
+    number: int
+    value: UserValue
+
+
+@dataclass(frozen=True, slots=True)
+class Reply:
+    """Carries a host's answer to the request `number`."""
+
+    number: int
+    value: UserValue
+
+
 def lanes_named(text: str) -> list[str]:
     """Return the members and clients that a text names."""
     return list(dict.fromkeys(_LANE.findall(text)))
@@ -77,7 +93,9 @@ def record_words(value: object) -> str:
         return f"{value.__class__.__name__} with {fields_words(value)}"
     if isinstance(value, dict):
         pairs = cast("dict[object, object]", value).items()
-        return listed([f"{key} {_item_words(each)}" for key, each in pairs])
+        return listed([f"{_item_words(key)} {_item_words(each)}" for key, each in pairs])
+    if isinstance(value, set | frozenset):
+        return listed(sorted(map(_item_words, cast("set[object]", value)))) if value else "nothing"
     if isinstance(value, tuple | list):
         items = [_item_words(each) for each in cast("Sequence[object]", value)]
         return listed(items) if items else "an empty list"
@@ -216,9 +234,17 @@ def message_words(message: Any) -> str:
     if describe is not None:
         return f"{kind.__name__} of term {message.term}: {describe(message)}"
     if isinstance(message, Foreign):
-        return repr(message.said)
+        return _foreign_words(message.said)
     group = getattr(message, "group", None)
     return f"{kind.__name__}" + (f": {group_words(group)}" if isinstance(group, bytes) else "")
+
+
+def _foreign_words(said: object) -> str:
+    if isinstance(said, Request):
+        return f"request {said.number}: {said.value!r}"
+    if isinstance(said, Reply):
+        return f"answer to request {said.number}: {said.value!r}"
+    return repr(said)
 
 
 def message_details(message: object) -> dict[str, Any]:

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import re
+import sys
+from pathlib import Path
+from traceback import walk_tb
 from typing import Final
 
 _CODE: Final = re.compile(r" \[[A-Z]\d+\]$")
@@ -12,6 +15,18 @@ def plain_name(oracle: str) -> str:
     """Return the name that people read. Programs know some oracles by a name with a code, such as
     "fenced [T4]"."""
     return _CODE.sub("", oracle)
+
+
+def error_words(error: BaseException) -> str:
+    """Return the type and the message of an error, and the last place in its traceback outside the
+    standard library, whose lines differ between Pythons."""
+    words = f"{type(error).__name__}: {error}".removesuffix(": ")
+    places = [
+        f"{Path(frame.f_code.co_filename).name}:{line}"
+        for frame, line in walk_tb(error.__traceback__)
+        if frame.f_globals.get("__name__", "").partition(".")[0] not in sys.stdlib_module_names
+    ]
+    return f"{words} (raised at {places[-1]})" if places else words
 
 
 class Violation(Exception):

@@ -1,5 +1,6 @@
 """A `Simulation` runs sans-IO hosts, with the same parts as any other."""
 
+import re
 from dataclasses import replace
 
 import pytest
@@ -8,6 +9,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import CustomFault, ExactlyOnce, Host, Hosts, Simulation, Violation, Workload
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.world.kernel import MS
+from tests.support.plain_words import assert_plain
 
 
 class Front(Host):
@@ -60,7 +62,10 @@ careless = Simulation(Hosts(Front, CarelessStore), Names, CrashStore, kept, faul
 def test_lost_write_is_found_shrunk_and_explained_with_its_messages(tmp_path):
     with pytest.raises(Violation, match="was acknowledged, but is lost") as caught:
         careless.check(20)
-    assert "-> n2 'name-" in caught.value.__notes__[0]
+    told = caught.value.__notes__[0]
+    assert "-> n2 'name-" in told
+    assert re.search(r"-> n1 request (\d+): 'name-.*-> c1 answer to request \1: ", told, re.DOTALL)
+    assert_plain(told)
     failure = careless.search(20).failure
     failure.save_scenario(tmp_path / "lost.toml")
     assert careless.run(tmp_path / "lost.toml").report.digest == failure.report.digest

@@ -72,7 +72,7 @@ def test_planted_bug_is_described_and_finds_the_code_to_patch(name):
 def test_planted_bug_is_found(name):
     finding = found(name)
     assert finding.verdict is HuntResult.FOUND, finding.violation
-    if finding.violation.oracle not in ("exception", "store invariant"):  # These quote an exception.
+    if finding.violation.oracle != "exception":  # It quotes the message of an exception.
         assert_plain(str(finding.violation))
 
 

@@ -158,3 +158,6 @@ def test_exception_in_the_core_is_reported_as_a_violation(monkeypatch: pytest.Mo
     violation = run_case(CASE).violation
     assert violation is not None
     assert violation.oracle == "exception"
+    assert (
+        violation.detail == f"ZeroDivisionError (raised at test_hosts.py:{fail.__code__.co_firstlineno + 1})"
+    )

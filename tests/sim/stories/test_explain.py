@@ -21,7 +21,7 @@ from quorker_sim.stories.explain import (
     violation_of,
 )
 from quorker_sim.stories.story import LOG, RUN, EventKind, Story
-from quorker_sim.stories.subjects import JOB
+from quorker_sim.stories.subjects import JOB, events_about
 from quorker_sim.world.violation import Violation
 from tests.support.plain_words import assert_plain
 
@@ -201,6 +201,27 @@ def test_violation_blames_its_subject_and_not_whoever_acts_at_that_moment(violat
     end_story(story, violation)
     assert violation_of(story).lane == culprit
     assert_plain("\n".join(explain(story)))
+
+
+@pytest.mark.parametrize(("blames", "keys"), [("n1", [2, 3]), ("n2", [4, 5, 6]), (RUN, [2, 3, 4, 5, 6])])
+def test_key_events_of_a_protocol_are_the_last_steps_of_the_blamed_hosts(blames, keys) -> None:
+    story = Story()
+    story.enter("n1", EventKind.DELIVER, "<- c1 hello")
+    story.enter("n1", EventKind.DELIVER, "<- c1 begin")
+    story.add("n1", EventKind.SEND, "-> n2 prepare", to="n2")
+    story.enter("n2", EventKind.DELIVER, "<- n1 prepare")
+    story.enter("n2", EventKind.TIMER, "its timer goes off")
+    story.add("n2", EventKind.PERSIST, "create aborted")
+    for _ in range(5):
+        story.enter("n2", EventKind.DELIVER, "<- n1 alive")
+    assert events_about(story, story.violation("mine.py:3", "committed and aborted", (), blames)) == keys
+
+
+def test_forgotten_vote_is_a_key_event_although_another_term_is_named_first() -> None:
+    story = Story()
+    voted = story.enter("n2", EventKind.SEND, "-> n1 votes for you", to="n1", term=2, votes_for=1)
+    last = story.violation("durability", "n2 restarts in term 1, but has voted in term 2", (), "n2")
+    assert events_about(story, last) == [voted]
 
 
 def test_spare_lines_show_the_messages_of_a_protocol_but_not_its_heartbeats() -> None:

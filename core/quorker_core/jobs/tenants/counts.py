@@ -107,7 +107,10 @@ class TenantCounts:
             tenant = self.by_name.get(name)
             kept = (tenant.unfinished, tenant.waiting) if tenant else (0, 0)
             if kept != (recounted := (unfinished[name], waiting[name])):
-                yield f"tenant {name} counts {kept} unfinished and waiting jobs, but has {recounted}"
+                yield (
+                    f"tenant {name} counts {kept[0]} unfinished and {kept[1]} waiting jobs, "
+                    f"but has {recounted[0]} and {recounted[1]}"
+                )
 
     def count_running(self, name: str, place: Place, change: int) -> None:
         if count := self.running.pop((name, place), 0) + change:

@@ -27,6 +27,7 @@ from quorker_sim.runs.cluster import BUGS, build
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.violation import error_words
 
 SESSION_MS: Final = 300_000
 EVENTS_MAX: Final = 200_000
@@ -162,7 +163,7 @@ class Playground:
                 yield
             except (Violation, *BUGS) as error:
                 self.violation = (
-                    error if isinstance(error, Violation) else Violation("exception", repr(error))
+                    error if isinstance(error, Violation) else Violation("exception", error_words(error))
                 )
                 self.narration.follow()
                 self.narration.end_with(self.violation)

@@ -27,6 +27,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.limits import is_meaningful
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
@@ -488,4 +489,5 @@ def _description(what: Fault | Trap) -> str:
     if isinstance(what, Trap):
         return f"a crash at {what.point} number {what.nth} {lasts}"
     whom = what.host or (what.target if what.target != "any" else f"n{what.node}")
-    return f"{what.kind} of {whom} at {what.at_ns / MS:g} ms {lasts}"
+    name = what.kind if what.kind in OF_NO_MEMBER else f"{what.kind} of {whom}"
+    return f"{name} at {what.at_ns / MS:g} ms {lasts}"

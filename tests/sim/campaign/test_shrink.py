@@ -287,3 +287,10 @@ def test_failure_from_a_vote_that_is_not_saved_shrinks_to_a_few_faults(
     again = run_case(found.case)
     assert again.digest == found.report.digest
     assert str(again.violation) == str(found.report.violation)
+
+
+def test_description_names_no_target_for_a_fault_that_strikes_all_members() -> None:
+    plan = Fault(MS, FaultKind.CRASH, MS, node=2), Fault(MS, FaultKind.POWER_CUT, MS, node=2)
+    assert describe(Case(0, (1, 2, 3), plan=plan)).startswith(
+        "crash of n2 at 1 ms for 1 ms, power-cut at 1 ms"
+    )

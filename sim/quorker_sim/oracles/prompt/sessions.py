@@ -190,7 +190,8 @@ class WatchedSession(ClientSession):
         if self._is_ticking and self.now_ms < request.deadline_ms:
             raise self._broken(f"gives up command {seq} before its deadline")
         if (self._is_ticking or type(error) is Unknown) and (type(error) is Unknown) != bool(request.copies):
-            raise self._broken(f"reports {error!r} for command {seq}, with {request.copies} copies in flight")
+            outcome = "success" if error is None else type(error).__name__
+            raise self._broken(f"reports {outcome} for command {seq}, with {request.copies} copies in flight")
 
     # ------------------------------------------------------------------ time
 

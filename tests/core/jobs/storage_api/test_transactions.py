@@ -181,5 +181,5 @@ def test_detail_of_a_failed_precondition_is_bounded(lone: LoneStore) -> None:
 
 
 def test_storage_api_calls_have_one_common_handler() -> None:
-    handlers = [LEVELS[NEWEST].handlers[op] for op in range(1, 35)]
+    handlers = [LEVELS[NEWEST].handlers[op] for op in range(1, 34)]  # 34 is the kernel's `Maintain`
     assert [each for each in handlers if each is not call_alone] == [set_range_in_hash]

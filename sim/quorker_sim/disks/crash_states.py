@@ -282,7 +282,7 @@ class ForgetfulFileSystem:
         return {
             path: (file.durable, bytes(file.content))
             for path, file in self._names.items()
-            if file is not None and file.content != file.durable
+            if file is not None and bytes(file.content) != file.durable
         }
 
     def crash_images(self, limit: int, seed: int = 0) -> Iterator[dict[str, bytes | None]]:

@@ -21,7 +21,7 @@ BUGS = {
     "has acknowledged everything": (SHORT, instead(FollowerProgress, "become_replicate", always(None))),
     "the counted and the sent bytes": (SHORT, instead(replication, "payload_bytes", always(0))),
     "still leads": (CHURN, instead(membership, "_may_lead", always(True))),
-    "] open": (FILES, instead(ForgetfulFileSystem, "close", always(None))),
+    " keeps STATE.0, ": (FILES, instead(ForgetfulFileSystem, "close", always(None))),
     "has removed": (
         FILES,
         around(SnapshotStore, "drop_older", lambda drop, store, kept: drop(store, kept[-1:] * 2)),

@@ -42,8 +42,9 @@ def test_explanation_and_diagram_are_printed_as_json(capsys: Capture, tmp_path: 
     explained = json.loads(capsys.readouterr().out)
     assert main(["sim", "html", "--seed", "3", "--to", str(file), "-o", "json"]) == EXIT_REFUSED
     drawn = json.loads(capsys.readouterr().out)
-    assert explained["wrong"].startswith("durable before sent")
-    assert explained["lines"][0] == f"n3 breaks {explained['wrong']}"
+    rule, _, detail = explained["wrong"].partition(": ")
+    assert rule == "durable before sent"
+    assert explained["lines"][0] == f'n3 breaks the rule "{rule}": {detail}'
     assert drawn == {"file": str(file), "wrong": explained["wrong"], "events": explained["events"]}
 
 

@@ -79,10 +79,10 @@ async def bursts(client: Client, turns: Path) -> Round:
         return [partial(client.submit, command) for command in commands]
 
     async def burst(name: str, calls: Iterable[Callable[[], Awaitable[Any]]]) -> list[Any]:
-        await trio.Path(turns).write_text("0\n")
+        await trio.Path(turns).write_text("")
         values = await together(calls)
         await client.submit(c.KeepAlive())
-        found[name] = 1000 * max(map(float, (await trio.Path(turns).read_text()).split()))
+        found[name] = 1000 * max(map(float, (await trio.Path(turns).read_text()).split()), default=0)
         return values
 
     plain = await burst("150 enqueues of 1,000 jobs", submits([c.EnqueueJobs((PLAIN,) * 1000)] * 150))

@@ -24,7 +24,7 @@ from quorker_core.jobs.records.lifecycle import STATES, SUCCEEDED
 from quorker_core.jobs.records.ordered import OrderedIds
 from quorker_core.jobs.tables import Tables
 
-EXAMINED_MAX: Final = 2_000  # A search may share a turn of the event loop with the largest command.
+EXAMINED_MAX: Final = 1_000  # A search may share a turn of the event loop with the largest command.
 EXAMINE_ACCEPTED_MAX: Final = 5_000  # A call that asks for more than `EXAMINED_MAX` gets a cursor.
 ROWS_MAX: Final = 500
 NEEDLES_MAX: Final = 16

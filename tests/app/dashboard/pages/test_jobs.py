@@ -175,8 +175,7 @@ async def test_long_search_says_how_far_back_it_looked(shop, open_dashboard, see
     async with open_dashboard(workers=0) as browser:
         calls = [shop.tasks["welcome"].call(number) for number in range(1000)]
         await shop.tasks["receipt"].aenqueue(7)
-        for _ in range(3):  # A page examines 2,000 jobs.
-            await shop.aenqueue_many(calls)
+        await shop.aenqueue_many(calls)  # as many as one page examines
         shown = see((await browser.get("/jobs?q=queue:mail")).text)
         assert "No match yet. Searched back to 2" in shown.text
         (older,) = [attrs["href"] for _, attrs in shown.tags if "data-older" in attrs]

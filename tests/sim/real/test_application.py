@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from quorker.task_options import TaskOptions, UsingOptions
+from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import (
     ACTIONS,
@@ -22,7 +23,7 @@ from quorker_sim.cases.expansion import PRODUCT, expand
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
+from quorker_sim.mutants.mutant import around, bug, planted
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, Features
 from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
@@ -118,7 +119,7 @@ def first_violation(bug, case, seeds=30):
     ("bug", "actions", "oracle"),
     [
         ("app-child-forgets-its-tenant", 8 * ["workflow"], "tasks get what was sent"),
-        ("app-retries-once-more", 8 * ["enqueue"], "jobs end as declared"),
+        ("app-retries-once-more", 8 * ["enqueue"], "tasks get what was sent"),
         ("worker-ignores-timeouts", 12 * ["enqueue"], "workers keep their bounds"),
         ("busy-parent-lends-its-place", 12 * ["enqueue"], "within its limit [J21]"),
         ("parent-leaves-its-place-lent", 12 * ["enqueue"], "within its limit [J21]"),
@@ -140,6 +141,16 @@ def first_violation(bug, case, seeds=30):
 )
 def test_run_with_a_planted_bug_is_rejected(bug, actions, oracle):
     assert first_violation(bug, using(*actions)) == oracle
+
+
+@pytest.mark.sim_self_test
+def test_oracle_notices_a_job_that_is_not_retried():
+    def fail_for_good(fail, kernel, job, failure, message, final, delay_ms=None):
+        return fail(kernel, job, failure, message, True, delay_ms)
+
+    with planted(bug("every-failure-is-final", "", around(leases, "fail", fail_for_good))):
+        reports = (run_case(using(*8 * ["enqueue"], seed=seed)) for seed in range(30))
+        assert next(each.violation.oracle for each in reports if each.violation) == "jobs end as declared"
 
 
 @pytest.mark.slow

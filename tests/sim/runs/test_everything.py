@@ -19,7 +19,7 @@ from quorker_sim.runs.cluster import run_case
 RULES: Final = {
     "slots-fire-early": "no slot before it is due [J13]",
     "once-fires-all": "missed slots as declared [J13]",
-    "callbacks-come-early": "callbacks come last [J20]",
+    "callbacks-come-early": "witness [C1]",  # The reference model sees it first.
     "limits-are-off-by-one": "within its limit [J21]",
     "unique-keys-are-not-looked-up": "one job per key",
     "tokens-are-used-again": "tokens grow [C6]",

@@ -14,12 +14,12 @@ from typing import Final, NamedTuple
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.clients.declarations import job_options, options_in
-from quorker_sim.clients.drawn_values import DURABLE
 from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.store.declarations import job_options, options_in
+from quorker_sim.store.values import DURABLE
 from quorker_sim.stories.trace import Trace
 
 IN_ONE_JOB: Final = "in one job"

@@ -12,23 +12,24 @@ commands that a real client could have sent by chance.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.bounds import ALL_TENANTS, BadCommand
+from quorker_core.jobs.commands.bounds import ALL_TENANTS
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.clients.declarations import Field, build, fields_of, job_options, options_of
 from quorker_sim.clients.drawn_values import DURABLE, RULE_NAMES, TENANTS, WAIT_MS_MAX, Sources, Values
 from quorker_sim.clients.ordering import POISON
 from quorker_sim.clients.requests import OUTCOME_MS, Made, Requester, Requests
 from quorker_sim.oracles.general.calls import enqueued_by
 from quorker_sim.oracles.job_checks import EDITED, name_in
+from quorker_sim.store.declarations import Field, build, fields_of, job_options, options_of
+from quorker_sim.store.fitting import completed, is_well_formed, with_own_key
 from quorker_sim.world.randomness import MILLION, Stream, key
 
 KINDS: Final = 4
@@ -55,50 +56,6 @@ among all other commands."""
 DRAWN: Final = tuple(
     kind for _, kind in sorted(c.COMMANDS.items()) if not any(kind in group for group in NOT_DRAWN.values())
 )
-NEEDS: Final = {
-    "on": "parent_id",
-    "unique_ms": "unique_key",
-    "timeout_ms": "retry.base_ms",  # The default delay of a retry is longer than a run.
-    "retry.on_exceed": "retry.attempts",
-    "retry.cap_ms": "retry.base_ms",
-    "start.debounce_max_ms": "start.debounce",
-    "start.debounce": "unique_key",
-    "start.burst": "start.rate",
-    "start.rate_ms": "start.rate",
-    "start.rate": "start.rate_ms",
-    "start.limit": "start.key",
-    "start.ordered": "start.key",
-    "burst": "rate",
-    "rate_ms": "rate",
-    "rate": "rate_ms",
-}
-"""Maps an option to another one without which it is refused or has no effect."""
-
-
-def completed(options: Iterable[str]) -> set[str]:
-    """Return the names in `options`, plus the names of all options that they depend on."""
-    found = set(options)
-    while missing := {NEEDS[name] for name in found if name in NEEDS} - found:
-        found |= missing
-    if "start.debounce_max_ms" in found:
-        found.add("delay_ms")
-    if "start.rate" in found:
-        found.add("start.key")
-    if "start.key" in found and found.isdisjoint(("start.rate", "start.ordered")):
-        found.add("start.limit")
-    if any(name.startswith("retry.") for name in found) and "retry.delays_ms" not in found:
-        found.add("retry.base_ms")
-    return found
-
-
-def is_well_formed(command: c.Command) -> bool:
-    """Return whether a client library would send this command. The operation `strange` sends
-    malformed commands."""
-    try:
-        c.decode(c.encode(command))
-    except BadCommand:
-        return False
-    return True
 
 
 class Swarm:
@@ -339,19 +296,6 @@ class DrawnRequests(Requests):
             by_state.setdefault(job.state, []).append(job)
         jobs = by_state[draw.choice(sorted(by_state))] if by_state else []
         return jobs[-draw.log_uniform(1, len(jobs))] if jobs else None
-
-
-def with_own_key(options: c.StartOptions) -> c.StartOptions:
-    """Return the start options with a limit key that only jobs with the same limits share.
-
-    If the jobs of a key differ in their limits and tenants, the order in which tenants take turns
-    decides which job blocks the others. The reference model does not predict that order.
-    """
-    if not options.limit and not options.rate:
-        return options
-    return options._replace(
-        key=f"{options.key}/{options.limit} {options.rate > 0:d} {options.tenant != '':d}"
-    )
 
 
 def _fitted(kind: type[c.Command], job: c.NewJob) -> c.NewJob:

@@ -12,7 +12,7 @@ from typing import Any, Final, Literal, TypeAlias, get_args, get_origin
 from quorker_core.jobs.commands.bounds import ALL_TENANTS, UNTIL_START
 from quorker_core.jobs.records.lifecycle import STATES
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.clients.declarations import Field, alternatives, build, fields_of
+from quorker_sim.store.declarations import Field, alternatives, build, fields_of
 from quorker_sim.world.randomness import Stream
 
 Sources: TypeAlias = dict[object, Callable[[], Any]]

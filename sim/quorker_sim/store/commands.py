@@ -21,10 +21,9 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.replay import UNDO
 from quorker_sim.cases.data import TypeHint
-from quorker_sim.clients.declarations import Field, build, fields_of, options_of
-from quorker_sim.clients.drawn_requests import completed, is_well_formed, with_own_key
-from quorker_sim.clients.drawn_values import DURABLE
-from quorker_sim.store.values import DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues
+from quorker_sim.store.declarations import Field, build, fields_of, options_of
+from quorker_sim.store.fitting import completed, is_well_formed, with_own_key
+from quorker_sim.store.values import DURABLE, DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues
 from quorker_sim.world.randomness import Stream
 
 RecordT = TypeVar("RecordT")

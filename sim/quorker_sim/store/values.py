@@ -24,13 +24,13 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases import case
 from quorker_sim.cases.data import TypeHint
-from quorker_sim.clients.declarations import alternatives
-from quorker_sim.clients.drawn_values import DURABLE
 from quorker_sim.oracles.schedules import PERIODS_MS
+from quorker_sim.store.declarations import alternatives
 from quorker_sim.world.randomness import Stream
 
 T = TypeVar("T")
 
+DURABLE: Final = "durable"  # the name of a task
 QUEUES: Final = (*case.QUEUES, "third")
 NAMES: Final = ("a", "a", "b", "c")
 KEYS: Final = ("one", "one", "two")

@@ -9,11 +9,11 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, at_level
-from quorker_sim.clients.declarations import build, job_options, options_in, options_of
 from quorker_sim.clients.drawn_requests import DRAWN, DrawnRequests, Swarm, is_well_formed
 from quorker_sim.clients.drawn_values import Values
 from quorker_sim.oracles.job_checks import name_in
 from quorker_sim.runs.cluster import build as build_cluster
+from quorker_sim.store.declarations import build, job_options, options_in, options_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
 

@@ -17,10 +17,10 @@ from quorker_sim.cases.case import Case, Move, StoreKnobs
 from quorker_sim.cases.expansion import STORE, expand
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, parse
-from quorker_sim.clients.declarations import job_options, options_in
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.store.caps import OF_QUERIES, OF_RULES, modules_with
 from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.store.declarations import job_options, options_in
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story

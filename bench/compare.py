@@ -17,20 +17,15 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import Final
 
 import option_costs
 from deployments import SYSTEMS, WORKLOADS, Deployment, Figures, programs_of
 from disturbance import ForeignLoad, disturbed
-from member_protocol import FOLDER, Member
+from member_protocol import Member
 from report import report
 from rounds import Round, in_turns, measure_rounds, parser_of
 from run import cpu_seconds, find_leader, quorker_cluster
-from servers import INSTALLED, CannotInstall
-
-from quorker_jepsen_like.released import python_with
-
-WHEEL: Final = FOLDER.parent / "tests/released/0.2.0/quorker-0.2.0-py3-none-any.whl"
+from servers import INSTALLED, CannotInstall, python_of
 
 
 def run_trio_jobs(members: list[Member], jobs: int) -> Figures:
@@ -42,7 +37,7 @@ def run_trio_jobs(members: list[Member], jobs: int) -> Figures:
 
 def compare_trio(folder: Path, scale: float) -> Round:
     """Let a cluster of each version take short turns, so that both see the same machine."""
-    pythons = {"this version": sys.executable, "0.2.0": str(python_with(WHEEL))}
+    pythons = {"this version": sys.executable, "0.2.0": str(python_of("0.2.0"))}
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(quorker_cluster(folder / name, python)) for name, python in pythons.items()

@@ -11,7 +11,6 @@ import mmap
 import os
 import select
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
@@ -20,7 +19,17 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 import psutil
-from servers import ENVIRONMENT, Server, install_packages, members, postgres, redis, started, with_descendants
+from servers import (
+    ENVIRONMENT,
+    Server,
+    install_packages,
+    members,
+    postgres,
+    python_of,
+    redis,
+    started,
+    with_descendants,
+)
 
 QUEUES: Final = Path(__file__).absolute().parent / "queues"
 JOBS: Final = 20_000
@@ -31,12 +40,13 @@ Figures = dict[str, float]
 
 class System(NamedTuple):
     """Describes a job queue to measure. `workers` has the commands that run each kind of job, and
-    `requirements` names a file in `queues/`."""
+    `requirements` names a file in `queues/`. quorker has none, and may be a `release`."""
 
     module: str
     server: Callable[[Path], AbstractContextManager[Server]]
     workers: Mapping[str, Sequence[str]]
     requirements: str = "others.txt"
+    release: str = ""
 
 
 _WORKER: Final = "quorker worker on_quorker:app --log-level warning --queues"
@@ -49,6 +59,9 @@ _CELERY: Final = "celery -A on_celery worker -l WARNING --without-gossip --witho
 SYSTEMS: Final = {
     "quorker-1": System("on_quorker", partial(members, count=1), _QUORKER | _TEN, ""),
     "quorker-3": System("on_quorker", partial(members, count=3), _QUORKER, ""),
+    "quorker-3-0.4.0": System(
+        "on_quorker", partial(members, count=3, release="0.4.0"), _QUORKER, "", release="0.4.0"
+    ),
     "quorker-3-tls": System("on_quorker", partial(members, count=3, tls=True), _QUORKER, ""),
     "bullmq": System(
         "on_bullmq",
@@ -81,7 +94,7 @@ def programs_of(system: System, peers: Path) -> Path:
     return (
         install_packages(QUEUES / system.requirements, peers)
         if system.requirements
-        else Path(sys.executable).parent
+        else python_of(system.release).parent
     )
 
 

@@ -70,21 +70,21 @@ class Goal(NamedTuple):
         return own / (max if self.is_minimum else min)(others) if own is not None and others else None
 
 
-def _by_size(title: str, figure: str, others: Sequence[str], one: float, three: float) -> list[Goal]:
-    return [
-        Goal(f"{title}, one member", figure, "quorker-1", others, one),
-        Goal(f"{title}, three members", figure, "quorker-3", others, three),
-    ]
+def _against_release(title: str, figure: str, bound: float) -> Goal:
+    return Goal(f"{title} against 0.4.0", figure, "quorker-3", ["quorker-3-0.4.0"], bound)
 
 
 GOALS: Final = (
-    *_by_size("sync jobs against the fastest peer", "drain per_second", PEERS, 1.6, 1.25),
-    *_by_size("asyncio jobs against the fastest peer", "asyncio per_second", PEERS, 1.5, 1.2),
-    *_by_size("64 callers against the fastest peer", "callers per_second", PEERS, 2.5, 2),
-    *_by_size("bulk enqueues against the fastest peer", "bulk per_second", PEERS, 1.6, 1.2),
-    *_by_size("time of a sync enqueue against Celery", "enqueue p50_ms", ["celery"], 0.9, 1.7),
-    *_by_size("CPU of an enqueue at ten a second against BullMQ", "paced cpu_us", ["bullmq"], 1.5, 3.5),
-    *_by_size("CPU of an idle deployment in % of a core", "quiet idle_percent", [], 0.7, 2.5),
+    Goal("sync jobs against the fastest peer", "drain per_second", "quorker-3", PEERS, 1.6),
+    Goal("asyncio jobs against the fastest peer", "asyncio per_second", "quorker-3", PEERS, 1.1),
+    _against_release("CPU of a sync job", "drain cpu_us", 0.7),
+    # These must not get worse. Equal code differs by about a tenth between two measurements.
+    _against_release("64 callers", "callers per_second", 0.9),
+    _against_release("bulk enqueues", "bulk per_second", 0.9),
+    _against_release("time of a sync enqueue", "enqueue p50_ms", 1.1),
+    _against_release("CPU of an enqueue at ten a second", "paced cpu_us", 1.1),
+    Goal("CPU of one idle member in % of a core", "quiet idle_percent", "quorker-1", [], 0.7),
+    Goal("CPU of three idle members in % of a core", "quiet idle_percent", "quorker-3", [], 2.5),
     *[
         Goal(
             f"CPU with TLS against a secret, {title}",

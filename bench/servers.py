@@ -20,10 +20,12 @@ import psutil
 import trustme
 
 from quorker.members.loopback_addresses import free_addresses, is_free
-from quorker_jepsen_like.commands import COMMAND
+from quorker_jepsen_like.commands import COMMAND_SCRIPT
+from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import until
 
 INSTALLED: Final = Path(sys.prefix) / "peers"
+RELEASED: Final = Path(__file__).absolute().parents[1] / "tests/released"
 ENVIRONMENT: Final = {
     name: value for name, value in os.environ.items() if not name.startswith(("QUORKER_", "PYTHONDONTWRITE"))
 }
@@ -58,6 +60,13 @@ def install_packages(requirements: Path, home: Path) -> Path:
         _install([folder / "bin/pip", "install", "-r", requirements], requirements.name)
         shutil.copy(requirements, installed)
     return folder / "bin"
+
+
+def python_of(release: str = "") -> Path:
+    """Return the Python that has this released version of quorker, or else the working tree."""
+    if not release:
+        return Path(sys.executable)
+    return python_with(RELEASED / release / f"quorker-{release}-py3-none-any.whl")
 
 
 def install_program(name: str, package: str) -> Path:
@@ -141,16 +150,17 @@ def postgres(folder: Path) -> Generator[Server]:
 
 
 @contextmanager
-def members(folder: Path, count: int, *, tls: bool = False) -> Generator[Server]:
-    """Start members with the default profile. They are never cleared: each kind of job has its own
-    queue."""
+def members(folder: Path, count: int, *, tls: bool = False, release: str = "") -> Generator[Server]:
+    """Start members of this version or of a release, with the default profile. They are never
+    cleared: each kind of job has its own queue."""
+    node_command = [python_of(release), "-c", COMMAND_SCRIPT, "node"]
     addresses = free_addresses(count)
     environment = {"QUORKER_CLUSTER": "bench", **(_certificates(folder) if tls else _secret(folder))}
     listed = ",".join(f"{node}={address}" for node, address in enumerate(addresses, 1))
     with ExitStack() as stack:
         pids = []
         for node, address in enumerate(addresses, 1):
-            command = [*COMMAND, "node", "--id", str(node), "--listen", address, "--members", listed]
+            command = [*node_command, "--id", str(node), "--listen", address, "--members", listed]
             pids.append(stack.enter_context(started(command, folder, env=ENVIRONMENT | environment)).pid)
         url = ",".join(addresses)
         yield Server(pids, url, lambda: None, environment | {"QUORKER_ADDRESS": url})

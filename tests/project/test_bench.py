@@ -114,11 +114,12 @@ def test_benchmark_goals_are_judged_against_the_best_other_system_of_the_same_ro
     def figures(per_second, p50_ms):
         return {"drain": {"per_second": per_second}, "enqueue": {"p50_ms": p50_ms}}
 
-    report, peers = load("report").report, {"celery": figures(100, 2), "huey": figures(200, 1)}
-    assert report([peers | {"quorker-1": figures(320, 1.7)}])
-    assert not report([peers | {"quorker-1": figures(320, 1.9)}])
-    assert not report([peers | {"quorker-1": figures(280, 1.5)}])
-    assert "fastest peer, one member | 1.40 | at least 1.6 | no |" in capsys.readouterr().out
+    report = load("report").report
+    others = {"celery": figures(100, 2), "huey": figures(200, 1), "quorker-3-0.4.0": figures(900, 1.6)}
+    assert report([others | {"quorker-3": figures(320, 1.7)}])
+    assert not report([others | {"quorker-3": figures(320, 1.9)}])
+    assert not report([others | {"quorker-3": figures(280, 1.5)}])
+    assert "fastest peer | 1.40 | at least 1.6 | no |" in capsys.readouterr().out
 
 
 def test_benchmark_of_a_system_is_repeated_if_it_was_unusually_slow_or_disturbed(load, monkeypatch, capsys):

@@ -134,7 +134,7 @@ async def hand_over(member, holder, waiter, monkeypatch, *, reconnects):
         await waiter.query("clock", {})
         with monkeypatch.context() as cut:
             if reconnects:
-                cut.setattr(ConnectedClient, "_send_notice", lambda self, notice: self._link.close())
+                cut.setattr(ConnectedClient, "_on_notices", lambda self, notices: self._link.close())
             await held.release()
 
 

@@ -351,6 +351,8 @@ class Failed:
 
 @record
 class NoticeMessage:
+    """Carries a notice of the job store, or several grants: see `wire.notices`."""
+
     session: int
     kind: str
     payload: bytes

@@ -10,6 +10,7 @@ from quorker_core.errors import ProtocolError
 from quorker_core.jobs.commands.outcome import Cancellation, LockGrant, Notice
 from quorker_core.wire import handshake, requests
 from quorker_core.wire.frames import TAG_BYTES, FrameReader, WireLimits
+from quorker_core.wire.notices import GRANT_KINDS, grants_in
 from quorker_core.wire.records import unpack
 from quorker_sim.stories.words import (
     Forwarded,
@@ -19,7 +20,6 @@ from quorker_sim.stories.words import (
     read_words,
     value_words,
 )
-from quorker_transport.client.answers import grant_in
 
 Description: TypeAlias = tuple[str, dict[str, Any]]  # the text and the details of an event
 _HANDSHAKE: Final = {
@@ -74,7 +74,7 @@ def _describe_record(record: requests.WireRecord) -> list[Description]:
         case requests.Reply():
             return [_describe_reply(*each) for each in requests.unpack_replies(record.replies)]
         case requests.NoticeMessage():
-            return [line_words("on_notice", (_notice_in(record),))]
+            return [line_words("on_notice", (notice,)) for notice in _notices_in(record)]
         case requests.ProposeRefused():
             return [line_words("on_refused", (record,))]
         case requests.Query():
@@ -94,14 +94,14 @@ def _describe_reply(session: int, seq: int, reply: list[Any]) -> Description:
     return line_words("on_reply", (session, seq, reply))
 
 
-def _notice_in(record: requests.NoticeMessage) -> Notice:
+def _notices_in(record: requests.NoticeMessage) -> list[Notice]:
     payload = unpack(record.payload, finite=False)
     match record.kind:
-        case "job":
-            return Notice(record.session, "job", grant_in(payload))
+        case kind if kind in GRANT_KINDS:
+            return [Notice(record.session, "job", grant) for grant in grants_in(kind, payload)]
         case "lock":
-            return Notice(record.session, "lock", LockGrant(*payload))
+            return [Notice(record.session, "lock", LockGrant(*payload))]
         case "cancel":
-            return Notice(record.session, "cancel", Cancellation(*payload))
+            return [Notice(record.session, "cancel", Cancellation(*payload))]
         case _:
-            return Notice(record.session, "session_closed", str(payload))
+            return [Notice(record.session, "session_closed", str(payload))]

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+from collections import deque
+
 import pytest
 
+from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.wire import handshake, requests
 from quorker_core.wire.frames import FrameWriter
+from quorker_core.wire.notices import take_message
 from quorker_core.wire.records import pack
 from quorker_sim.real.wiretap import Wiretap
 
@@ -41,6 +46,13 @@ def test_message_is_described_when_its_last_byte_is_written(record, expected):
         wiretap = Wiretap()
         assert texts(wiretap, data[:cut]) == [f"{cut} bytes, a part of the next message"]
         assert texts(wiretap, data[cut:] + data) == [expected, expected]
+
+
+def test_grants_that_share_a_message_are_described_one_by_one():
+    grants = [Notice(7, "job", JobGrant(name, 9, "default", "send", b"", 1, 0, 0, 1)) for name in "ab"]
+    shared = requests.encode(take_message(deque(grants), handshake.PROTO_MAX))
+    single = [requests.encode(take_message(deque([each]), 1)) for each in grants]
+    assert texts(Wiretap(), stream_of(shared)) == texts(Wiretap(), stream_of(*single))
 
 
 def test_unreadable_frame_does_not_hide_the_next_ones():

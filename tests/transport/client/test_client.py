@@ -255,6 +255,7 @@ NONSENSE: dict[str, Outgoing] = {
     "replies that are none": encode(Reply(1, b"\xc0")),
     "a session without a number": encode(Reply(1, pack([[0, 1, [0, None]]]))),  # 1 stands for the nonce
     "a grant that is none": encode(NoticeMessage(1, "job", pack([1]))),  # 1 stands for the session
+    "grants that are none": encode(NoticeMessage(1, "jobs", pack([[1]]))),
     "a token that is none": encode(NoticeMessage(1, "cancel", pack(["1", "0", "why"]))),
     "a request": encode(StatusRequest(1)),
     "a message of Raft": encode(Heartbeat(1, 2, 3, 4)),

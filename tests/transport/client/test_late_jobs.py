@@ -23,7 +23,7 @@ def notice(kind, payload):
 
 async def receive(monkeypatch, at, *others):
     """Grant a job `at` seconds into a lease of 0.8 s. Return when it was started and stopped."""
-    monkeypatch.setattr(client_module, "grant_in", lambda _: Mock(job_id="job", token=TOKEN))
+    monkeypatch.setattr(client_module, "grants_in", lambda *_: [Mock(job_id="job", token=TOKEN)])
     times = []
 
     async def work(receiver):

@@ -1,23 +1,14 @@
-"""Turns what a member answers into a grant, a status or an error."""
+"""Turns what a member answers into a status or an error."""
 
 from __future__ import annotations
 
 from dataclasses import fields
 
 from quorker_core.errors import NotApplied, OperationError, ProtocolError, Rejected
-from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.new_job import JobGrant, grant_from_wire
 from quorker_core.packing import Decoded
 from quorker_core.wire.records import list_of, unpack
 from quorker_core.wire.requests import Answer, Failed
 from quorker_transport.connection import Status
-
-
-def grant_in(payload: object) -> JobGrant:
-    try:
-        return grant_from_wire(payload)
-    except BadCommand as error:
-        raise ProtocolError(f"a grant cannot be read: {error}") from error
 
 
 def error_of_read(failed: Failed | None, seconds: float) -> OperationError:

@@ -35,6 +35,7 @@ from quorker_core.session import SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
+from quorker_core.wire.notices import GRANT_KINDS, grants_in
 from quorker_core.wire.records import checked_int, checked_text, list_of, unpack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
@@ -66,7 +67,7 @@ from quorker_core.wire.requests import (
     WireRecord,
 )
 from quorker_transport.alarm import Alarm
-from quorker_transport.client.answers import error_of_read, grant_in, status_in
+from quorker_transport.client.answers import error_of_read, status_in
 from quorker_transport.client.following import follow_members, start_at_leader
 from quorker_transport.client.job_waits import JobWaits
 from quorker_transport.client.route import Route
@@ -576,7 +577,7 @@ class Client:
                 case Unsupported(kind):
                     self._on_unsupported(kind)
                 # This notice may cancel a job in `grants`, so pass those jobs to the worker first.
-                case NoticeMessage() if grants and record.kind != "job":
+                case NoticeMessage() if grants and record.kind not in GRANT_KINDS:
                     self.driver.on_grants(grants)
                     grants = self._on_notice(record)
                 case NoticeMessage():
@@ -648,7 +649,7 @@ class Client:
             session.on_refused(refused.seqs, refused.retry_after_ms, refused.reason, refused.leader)
 
     def _on_notice(self, notice: NoticeMessage) -> list[JobGrant]:
-        """Handle a notice from the store. A granted job is returned instead, so that the caller can
+        """Handle a notice from the store. Granted jobs are returned instead, so that the caller can
         pass all grants that arrived together to the worker at once."""
         if notice.kind == requests.IDENTITY_NOTICE:
             identity, offset = list_of(unpack(notice.payload), 2)
@@ -658,11 +659,11 @@ class Client:
             return []
         payload: Decoded = unpack(notice.payload, finite=False)
         match notice.kind:
-            case "job":
-                grant = grant_in(payload)
-                # The job's reads must not see a state from before it was granted.
-                self._saw(index_of(grant.token, self._token_offset))
-                return [grant]
+            case kind if kind in GRANT_KINDS:
+                grants = grants_in(kind, payload)
+                # A job's reads must not see a state from before it was granted.
+                self._saw(index_of(max([grant.token for grant in grants]), self._token_offset))
+                return grants
             case "cancel":
                 token, _, reason = list_of(payload, 3)
                 if type(token) is not int:

@@ -112,7 +112,7 @@ class Outbox:
         self._only_caller = last if is_one_reply else None
         if first.client is not last and self._sent_ms > before_ms + PAUSE_MS:
             messages.sort(key=lambda effect: effect.client is not last)
-        for effect in messages:
+        for effect in _with_joined_notices(messages) if len(messages) > 2 else messages:
             effect.client.deliver(effect.message)
         messages.clear()
 
@@ -122,6 +122,25 @@ class Outbox:
         one for a while. That pause is extended by `fsync_ms`, because `_sent_ms` was read before
         the fsync."""
         return caller is self._only_caller or monotonic_ms() > self._sent_ms + fsync_ms + PAUSE_MS
+
+
+def _with_joined_notices(messages: list[SendToClient[Recipient]]) -> list[SendToClient[Recipient]]:
+    """Join the notices of each session, because the store grants jobs to its workers in turns. The
+    order of each client's messages stays the same."""
+    joined: list[SendToClient[Recipient]] = []
+    last: dict[Recipient, ClientMessage] = {}
+    for effect in messages:
+        message, before = effect.message, last.get(effect.client)
+        if (
+            type(message) is Notices
+            and type(before) is Notices
+            and message.notices[0].session == before.notices[0].session
+        ):
+            before.notices.extend(message.notices)
+        else:
+            last[effect.client] = message
+            joined.append(effect)
+    return joined
 
 
 class QueryTurns:

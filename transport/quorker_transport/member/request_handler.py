@@ -12,7 +12,6 @@ from typing import Final
 import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, OperationError, Rejected
-from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.member.backup import PIECE_BYTES, log_tail_chunks
@@ -31,6 +30,7 @@ from quorker_core.raft.messages import (
 )
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import Refusal
+from quorker_core.wire.notices import take_message
 from quorker_core.wire.records import pack
 from quorker_core.wire.requests import (
     AGE_UNKNOWN,
@@ -393,9 +393,7 @@ class ConnectedClient:
                 index = self._node.replica.store_index
                 self._link.send(requests.Reply(index, requests.pack_replies(message.replies)))
             case Notices():
-                for notice in message.notices:
-                    is_behind = self._notices or self._link.is_behind
-                    (self._keep_notice if is_behind else self._send_notice)(notice)
+                self._on_notices(message.notices)
             case ProposeRefused():
                 self._link.send(message)
             case RouteChanged():
@@ -405,23 +403,24 @@ class ConnectedClient:
                         Failed(self._last_submit, FailureKind.UNKNOWN, ROUTE_CHANGED, "", 0, leader)
                     )
 
-    def _keep_notice(self, notice: Notice) -> None:
-        """Hold back a notice, such as a job grant, until a slow client can take it. The notice is
-        not encoded yet, so it needs no copy of the job's arguments. Replies are sent ahead of it,
-        so the client can still renew its session."""
-        if not self._notices:
-            self._start(self._send_notices)
-        self._notices.append(notice)
+    def _on_notices(self, notices: list[Notice]) -> None:
+        """Send notices, or hold them back until a slow client can take them. Such notices are not
+        encoded yet, so they need no copy of the jobs' arguments. Replies are sent ahead of them, so
+        the client can still renew its session."""
+        were_waiting = bool(self._notices)
+        self._notices += notices
+        if not were_waiting:
+            self._send_notices()
+            if self._notices:
+                self._start(self._send_notices_later)
         if len(self._notices) > NOTICES_MAX:
             self._link.close()
 
-    async def _send_notices(self) -> None:
+    def _send_notices(self) -> None:
+        while self._notices and not self._link.is_behind:
+            self._link.send(take_message(self._notices, self._link.proto))
+
+    async def _send_notices_later(self) -> None:
         while self._notices:
             await self._link.wait_sent()
-            while self._notices and not self._link.is_behind:
-                self._send_notice(self._notices.popleft())
-
-    def _send_notice(self, notice: Notice) -> None:
-        session, kind, payload = notice
-        value = grant_to_wire(payload) if isinstance(payload, JobGrant) else payload
-        self._link.send(requests.NoticeMessage(session, kind, pack(value)))
+            self._send_notices()

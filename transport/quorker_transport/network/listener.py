@@ -94,6 +94,7 @@ class ClientLink:
         self.role = stream.established.role
         self.name = stream.established.name
         self.number = stream.established.connection
+        self.proto = stream.established.proto
         self.address = address
         self._stream = stream
         self._limits = limits

@@ -152,6 +152,29 @@ def _checked_column(check: Check[object], values: tuple[object, ...]) -> Sequenc
     return [*map(check, values)]
 
 
+def to_columns(records: Sequence[tuple[object, ...]]) -> list[tuple[object, ...]]:
+    """Encode named tuples as one array for each field. If all records agree on a field, its array
+    has only one value."""
+    columns = zip(*records, strict=True)
+    return [column[:1] if column.count(column[0]) == len(column) else column for column in columns]
+
+
+def from_columns(record_type: type[RecordT], wire: object) -> list[RecordT]:
+    """Return the named tuples that `to_columns` has encoded, or raise `BadCommand`."""
+    shape = _shape_of(record_type)
+    columns = [array(shape.name, column) for column in array(shape.name, wire)]
+    if len(columns) != len(shape.checks):
+        refuse(shape.name, f"has {len(columns)} fields, not {len(shape.checks)}")
+    count = max(1, *map(len, columns))
+    if not {*map(len, columns)} <= {1, count}:
+        refuse(shape.name, f"each field must have 1 or {count} values")
+    checked = [
+        map(check, column) if len(column) > 1 else repeat(check(column[0]), count)
+        for check, column in zip(shape.checks, columns, strict=True)
+    ]
+    return [*map(new_tuple, repeat(record_type), zip(*checked, strict=True))]
+
+
 def from_numbered(what: str, wire: object, known: Mapping[int, type[RecordT]]) -> RecordT:
     """Return the record for `[number, *fields]`, or raise `BadCommand`."""
     items = array(what, wire)

@@ -1,0 +1,77 @@
+"""The grants of a log entry reach each worker in as few messages as their size allows."""
+
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.commands.outcome import Notice
+from quorker_core.member.member import Notices, Replies, SendToClient
+from quorker_core.wire.notices import grants_in
+from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, wait_until
+from quorker_transport.client import client as client_module
+from quorker_transport.client.client import open_client
+from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.pacing import Outbox
+from quorker_transport.member.start import open_node
+
+
+@pytest.fixture
+def sizes(monkeypatch):
+    """Collect the number of grants in each message that a client receives."""
+    found = []
+
+    def counting(*message):
+        found.append(len(grants := grants_in(*message)))
+        return grants
+
+    monkeypatch.setattr(client_module, "grants_in", counting)
+    return found
+
+
+@pytest.mark.trio
+async def test_workers_that_are_served_in_turns_get_one_message_each(tmp_path, sizes):
+    async with (
+        open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node,
+        open_client([node.address], name="one") as one,
+        open_client([node.address], name="two") as two,
+        one.worker(["default"], 20, Mock()) as first,
+        two.worker(["default"], 20, Mock()) as second,
+    ):
+        await wait_until(lambda: first.takes_jobs and second.takes_jobs, "both workers wait")
+        ids = await node.submit(EnqueueJobs((NewJob("t"),) * 40))
+        received = [[grant.job_id for grant in await worker.receive()] for worker in (first, second)]
+        assert sorted(received) == [[*ids[::2]], [*ids[1::2]]]
+        assert sizes == [20, 20]
+
+
+@pytest.mark.trio
+async def test_grants_that_exceed_the_send_queue_wait_and_arrive_in_order(tmp_path, sizes):
+    async with (
+        open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node,
+        open_client([node.address], session_ttl=PROCESS_PATIENCE_SECONDS) as client,
+    ):
+        ids, received = [], []
+        for start in range(0, 240, 10):
+            jobs = tuple(NewJob("t", bytes([start + number]) * 100_000) for number in range(10))
+            ids += await node.submit(EnqueueJobs(jobs))
+        async with client.worker(["default"], len(ids), Mock()) as worker:
+            with trio.fail_after(PROCESS_PATIENCE_SECONDS):
+                while len(received) < len(ids):
+                    received += [(grant.job_id, grant.args[-1]) for grant in await worker.receive()]
+            assert received == [*zip(ids, range(240), strict=True)]
+            assert (max(sizes), client.route.connections) == (2, 1)
+
+
+def test_notices_are_not_joined_across_a_reply_or_another_session():
+    def notices(session, *texts):
+        return Notices([Notice(session, "session_closed", text) for text in texts])
+
+    one, two, outbox, reply = Mock(), Mock(), Outbox(Mock()), Replies([])
+    for message in (notices(7, "a"), notices(7, "b"), reply, notices(7, "c"), notices(8, "d")):
+        outbox.messages += [SendToClient(one, message), SendToClient(two, notices(9, "x"))]
+    outbox.deliver(0)
+    expected = [notices(7, "a", "b"), reply, notices(7, "c"), notices(8, "d")]
+    assert [call.args[0] for call in one.deliver.call_args_list] == expected
+    two.deliver.assert_called_once_with(notices(9, *"xxxxx"))

@@ -9,6 +9,8 @@ import pytest
 import trio
 
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.commands.wire_form import to_columns
+from quorker_core.wire import notices
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
 from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
@@ -92,6 +94,13 @@ def test_clients_learn_of_a_restore_from_a_member_that_waited_for_the_restored_s
         run_case(replace(THREE, plan=(), chaos_ns=3 * SECOND, jobs=replace(ALONE.jobs, clients=5))).violation
         is None
     )
+
+
+def test_oracle_notices_a_grant_that_is_missing_from_a_shared_message(monkeypatch):
+    case = replace(ALONE, chaos_ns=300 * MS, plan=(), ops=ALONE.ops[:4], restores=False)
+    assert run_case(case).violation is None
+    monkeypatch.setattr(notices, "to_columns", lambda grants: to_columns(grants[1:]))
+    assert run_case(case).violation.oracle == "liveness"
 
 
 def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():

@@ -46,6 +46,7 @@ async def test_workers_that_are_served_in_turns_get_one_message_each(tmp_path, s
         assert sizes == [20, 20]
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_grants_that_exceed_the_send_queue_wait_and_arrive_in_order(tmp_path, sizes):
     async with (

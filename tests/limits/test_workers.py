@@ -116,6 +116,10 @@ def test_prefetched_jobs():
     lone.enqueue(*[c.NewJob("t", bytes(ARGS_BYTES_MAX + 1), "large")] * 2)
     lone.do(recent.prefetch_request(), worker)
     assert not lone.take_grant().is_prefetched
+    recent = RecentJobs(slots=PREFETCH_MAX + 1)
+    for _ in range(2 * PREFETCH_MAX):
+        recent.add("t", 0.0, 0.0, 0.0)
+    assert recent.prefetch_request().count == PREFETCH_MAX + 1
 
 
 @reaches("Tasks that give up their slot while they wait for another job", LENT_MAX)

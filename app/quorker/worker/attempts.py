@@ -54,9 +54,9 @@ from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import RunsAttempts, load_arguments
 from quorker.worker.large_values import store_result
-from quorker.worker.loops import ReusedScope
 from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.reports import POSTPONE_MS, is_closing
+from quorker.worker.scopes import ReusedScope
 from quorker.worker.watchdog import LEASE_OVER, LeaseOver
 from quorker_core.errors import QuorkerError, abridged
 from quorker_core.jobs.commands.catalogue import JobGrant
@@ -115,7 +115,8 @@ class Attempts:
         """
         if task is None:
             return self._without_task(job.grant)
-        timeout = timeout_seconds(job.grant) if job.grant.timeout_ms and task.runs_in != "process" else None
+        runs_in = task.runs_in if job.grant.timeout_ms else None
+        timeout = None if runs_in in (None, "process") else timeout_seconds(job.grant)
         filtered = FilteredAttempt(chain, job.grant, job.context()) if chain.around_attempts else None
         ended: Done | Failure | Delete | None = None
         try:
@@ -123,7 +124,7 @@ class Attempts:
                 if job.stop_reason:
                     scope.cancel()
                 elif timeout is not None:
-                    scope.cancel_after(timeout)
+                    scope.cancel_after(timeout, runs_user_code=runs_in == "trio" or filtered is not None)
                 ended = None if filtered is None else await filtered.begin()
                 ended = ended or await self._executor.run(task, job, run)
         except RunEnded as suspended:

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorker.context import JobContext
-from quorker.worker.loops import ReusedScope
+from quorker.worker.scopes import ReusedScope
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.machine import this_machine
@@ -156,14 +156,16 @@ class PrefetchRun:
 class RecentJobs:
     """Tracks the jobs that ended recently, to decide which jobs the worker should prefetch."""
 
-    def __init__(self) -> None:
+    def __init__(self, slots: int = 1) -> None:
+        # Jobs that start together also end together, and then each slot needs its next job at once.
+        self._count_max = max(PREFETCH_MAX, slots)
         self.forget()
 
     def forget(self) -> None:
         """Forget the jobs that have ended so far, and measure the worker's speed from the start."""
         self._worked = 0.0  # This clock advances only while the worker has jobs.
         self._latest_end = -math.inf
-        self._short_ends: deque[float] = deque(maxlen=PREFETCH_MAX)  # times on the clock `_worked`
+        self._short_ends: deque[float] = deque(maxlen=self._count_max)  # times on the clock `_worked`
         self._streaks: dict[str, int] = {}
 
     def add(self, task: str, arrived: float, began: float, ended: float) -> None:

@@ -31,7 +31,7 @@ from quorker.worker.app_loading import locate_task
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import AnswerRequest, Done
-from quorker.worker.loops import AsyncioLoop, watch_for_blocking
+from quorker.worker.loops import AsyncioLoop, Start, watch_for_blocking
 from quorker.worker.pool import ChildPool
 from quorker.worker.stacks import stack_of_thread
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
@@ -137,17 +137,12 @@ class Executor:
             return ["value", stopping.is_shutting_down]
         return await self._answer_request(request)
 
-    async def _run_on_asyncio(self, task: RegisteredTask, start: Callable[[], Awaitable[object]]) -> object:
-        async def in_request_scope() -> object:
-            async with django_request_scope():
-                return await start()
-
-        async def attempt() -> object:
-            is_django = "django.db" in sys.modules
-            call = with_own_connections(task.name, in_request_scope) if is_django else _call(start)
-            return await (watch_for_blocking(task.name, call) if self._asyncio_loop.is_borrowed else call)
-
-        return await self._asyncio_loop.run(attempt)
+    def _run_on_asyncio(self, task: RegisteredTask, start: Start) -> Awaitable[object]:
+        if "django.db" in sys.modules:
+            start = partial(with_own_connections, task.name, partial(_in_request_scope, start))
+        if self._asyncio_loop.is_borrowed:
+            start = partial(_watched, task.name, start)
+        return self._asyncio_loop.run(start)
 
     async def _run_in_thread(self, call: Callable[[], object]) -> object:
         """Call a sync task in a thread. A thread cannot be killed: if the job is stopped, the
@@ -192,5 +187,14 @@ def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
         job.context().journal.add(notes)
 
 
-async def _call(start: Callable[[], Awaitable[object]]) -> object:
+async def _in_request_scope(start: Start) -> object:
+    async with django_request_scope():
+        return await start()
+
+
+def _watched(task: str, start: Start) -> Awaitable[object]:
+    return watch_for_blocking(task, _call(start))
+
+
+async def _call(start: Start) -> object:
     return await start()

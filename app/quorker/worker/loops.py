@@ -7,18 +7,16 @@ opened the connection, such as that of a web server, or else in a loop with a th
 from __future__ import annotations
 
 import logging
-import math
 import operator
 import threading
 import time
 import types
-from collections.abc import AsyncGenerator, Callable, Generator
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 from contextvars import copy_context
 from functools import partial
-from types import TracebackType
-from typing import Final, Self, TypeAlias, TypeVar
+from typing import Final, TypeAlias, TypeVar
 
 import sniffio
 import trio
@@ -29,13 +27,13 @@ from quorker.runtime.importing import Postponed
 from quorker.runtime.late_imports import asyncio
 from quorker.runtime.loop_choice import host_loop
 from quorker.values.aliases import CoroutineOf, UserFunction
-from quorker.worker.stacks import stack_of_cancelled, stack_of_coroutine
+from quorker.worker.stacks import stack_of_coroutine
 from quorker_core.errors import abridged
 from quorker_transport.threads import in_thread
 
 logger = logging.getLogger("quorker.worker")
 CLEAN_UP_SECONDS: Final = 5.0
-Start: TypeAlias = Callable[[], CoroutineOf[object]]
+Start: TypeAlias = Callable[[], Awaitable[object]]
 
 
 class AsyncioLoop:
@@ -72,13 +70,14 @@ class AsyncioLoop:
         crossing, call = self._crossing, _AsyncioCall(start)
         crossing.start(call)
         try:
-            await call.ended.wait()
+            await call.wait()
         except trio.Cancelled as cancelled:
             cancelled.add_note(stack_of_coroutine(call.task and call.task.get_coro(), crossing.thread))
             crossing.cancel(call)
             with trio.move_on_after(CLEAN_UP_SECONDS, shield=True):
-                await call.ended.wait()
-            if not call.ended.is_set():
+                if not call.has_ended:
+                    await call.wait()
+            if not call.has_ended:
                 logger.warning("an asyncio task ignored cancellation: it is still running")
                 raise
             if call.task is None or call.task.cancelled():
@@ -110,15 +109,30 @@ class AsyncioLoop:
 class _AsyncioCall:
     """A coroutine that a trio task awaits. `task` stays None if the asyncio loop is closed."""
 
-    __slots__ = ("context", "ended", "start", "task")
+    __slots__ = ("context", "has_ended", "start", "task", "waiter")
 
     def __init__(self, start: Start) -> None:
         self.start = start
-        self.ended = trio.Event()
+        self.has_ended = False
+        self.waiter: trio.lowlevel.Task | None = None
         self.task: asyncio.Task[Callable[[], object]] | None = None
         self.context = copy_context()
         if sniffio.current_async_library_cvar.get():  # anyio.run sets it to "trio".
             self.context.run(sniffio.current_async_library_cvar.set, None)
+
+    async def wait(self) -> None:
+        """Wait for `end`. A `trio.Event` for each job would do the same at a higher cost."""
+        self.waiter = trio.lowlevel.current_task()
+        await trio.lowlevel.wait_task_rescheduled(self._stop_waiting)
+
+    def _stop_waiting(self, _: object) -> trio.lowlevel.Abort:
+        self.waiter = None
+        return trio.lowlevel.Abort.SUCCEEDED
+
+    def end(self) -> None:
+        self.has_ended = True
+        if self.waiter is not None:
+            trio.lowlevel.reschedule(self.waiter)
 
 
 class _Crossing:
@@ -159,7 +173,7 @@ class _Crossing:
 
     def _wake(self, calls: list[_AsyncioCall]) -> None:
         for each in calls:
-            each.ended.set()
+            each.end()
 
     # These methods run on asyncio.
 
@@ -275,52 +289,6 @@ async def open_loose_nursery(patience: float) -> AsyncGenerator[LooseNursery]:
                 await nursery.closed.wait()
     if nursery.error is not None:
         raise nursery.error
-
-
-class ReusedScope:
-    """A cancel scope for the jobs that one trio task runs in turn, with one block for each job.
-
-    Entering and leaving a `trio.CancelScope` costs as much as all else that the worker does for a
-    short job. So the scope stays open after a block, unless it was cancelled or the block raised.
-    The task must call `close` before it ends. `stack` says where the latest cancelled block was.
-    """
-
-    def __init__(self) -> None:
-        self.stack = ""
-        self._scope = trio.CancelScope()
-        self._is_open = False
-        self._is_changed = False
-
-    def cancel(self) -> None:
-        self._is_changed = True
-        self._scope.cancel()
-
-    def cancel_after(self, seconds: float) -> None:
-        self._is_changed = True
-        self._scope.deadline = trio.current_time() + seconds
-
-    def __enter__(self) -> Self:
-        if not self._is_open:
-            self._is_open = True
-            self._scope.__enter__()
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> bool:
-        if error is None and not self._is_changed:
-            return False
-        self._is_changed = False
-        self.stack = stack_of_cancelled(error) if error and self._scope.cancel_called else ""
-        self._scope.deadline = math.inf
-        if error is None and not self._scope.cancel_called:
-            return False
-        scope, self._scope, self._is_open = self._scope, trio.CancelScope(), False
-        return bool(scope.__exit__(kind, error, trace))
-
-    def close(self) -> None:
-        if self._is_open:
-            self._scope.__exit__(None, None, None)
 
 
 T = TypeVar("T")

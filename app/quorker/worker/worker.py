@@ -33,17 +33,12 @@ from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun, RecentJobs
 from quorker.worker.children import Done
 from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.large_values import sweep_regularly
-from quorker.worker.loops import (
-    CLEAN_UP_SECONDS,
-    ReusedScope,
-    open_asyncio_loop,
-    open_loose_nursery,
-    watch_for_blocking,
-)
+from quorker.worker.loops import CLEAN_UP_SECONDS, open_asyncio_loop, open_loose_nursery, watch_for_blocking
 from quorker.worker.other_apps import RequestRouter
 from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.reports import Reports
+from quorker.worker.scopes import ReusedScope, SharedTimer
 from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -145,6 +140,7 @@ class Worker:
     _handle: WorkerHandle
     _nursery: trio.Nursery
     _reports: Reports
+    _timer: SharedTimer
 
     def __init__(
         self,
@@ -166,7 +162,7 @@ class Worker:
         self._variables.run(note_older_threads)
         self._jobs: dict[int, GrantedJob] = {}  # the jobs that have not ended, by token
         self._backlog = Backlog(settings.slots)
-        self._recent = RecentJobs()
+        self._recent = RecentJobs(settings.slots)
         self._idle_runners = trio.lowlevel.ParkingLot()
         self._waking_runners = 0
         # After this time, a busy runner must yield to the event loop. It is 0 if a runner has just
@@ -188,7 +184,7 @@ class Worker:
     def start(self, handle: WorkerHandle, nursery: trio.Nursery) -> None:
         """Start running the jobs that the store grants through `handle`, in tasks of this
         nursery."""
-        self._handle, self._nursery = handle, nursery
+        self._handle, self._nursery, self._timer = handle, nursery, SharedTimer(nursery)
         self._reports = Reports(
             self._gateway, handle, nursery, self._job_logs, self._recent, self._has_more_work
         )
@@ -320,7 +316,7 @@ class Worker:
 
     async def _runner(self) -> None:
         """Run jobs of the backlog, one at a time, until the worker ends."""
-        scope, run = ReusedScope(), PrefetchRun(self._backlog, self._on_put_back)
+        scope, run = ReusedScope(self._timer), PrefetchRun(self._backlog, self._on_put_back)
         variables = self._variables.copy()
         variables.run(own_task.set, trio.lowlevel.current_task())
         with closing(scope):

@@ -7,7 +7,7 @@ import pytest
 import trio
 import trio.testing
 
-from quorker import NO_RETRY, JobCancelled, JobFailed, current_job
+from quorker import NO_RETRY, Filter, JobCancelled, JobFailed, current_job
 from quorker.worker.watchdog import LeaseOver
 
 pytestmark = pytest.mark.trio
@@ -78,6 +78,26 @@ async def test_job_that_is_requeued_after_losing_its_lease_does_not_cancel_the_n
 
     async with serve(app, workers=1):
         assert await (await work.aenqueue()).aresult() == 1
+
+
+async def test_code_on_trio_can_read_the_timeout_of_its_job(app, serve):
+    left = []
+
+    class Look(Filter):
+        def performing(self, _):
+            left.append(trio.current_effective_deadline() - trio.current_time())
+
+    @app.task(timeout=600, runs_in="trio")
+    async def on_trio() -> None:
+        Look().performing(None)
+
+    @app.task(timeout=600, runs_in="asyncio", filters=[Look()])
+    async def on_asyncio() -> None: ...
+
+    async with serve(app):
+        for task in (on_trio, on_asyncio):
+            await (await task.aenqueue()).aresult()
+    assert [0 < seconds <= 600 for seconds in left] == [True, True]
 
 
 async def test_thread_that_outlives_its_job_leaves_no_job_log_open(app, serve):

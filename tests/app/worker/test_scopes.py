@@ -1,0 +1,45 @@
+"""A deadline that waits in the shared timer cancels its own block, on time, and no other block."""
+
+import math
+import random
+from contextlib import closing
+
+import pytest
+import trio
+
+from quorker.worker.scopes import ReusedScope, SharedTimer
+
+pytestmark = pytest.mark.trio
+
+
+@pytest.mark.parametrize("seed", range(5))
+async def test_each_block_ends_with_its_work_or_at_its_own_timeout(autojump_clock, nursery, seed):
+    timer, draw = SharedTimer(nursery), random.Random(seed)
+
+    async def runner():
+        with closing(ReusedScope(timer)) as scope:
+            for _ in range(20):
+                work, timeout = draw.randrange(20) + 0.5, draw.choice([1, 2, 5, 15, 600, math.inf])
+                began = trio.current_time()
+                with scope:
+                    if timeout < math.inf:
+                        scope.cancel_after(timeout, runs_user_code=draw.random() < 0.2)
+                    await trio.sleep(work)
+                assert trio.current_time() - began == min(work, timeout)
+                await trio.sleep(draw.choice([0, 30]))
+
+    async with trio.open_nursery() as runners:
+        for _ in range(1 + 3 * seed):
+            runners.start_soon(runner)
+    assert trio.lowlevel.current_statistics().seconds_to_next_deadline == math.inf
+
+
+async def test_blocks_that_end_in_time_give_trio_no_deadline(autojump_clock, nursery, monkeypatch):
+    timer, armed = SharedTimer(nursery), []
+    monkeypatch.setattr(ReusedScope, "cancel_at", lambda _, deadline: armed.append(deadline))
+    with closing(ReusedScope(timer)) as scope:
+        for _ in range(10):
+            with scope:
+                scope.cancel_after(2, runs_user_code=False)
+                await trio.sleep(1)
+    assert armed == []

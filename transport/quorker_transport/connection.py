@@ -115,7 +115,7 @@ class WorkerHandle(Protocol):
 
         `make_request` is called shortly afterwards, so that the outcomes of jobs that have just
         finished are sent first. It returns the command, or None to send nothing. Further calls do
-        nothing until the store has replied.
+        nothing until then.
         """
         ...
 

@@ -3,14 +3,16 @@
 import importlib
 from contextlib import asynccontextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import trio
 
 from quorker import JobFailed, current_job
 from quorker.worker import backlog
-from quorker_core.jobs.commands.catalogue import PrefetchJobs
+from quorker_core.jobs.commands.catalogue import STRICT_ORDER, PrefetchJobs
 from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.client.session_driver import JobReceiver
 
 pytestmark = pytest.mark.trio
 
@@ -46,6 +48,22 @@ async def test_waiting_for_a_busy_event_loop_lowers_the_prefetch_count():
     for number in range(50):
         recent.add("mail", 0, number * 70, number * 70)
     assert recent.prefetch_request().count == 9
+
+
+async def test_each_group_of_reports_requests_jobs_even_if_earlier_requests_have_no_reply():
+    sent, soon, request = [], [], PrefetchJobs(9, ("mail",))
+    session = SimpleNamespace(
+        submit_nowait=lambda *call: sent.append(call), before_next=soon.append, knows=lambda _: True
+    )
+    receiver = JobReceiver(session, ("default",), 0, None, STRICT_ORDER, ())
+    receiver.subscribe()
+    sent.pop()[1](None, None)
+    for _ in range(3):
+        receiver.prefetch_soon(lambda: request)
+        receiver.prefetch_soon(lambda: request)
+        while soon:
+            soon.pop()()
+    assert [command for command, _ in sent] == [request] * 3
 
 
 @asynccontextmanager

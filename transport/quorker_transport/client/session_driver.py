@@ -389,7 +389,7 @@ class JobReceiver:
         self._arrived: list[JobGrant] = []
         self._cancelled: set[int] = set()
         self._unreported = 0
-        self._is_prefetching = False
+        self._will_prefetch = False
         self._subscribed = False
         self._changed = trio.Event()
 
@@ -528,18 +528,14 @@ class JobReceiver:
             resolve(None, Rejected("lease_lost", f"job {grant.job_id} was reported before"))
 
     def prefetch_soon(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
-        if not self._is_prefetching and self.held >= self._slots and self._driver.knows(PrefetchJobs):
-            self._is_prefetching = True
+        if not self._will_prefetch and self.held >= self._slots and self._driver.knows(PrefetchJobs):
+            self._will_prefetch = True
             self._driver.before_next(partial(self._prefetch, make_request))
 
     def _prefetch(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
+        self._will_prefetch = False
         if self.takes_jobs and (request := make_request()) is not None:
-            self._driver.submit_nowait(request, self._on_prefetched)
-        else:
-            self._is_prefetching = False
-
-    def _on_prefetched(self, *_: object) -> None:
-        self._is_prefetching = False
+            self._driver.submit_nowait(request, lambda _value, _error: None)
 
     async def stop(self) -> None:
         self._worker.stopped = True

@@ -16,7 +16,7 @@ from __future__ import annotations
 import math
 import threading
 from collections import deque
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
@@ -43,6 +43,7 @@ class GrantedJob:
     shutdown: threading.Event  # Set when the worker shuts down.
     make_context: Callable[[GrantedJob], JobContext]
     began: float | None = None
+    ended: float | None = None  # Set if the outcome has waited in the pipe of a worker process.
     scope: ReusedScope | None = None  # Set while the attempt runs.
     stop_reason: str = ""
     postpone_ms: int = 0
@@ -133,10 +134,12 @@ def _is_similar(one: JobGrant, other: JobGrant) -> bool:
 class PrefetchRun:
     """Holds the prefetched jobs that were sent to a worker process in the same message as the
     current job, and that run after it in the same slot. The pool adds these jobs, and may return
-    them to the backlog."""
+    them to the backlog. For the next jobs that have already succeeded, it puts the result and the
+    time of the end into `gathered`."""
 
     def __init__(self, backlog: Backlog, on_put_back: Callable[[], None]) -> None:
         self.following: deque[GrantedJob] = deque()
+        self.gathered: list[tuple[bytes, float]] = []
         self._backlog = backlog
         self._on_put_back = on_put_back
 
@@ -144,6 +147,17 @@ class PrefetchRun:
         """Add prefetched jobs that can follow the job `first`, and return their grants."""
         self.following += self._backlog.take_similar(first, count_max)
         return [job.grant for job in self.following]
+
+    def take_succeeded(self, began: float | None) -> Iterator[tuple[GrantedJob, bytes]]:
+        """Remove the following jobs that have succeeded, and yield each with its result. The first
+        one began at `began`. Each later job, including the next one that stays, began when the job
+        before it ended."""
+        gathered, self.gathered = self.gathered, []
+        for result, ended in gathered:
+            job = self.following.popleft()
+            job.began, job.ended, began = began, ended, ended
+            yield job, result
+        self.following[0].began = began
 
     def cut_short(self) -> None:
         """Return the following jobs to the backlog, once it is certain that they will not start."""

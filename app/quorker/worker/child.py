@@ -15,21 +15,20 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import closing
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, NoReturn
 
 from quorker.client.gateway import Request, inherit_gateway
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
-from quorker.context import JobLogWriter, enter_job, job_context, note_older_threads
+from quorker.context import JobContext, JobLogWriter, enter_job, job_context, note_older_threads
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
 from quorker.durable.step_calls import not_interrupted
 from quorker.errors import NotConnected
 from quorker.hooks import start_process, stop_process, with_job_hooks
-from quorker.jobs import Parent
+from quorker.jobs import Parent, ReadResult
 from quorker.options import DurableOptions
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.closed_output import ignore_closed_output
@@ -49,13 +48,14 @@ from quorker.values.failure import (
     timed_out,
 )
 from quorker.values.folders import register_folder
-from quorker.values.payload import decode_call
+from quorker.values.payload import NO_RESULT, decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.app_loading import AppSetup, find_task, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
     DISMISS_SECONDS,
     FIND_CLUSTER,
+    GATHERED,
     IS_SHUTTING_DOWN,
     OF_APP,
     ChildCall,
@@ -89,18 +89,24 @@ import_the_rest()  # Import now, while the app's folders are last in sys.path an
 
 class WorkerPipe:
     """The worker process's end of the pipe. A thread reads it, so the death of the worker is
-    noticed while a task runs."""
+    noticed while a task runs.
 
-    def __init__(self, read_fd: int, write_fd: int) -> None:
+    While `is_gathering` is true, the worker does not wait for this pipe, but for the bell.
+    """
+
+    def __init__(self, read_fd: int, write_fd: int, bell_fd: int | None = None) -> None:
         self._read_fd = read_fd
         self._write_fd = write_fd
-        self._descriptors = [read_fd, write_fd]
+        self._bell_fd = os.open(os.devnull, os.O_WRONLY) if bell_fd is None else bell_fd
+        os.set_inheritable(self._bell_fd, False)
+        self._descriptors = [read_fd, write_fd, self._bell_fd]
         self._arrived: queue.SimpleQueue[Frame | None] = queue.SimpleQueue()
         self._write_lock = threading.Lock()
         self._answers: dict[int, queue.SimpleQueue[object]] = {}
         self._numbers = itertools.count()
         self._is_closed = False
         self.is_busy = False
+        self.is_gathering = False
 
     def start(self) -> None:
         # The stack is not a frame, but the worker kills this process after it has asked for it.
@@ -111,7 +117,7 @@ class WorkerPipe:
 
     def switch_to(self, pipes: Descriptors) -> None:
         """In a new fork of the fork server: use these pipes in place of the inherited ones."""
-        for new, old in ((pipes.orders, self._read_fd), (pipes.replies, self._write_fd)):
+        for new, old in zip((pipes.orders, pipes.replies, pipes.bell), self._descriptors, strict=True):
             os.dup2(new, old, inheritable=False)
             os.close(new)
         self._descriptors.append(pipes.status)
@@ -163,6 +169,10 @@ class WorkerPipe:
             return
         frame = memoryview(pack_frame(kind, *fields))
         try:
+            # Ring first, because a large frame only fits into the pipe while the worker reads.
+            if self.is_gathering and kind != GATHERED:
+                self.is_gathering = False
+                os.write(self._bell_fd, b"!")
             with self._write_lock:
                 while frame:
                     frame = frame[os.write(self._write_fd, frame) :]
@@ -255,12 +265,18 @@ class PipeJobLog:
     """Sends the progress and log lines of a job. The first ones are sent at once, so that they
     survive a crash, and later ones at intervals."""
 
+    _writer: JobLogWriter | None = None
+
     def __init__(self, pipe: WorkerPipe) -> None:
-        self.writer = JobLogWriter(self._on_notes)
         self._pipe = pipe
         self._sending = threading.Lock()
         self._is_open = True
         self._sent = -_NOTES_PAUSE_SECONDS
+
+    def open(self) -> JobLogWriter:
+        """Return the writer, which most jobs never need. All threads get the same one."""
+        writer: JobLogWriter = vars(self).setdefault("_writer", JobLogWriter(self._on_notes))
+        return writer
 
     def _on_notes(self) -> None:
         wait = self._sent + _NOTES_PAUSE_SECONDS - time.monotonic()
@@ -271,9 +287,10 @@ class PipeJobLog:
         later.daemon = True
         later.start()
 
-    def _send(self) -> None:
+    def _send(self, *, is_last: bool = False) -> None:
         with self._sending:
-            notes = self.writer.take() if self._is_open else None
+            notes = self._writer.take() if self._writer and self._is_open else None
+            self._is_open &= not is_last
             if notes is not None:
                 self._sent = time.monotonic()
                 self._pipe.send("notes", *notes)
@@ -281,9 +298,7 @@ class PipeJobLog:
     def close(self) -> None:
         """Send the remaining progress and log lines. Call this before sending the task's
         outcome."""
-        self._send()
-        with self._sending:
-            self._is_open = False
+        self._send(is_last=True)
 
 
 class WorkerProcess:
@@ -298,6 +313,7 @@ class WorkerProcess:
         self._setup: AppSetup | None = None
         self._app: object = None
         self._follows_loggers = False
+        self._found: tuple[ChildCall, UserFunction, ReadResult] | None = None
         self.reset = Reset()
 
     def gateway_of(self, identity: AppIdentity, tasks: Mapping[str, RegisteredTask]) -> PipeGateway | None:
@@ -360,8 +376,38 @@ class WorkerProcess:
 
     def run(self, call: ChildCall, grant: JobGrant) -> Frame:
         """Run one attempt of the task that `call` names."""
-        with sentry.job_scope(grant), closing(PipeJobLog(self._pipe)) as job_log:
-            return self._attempt(call, grant, job_log)
+        job_log = PipeJobLog(self._pipe)
+        with sentry.job_scope(grant):
+            try:
+                return self._attempt(call, grant, job_log)
+            finally:
+                job_log.close()
+
+    def _prepare(self, call: ChildCall, name: str) -> tuple[ChildCall, UserFunction, ReadResult]:
+        """Find the task. All jobs of a run have the same `call`, so this is done once for them."""
+        if self._found is None or self._found[0] is not call:
+            found = call, *find_task(call, name, self._app)
+            if call.large_values:  # An App that a factory makes may not exist in this process.
+                register_folder(call.large_values)
+            self._found = found
+        return self._found
+
+    def _context_of(
+        self, grant: JobGrant, job_log: PipeJobLog, stopping: WorkerShutdown, read_result: ReadResult
+    ) -> Callable[[], JobContext]:
+        """Return a function that makes the context of a job on first use, as most jobs never read
+        it."""
+        began = time.monotonic()
+        made: JobContext | None = None
+
+        def context() -> JobContext:
+            nonlocal made
+            if made is None:
+                parent = Parent(grant, self._gateway, read_result)
+                made = job_context(grant, job_log.open(), parent, stopping, began)
+            return made
+
+        return context
 
     def _durable(self, task: UserFunction, call: ChildCall, grant: JobGrant) -> UserFunction:
         own = (
@@ -384,18 +430,16 @@ class WorkerProcess:
 
     def _attempt(self, call: ChildCall, grant: JobGrant, job_log: PipeJobLog) -> Frame:
         try:
-            task, read_result = find_task(call, grant.task, self._app)
-            if call.large_values:  # An App that a factory makes may not exist in this process.
-                register_folder(call.large_values)
+            _, task, read_result = self._prepare(call, grant.task)
             packed = _load_arguments(grant) if grant.args[:1] == MARK else grant.args
             args, kwargs = typed_arguments(task, *decode_call(packed))
-            parent = Parent(grant, self._gateway, read_result)
             stopping = WorkerShutdown(self._gateway)
-            enter_job(job_context(grant, job_log.writer, parent, stopping, time.monotonic()))
+            enter_job(self._context_of(grant, job_log, stopping, read_result))
             function = (
                 self._durable(task, call, grant) if call.step_bytes_max else with_job_hooks(self._app, task)
             )
-            result = packed_result(task, function(*args, **kwargs), call.result_bytes_max)
+            value = function(*args, **kwargs)
+            result = NO_RESULT if value is None else packed_result(task, value, call.result_bytes_max)
         except RunEnded as ended:
             return "suspended", encode(ended.report)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
@@ -425,10 +469,14 @@ def _take_over_stdio() -> tuple[int, int]:
     return read_fd, write_fd
 
 
-def main(log_level: int = 0, log_format: LogFormat = "text") -> None:
-    """Serve calls until the worker closes the pipe. The arguments come from the worker's
-    `task_log_options`."""
-    pipe = WorkerPipe(*_take_over_stdio())
+def main(log_level: int = 0, log_format: LogFormat = "text", bell_fd: int | None = None) -> None:
+    """Serve calls until the worker closes the pipe. The first two arguments come from the worker's
+    `task_log_options`.
+
+    There is no bell if quorker was upgraded under a running worker of 0.4.0, which does not let
+    outcomes gather.
+    """
+    pipe = WorkerPipe(*_take_over_stdio(), bell_fd)
     if log_level:
         log_tasks(log_level, log_format)
     process = WorkerProcess(pipe)
@@ -472,6 +520,7 @@ def _serve_run(
     `start_by`. The clock is read only after the previous outcome was written. The worker relies on
     that when it takes back the remaining jobs (see `pool.py`)."""
     process.reset.note_state()
+    pipe.is_gathering = bool(following and call.gathered_bytes_max)
     for number, grant in enumerate([call.grant, *following]):
         pipe.is_busy = not number or now() <= start_by
         if not pipe.is_busy or not pipe.is_open:
@@ -480,9 +529,15 @@ def _serve_run(
         outcome, is_restored = process.reset.call(partial(process.run, call, JobGrant(*grant)))
         if not is_restored:
             pipe.send("spent")
+        elif number < len(following) and _may_gather(pipe, call, outcome):
+            outcome = GATHERED, outcome[1], now()
         _send_outcome(pipe, stop_signals, outcome)
         if not is_restored:
             return
+
+
+def _may_gather(pipe: WorkerPipe, call: ChildCall, outcome: Frame) -> bool:
+    return pipe.is_gathering and outcome[0] == "done" and len(outcome[1]) <= call.gathered_bytes_max
 
 
 def _send_outcome(pipe: WorkerPipe, stop_signals: StopSignals, outcome: Frame) -> None:

@@ -22,9 +22,14 @@ A worker process sends:
     ["spent"]                     The outcome follows, and no other job may run in this process.
     ["signalled"]                 The outcome follows, and SIGTERM or SIGHUP came during the job.
     ["done", bytes]               The job has returned this encoded result.
+    ["gathered", bytes, time]     The same, for a job of a run that ended at this time. The worker
+                                  may read it later, together with others (see `pool.py`).
     ["suspended", command]        The run of a durable job has ended, and this is its report.
     ["failed", ...]               The job has raised an exception (`failure.failure_to_wire`).
     ["skipped", start_by]         The remaining jobs of that run will not start.
+
+A worker process has a second pipe to its worker, the bell. In a run whose outcomes may gather, it
+writes one byte to the bell before the first frame that is not "gathered".
 """
 
 from __future__ import annotations
@@ -54,6 +59,7 @@ from quorker_core.wire.records import list_of
 Frame: TypeAlias = Sequence[Decoded]
 _LENGTH: Final = struct.Struct(">I")
 FRAME_BYTES_MAX: Final = 64 * 1024 * 1024
+GATHERED: Final = "gathered"
 DISMISS_SECONDS: Final = 10.0
 """A worker process gets this long for its `on_process_stop` hooks and `atexit` handlers
 together."""
@@ -75,6 +81,7 @@ class ChildCall(NamedTuple):
     # The tries of steps that crashed or hung an earlier worker process, each as the name of the
     # step record, the try number and the failure.
     lost: Sequence[Decoded] = ()
+    gathered_bytes_max: int = 0  # In a run, results up to this size may gather in the pipe.
 
 
 def pack_frame(kind: str, *fields: object) -> bytes:
@@ -109,9 +116,9 @@ def _unpack(body: bytes) -> Frame:
         frame = unpackb(body, strict_map_key=False)
     except (ValueError, UnpackException) as error:
         raise ProtocolError(f"a broken frame between a worker and its worker process: {error}") from error
-    if not list_of(frame):
+    if not (fields := list_of(frame)):
         raise ProtocolError("an empty frame between a worker and its worker process")
-    return list_of(frame)
+    return fields
 
 
 _ERRORS: Final[dict[str, type[QuorkerError]]] = {

@@ -12,8 +12,8 @@ import socket
 import subprocess
 import sys
 from collections import deque
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
@@ -28,7 +28,13 @@ from quorker.runtime.importing import Postponed
 from quorker.telemetry.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import PrefetchRun
-from quorker.worker.child_protocol import DISMISS_SECONDS, ChildCall, Frame, PipeFrameReader, pack_frame
+from quorker.worker.child_protocol import (
+    DISMISS_SECONDS,
+    ChildCall,
+    Frame,
+    PipeFrameReader,
+    pack_frame,
+)
 from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.log_forwarding import write_forwarded
 from quorker.worker.stacks import STACK_SIGNAL, is_whole_dump, stack_of_dump
@@ -40,6 +46,7 @@ from quorker_core.frozen import record
 from quorker_core.jobs.commands.catalogue import Command, decode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.packing import Decoded
+from quorker_transport.machine import this_machine
 from quorker_transport.threads import in_thread
 
 logger = logging.getLogger("quorker.worker")
@@ -51,11 +58,15 @@ _STARTER: Final = (
     "import sys; sys.path[:] = filter(None, sys.path); "
     "import json, signal; signal.signal(signal.SIGTERM, lambda *_: None); "
     "path = json.loads(sys.argv[1]); sys.path += path; from quorker.worker.child import main; "
-    "sys.path[:] = path; main(int(sys.argv[2]), sys.argv[3])"
+    "sys.path[:] = path; main(int(sys.argv[2]), sys.argv[3], int(sys.argv[4]))"
 )
 _EXIT_SECONDS: Final = 1.0
 STACK_SECONDS: Final = 0.5  # A process answers at once, unless it gets no CPU or blocks the signal.
+GATHER_SECONDS: Final = 0.005
+"""The outcomes of a run wait in the pipe for at most this long."""
+GATHERED_BYTES_MAX: Final = 512  # A run of such results fits into a pipe.
 _READ_BYTES: Final = 64 * 1024
+_BELL_BYTES: Final = 16
 _PIPE_BYTES_MAX: Final = 1024 * 1024
 _CAUSES: Final = {
     "SIGKILL": " (probably by the kernel, because memory ran out; quorker did not kill it)",
@@ -73,10 +84,12 @@ OnNotes: TypeAlias = Callable[[Notes | StepNote], object]
 @record
 class Done:
     """The encoded result of a task that returned. If the run of a durable job has ended without
-    a result, `report` is the command that the worker sends instead."""
+    a result, `report` is the command that the worker sends instead. If the outcome has gathered in
+    a pipe, `ended` is the time on the job clock at which the job really ended."""
 
     result: bytes
     report: Command | None = None
+    ended: float | None = None
 
 
 class NoOutcome(Enum):
@@ -95,6 +108,8 @@ class ChildOrder:
     timeout_at: float = math.inf  # on trio's clock
     run: PrefetchRun | None = None
     start_by: float = 0.0  # on the clock that all processes share, `now()`
+    is_gathering: bool = False  # True until the process rings its bell.
+    clock_offset: float = 0.0  # the job clock minus `now()`
     may_start_more: bool = True  # False once the pipe has been read after `start_by`.
     is_overdue: bool = False  # True once the pipe has been read after `timeout_at`.
 
@@ -102,7 +117,7 @@ class ChildOrder:
 class Child:
     """One worker process and its pipe. Its requests are answered in the nursery of its pool."""
 
-    def __init__(self, process: trio.Process | ForkedProcess, nursery: trio.Nursery) -> None:
+    def __init__(self, process: trio.Process | ForkedProcess, bell: FdStream, nursery: trio.Nursery) -> None:
         self.is_spent = False  # True if the process was killed, or a job has changed it permanently.
         self.was_signalled = False  # True if a stop signal arrived during its latest job
         self.jobs = 0  # how many jobs it has run
@@ -111,6 +126,7 @@ class Child:
         self._process = process
         self._to_child = cast("FdStream", process.stdin)
         self._from_child = cast("FdStream", process.stdout)
+        self._bell = bell
         self._reader = PipeFrameReader()
         self._frames: deque[Frame] = deque()
         self._order = ChildOrder()
@@ -129,16 +145,25 @@ class Child:
         entries: list[object] = [*sys.path]
         path = json.dumps([each for each in entries if isinstance(each, str)])  # Imports use only strings.
         command = [python_executable(), "-c", _STARTER, path, *map(str, task_log_options())]
-        pipes: Any = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "pass_fds": pass_fds}
-        start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
-        # Trio needs a thread to start a process, and the app may occupy all threads of this loop.
-        process = await in_thread(trio.run, start)
-        return await cls(process, nursery)._wait_ready(f"with {command[0]} (from sys.executable)")
+        with _open_bell() as (bell, theirs):
+            pipes: Any = {
+                "stdin": subprocess.PIPE,
+                "stdout": subprocess.PIPE,
+                "pass_fds": [*pass_fds, theirs],
+            }
+            command.append(str(theirs))
+            start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
+            # Trio needs a thread to start a process, and the app may occupy all threads of this
+            # loop.
+            process = await in_thread(trio.run, start)
+        return await cls(process, bell, nursery)._wait_ready(f"with {command[0]} (from sys.executable)")
 
     @classmethod
     async def fork(cls, nursery: trio.Nursery, requests: socket.socket) -> Child:
         """Get a process from the fork server, and wait until it is ready. Raises `OSError`."""
-        return await cls(await request_fork(requests), nursery)._wait_ready("after the fork")
+        with _open_bell() as (bell, theirs):
+            process = await request_fork(requests, theirs)
+        return await cls(process, bell, nursery)._wait_ready("after the fork")
 
     async def _wait_ready(self, origin: str) -> Child:
         try:
@@ -165,6 +190,10 @@ class Child:
     async def send_order(self, frame: bytes, order: ChildOrder) -> None:
         """Send an order. If the process has died, `next_outcome` reports that."""
         self._order = order
+        if order.is_gathering:
+            order.clock_offset = this_machine().job_clock.monotonic() - now()
+            with suppress(BlockingIOError):
+                os.read(self._bell.fileno(), _BELL_BYTES)  # It still has the ring of the last run.
         with suppress(trio.BrokenResourceError):
             await self._send(frame)
 
@@ -178,6 +207,8 @@ class Child:
                 match frame:
                     case ["done", bytes(result)]:
                         return Done(result)
+                    case ["gathered", bytes(result), float(ended)]:
+                        return Done(result, ended=ended + self._order.clock_offset)
                     case ["suspended", report]:
                         return Done(b"", decode(report))
                     case ["request", int(number), request]:
@@ -208,6 +239,19 @@ class Child:
         except ProtocolError:
             return NoOutcome.DIED
         return frame
+
+    def take_gathered(self, count_max: int) -> list[tuple[bytes, float]]:
+        """Return the result and the end of each of the next jobs whose gathered outcome has already
+        been read."""
+        frames, offset, taken = self._frames, self._order.clock_offset, list[tuple[bytes, float]]()
+        while frames and len(taken) < count_max:
+            match frames[0]:
+                case ["gathered", bytes(result), float(ended)]:
+                    taken.append((result, ended + offset))
+                    frames.popleft()
+                case _:
+                    break
+        return taken
 
     async def _answer(self, scope: trio.CancelScope, number: int, answering: Awaitable[object]) -> None:
         """Send the reply to one request. This runs in a task of its own, because a leftover thread
@@ -260,8 +304,12 @@ class Child:
         """Wait for frames while the process may still start further jobs. The wait cannot be
         cancelled, because the worker does not know which job is running and could kill the wrong
         one."""
-        with trio.move_on_after(max(0.0, order.start_by - now()), shield=True):
-            await trio.lowlevel.wait_readable(self._from_child.fileno())
+        seconds, pipe = max(0.0, order.start_by - now()), self._from_child
+        if order.is_gathering:
+            seconds, pipe = min(seconds, GATHER_SECONDS), self._bell
+        with trio.move_on_after(seconds, shield=True):
+            await trio.lowlevel.wait_readable(pipe.fileno())
+            order.is_gathering = False  # The process has rung the bell, or has closed it by dying.
         order.may_start_more = now() <= order.start_by
         self._read(_READ_BYTES if order.may_start_more else _PIPE_BYTES_MAX)
 
@@ -324,7 +372,7 @@ class Child:
                     DISMISS_SECONDS,
                 )
                 await self.kill()
-            await self._from_child.aclose()
+            self._close_pipes()
 
     async def kill(self) -> None:
         """End the process and the programs that it has started now. Cannot be cancelled."""
@@ -334,7 +382,26 @@ class Child:
             kill_with_descendants(self.group)
             await self._to_child.aclose()  # Closing the pipe ends a new fork that has no process group yet.
             await self._process.wait()
-            await self._from_child.aclose()
+            self._close_pipes()
+
+    def _close_pipes(self) -> None:
+        self._from_child.close()
+        self._bell.close()
+
+
+@contextmanager
+def _open_bell() -> Generator[tuple[FdStream, int]]:
+    """Provide the worker's end of a new bell, and the descriptor for the process that the block
+    starts. The worker's end stays open unless the block raises."""
+    own, theirs = os.pipe()
+    bell = FdStream(own)
+    try:
+        yield bell, theirs
+    except BaseException:
+        bell.close()
+        raise
+    finally:
+        os.close(theirs)
 
 
 def _manner_of_death(code: int | None) -> str:

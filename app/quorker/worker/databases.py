@@ -36,6 +36,11 @@ has no connection."""
 # ---------------------------------------- between jobs
 
 
+def has_databases() -> bool:
+    """Return whether this process has imported a library whose connections need care."""
+    return "django.db" in sys.modules or "sqlalchemy" in sys.modules
+
+
 def watch_transactions() -> None:
     """Start to note which thread uses each SQLAlchemy session and connection. Call this after each
     import."""

@@ -30,7 +30,7 @@ from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.app_loading import locate_task
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
-from quorker.worker.children import AnswerRequest, Done
+from quorker.worker.children import GATHERED_BYTES_MAX, AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, Start, watch_for_blocking
 from quorker.worker.pool import ChildPool
 from quorker.worker.stacks import stack_of_thread
@@ -88,6 +88,7 @@ class Executor:
                 ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
             if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
                 raise ArgumentsUnavailable(ended.message)
+            job.ended = ended.ended if isinstance(ended, Done) else None
             return ended
         enter_job(job.context)
         packed = await load_arguments(job.grant) if job.grant.args[:1] == MARK else job.grant.args
@@ -174,6 +175,8 @@ class Executor:
             grant=grant,
             large_values=self._large_values,
             step_bytes_max=task.host.payload_bytes_max if task.options.version else 0,
+            # A larger result may have to be moved to a file, which is a step of a whole attempt.
+            gathered_bytes_max=min(GATHERED_BYTES_MAX, task.host.payload_bytes_max),
         )
 
 

@@ -2,9 +2,10 @@
 
 The worker itself cannot be forked, because it has threads, sockets and an event loop. The fork
 server starts like any worker process and loads the app, but it runs no hooks and no jobs. For each
-new process, the worker sends it the ends of three pipes through a socket: for orders, for replies
-and for the status. The fork server writes the id of the new process to the status pipe, and later
-its exit code. The process keeps that pipe open too, so the worker sees its end in any case.
+new process, the worker sends it the ends of four pipes through a socket: for orders, for replies,
+for the bell and for the status. The fork server writes the id of the new process to the status
+pipe, and later its exit code. The process keeps that pipe open too, so the worker sees its end in
+any case.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ class Descriptors(NamedTuple):
 
     orders: int
     replies: int
+    bell: int
     status: int
 
 
@@ -61,14 +63,15 @@ class ForkedProcess:
         return code
 
 
-async def request_fork(requests: socket.socket) -> ForkedProcess:
-    """In the worker: return a new process from the fork server. Raises `OSError`."""
+async def request_fork(requests: socket.socket, bell: int) -> ForkedProcess:
+    """In the worker: return a new process from the fork server, which gets a copy of the descriptor
+    `bell`. Raises `OSError`."""
     with ExitStack() as own:
         with ExitStack() as theirs:
             orders, stdin = _open_pipe(theirs, own)
             stdout, replies = _open_pipe(own, theirs)
             status, reported = _open_pipe(own, theirs)
-            socket.send_fds(requests, [b"f"], Descriptors(orders, replies, reported))
+            socket.send_fds(requests, [b"f"], Descriptors(orders, replies, bell, reported))
         await trio.lowlevel.wait_readable(status)
         data = os.read(status, _NUMBER.size)
         if not data:
@@ -126,6 +129,7 @@ def _fork_once(
         _write_status(pipes.status, pid)
         os.close(pipes.orders)
         os.close(pipes.replies)
+        os.close(pipes.bell)
         return None
     for status in statuses.values():
         os.close(status)

@@ -9,6 +9,12 @@ deadline keeps runs exact, whatever the tasks do:
 * The worker kills a process only after that, so it never hits the wrong job.
 * If the process dies, the first job without an outcome was running. Only it spends an attempt.
 * All jobs of a run have the same timeout, so one deadline for the watchdog covers each start.
+
+Waking the worker also costs more than a short job. So the outcomes of a run gather in the pipe, as
+long as they are successes with small results. The worker waits for a second pipe, the bell, and
+reads the first every `GATHER_SECONDS`. The process rings the bell before it sends anything else,
+including the outcome of the last job. For the rest of that run, the worker reads each frame at
+once. The process still writes each outcome before it starts the next job, so a crash loses none.
 """
 
 from __future__ import annotations
@@ -136,9 +142,10 @@ class ChildPool:
     ) -> Done | Failure:
         """Run one attempt. Cancelling this call kills the process, even if it is in C code.
 
-        The pool may add jobs to `run`. The caller must then call this method for each of them in
-        turn. The death of the process is returned as a `Failure`. Raises `LeaseOver` if the lease
-        was not renewed in time, and `Postponed` if the job should be tried later.
+        The pool may add jobs to `run`. The caller must then end those whose outcomes are in
+        `run.gathered`, and call this method for the next one. The death of the process is returned
+        as a `Failure`. Raises `LeaseOver` if the lease was not renewed in time, and `Postponed` if
+        the job should be tried later.
         """
         outcome: Done | Failure | None = None
         while outcome is None:
@@ -189,7 +196,8 @@ class ChildPool:
         )
         following = [] if run is None else run.extend(JobGrant(*call.grant), count_max - 1)
         timeout += RUN_SECONDS if following else 0.0
-        order = ChildOrder(trio.current_time() + timeout, run, now() + RUN_SECONDS)
+        is_gathering = bool(following and call.gathered_bytes_max)
+        order = ChildOrder(trio.current_time() + timeout, run, now() + RUN_SECONDS, is_gathering)
         self._watchdog.watch(child.group, timeout)
         await child.send_order(pack_frame("run", call, following, order.start_by), order)
         return None
@@ -220,6 +228,9 @@ class ChildPool:
         if run is not None and run.following:
             if outcome is not None and not child.is_spent:
                 self._in_run[run] = child
+                # The last job always passes through `run`, which then frees the process.
+                run.gathered = child.take_gathered(len(run.following) - 1)
+                child.jobs += len(run.gathered)
                 return
             run.cut_short()
         self._watchdog.unwatch(child.group)

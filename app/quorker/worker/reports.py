@@ -85,13 +85,18 @@ class Reports:
         self._successes: list[tuple[JobGrant, bytes]] = []  # not sent yet
 
     async def send(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
-        """Report an outcome. A success waits up to `LINGER_SECONDS` if prefetched jobs follow."""
+        """Report an outcome."""
         self._job_logs.close(job.grant)
         if type(outcome) is not Succeed or chain.applied:
             await self._send_alone(job, outcome, chain)
-            return
+        else:
+            self.add_success(job, bytes(outcome.packed))
+
+    def add_success(self, job: GrantedJob, result: bytes) -> None:
+        """Report the success of a job that has no open log and no `applied` hooks. The report waits
+        up to `LINGER_SECONDS` if prefetched jobs follow."""
         is_first = not self._successes
-        self._successes.append((job.grant, bytes(outcome.packed)))
+        self._successes.append((job.grant, result))
         if not job.grant.is_prefetched or not self._has_more_work() or job.is_shutting_down:
             self.send_successes()
         elif is_first:

@@ -17,12 +17,17 @@ import sys
 import threading
 import time
 import warnings
-from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from collections.abc import Callable
+from contextlib import nullcontext, suppress
 from contextvars import copy_context
 from typing import Any, Final, TypeAlias, TypeVar
 
-from quorker.worker.databases import close_dead_connections, end_transactions, watch_transactions
+from quorker.worker.databases import (
+    close_dead_connections,
+    end_transactions,
+    has_databases,
+    watch_transactions,
+)
 from quorker_core.errors import abridged
 from quorker_transport.assumptions import assumption
 
@@ -41,29 +46,34 @@ class Reset:
         self._fingerprint: object = None
         self._expected: State = {}
         self._read_fingerprint = _quick_fingerprint if _can_read_undecoded() else _read_state
-        self._observing = _observing_imports if _imports_can_be_observed() else _observing_nothing
+        self._observing = (
+            _ObservingImports(self._keep_changes) if _imports_can_be_observed() else nullcontext()
+        )
+        self._process = 0
 
     def note_state(self) -> None:
         """Make the present state of the process the one that is restored."""
+        self._process = os.getpid()
         if (found := self._read_fingerprint()) != self._fingerprint:
             self._fingerprint, self._expected = found, _read_state()
 
     def call(self, function: Callable[[], T]) -> tuple[T, bool]:
         """Return the value of the function, and whether the process could be restored. If it could
         not, the caller must replace the process."""
-        process = os.getpid()
-        watch_transactions()
-        close_dead_connections()
-        with warnings.catch_warnings(), self._observing(self._keep_changes):
+        if has_databases():
+            watch_transactions()
+            close_dead_connections()
+        with warnings.catch_warnings(), self._observing:
             value = copy_context().run(function)
-        if os.getpid() != process:  # The task has forked, and the transactions are the parent's.
+        if os.getpid() != self._process:  # The task has forked, and the transactions are the parent's.
             return value, True
         try:
             signal.setitimer(signal.ITIMER_REAL, 0)  # An alarm of this job would end the next one.
             if self._read_fingerprint() != self._fingerprint:
                 _restore(self._expected)
                 self._fingerprint = self._read_fingerprint()
-            end_transactions()
+            if has_databases():  # The job may have imported the library.
+                end_transactions()
         except Exception as error:  # noqa: BLE001  # Each database driver has its own errors.
             logger.info(
                 "replacing a worker process that cannot be reset after a job: %s", abridged(repr(error))
@@ -135,37 +145,35 @@ def _restore(state: State) -> None:
         locale.setlocale(locale.LC_ALL, process["locale"])
 
 
-@contextmanager
-def _observing_imports(on_import: Callable[[State, State], None]) -> Generator[None]:
-    """While the block runs, report the state before and after each import in the main thread.
+class _ObservingImports:
+    """While a `with` block runs, reports the state before and after each import in the main thread.
 
     Python has no public hook for the end of an import. Both the `import` statement and
     `import_module` load new modules through the function that is replaced here.
     """
-    machinery: Any = sys.modules["_frozen_importlib"]
-    find_and_load = machinery._find_and_load
 
-    def observed(name: str, *rest: object) -> object:
+    def __init__(self, on_import: Callable[[State, State], None]) -> None:
+        self._on_import = on_import
+        self._machinery: Any = sys.modules["_frozen_importlib"]
+
+    def __enter__(self) -> None:
+        self._find_and_load = self._machinery._find_and_load
+        self._machinery._find_and_load = self._observed
+
+    def __exit__(self, *_: object) -> None:
+        self._machinery._find_and_load = self._find_and_load
+
+    def _observed(self, name: str, *rest: object) -> object:
         if name in sys.modules or threading.current_thread() is not threading.main_thread():
-            return find_and_load(name, *rest)
+            return self._find_and_load(name, *rest)
         before = _read_state()
         # Do not observe nested imports: their changes count as part of this import.
-        machinery._find_and_load = find_and_load
+        self._machinery._find_and_load = self._find_and_load
         try:
-            return find_and_load(name, *rest)
+            return self._find_and_load(name, *rest)
         finally:
-            machinery._find_and_load = observed
-            on_import(before, _read_state())
-
-    machinery._find_and_load = observed
-    try:
-        yield
-    finally:
-        machinery._find_and_load = find_and_load
-
-
-def _observing_nothing(on_import: Callable[[State, State], None]) -> AbstractContextManager[None]:
-    return nullcontext()
+            self._machinery._find_and_load = self._observed
+            self._on_import(before, _read_state())
 
 
 @assumption(
@@ -174,7 +182,7 @@ def _observing_nothing(on_import: Callable[[State, State], None]) -> AbstractCon
 )
 def _imports_can_be_observed() -> bool:
     observed: list[State] = []
-    with _observing_imports(lambda before, _: observed.append(before)), suppress(ImportError):
+    with _ObservingImports(lambda before, _: observed.append(before)), suppress(ImportError):
         import quorker_missing_module  # type: ignore[import-not-found]  # noqa: F401
     return bool(observed)
 

@@ -18,7 +18,7 @@ from typing import Final
 import trio
 
 from quorker.context import JobContext, JobLogSender, job_context, note_older_threads, own_task
-from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome
+from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
 from quorker.runtime.importing import ModuleLocation
@@ -338,13 +338,23 @@ class Worker:
                 work = self._run(job, task, chain, scope, allowed_run)
                 work = _in_sentry_scope(job.grant, work) if self._uses_sentry else work
                 await watch_for_blocking(watched, work, variables.copy().run, self._before_job_waits)
-                job = run.following.popleft() if run.following else None
+                job = self._next_of_run(run, job) if run.following else None
             self._backlog.busy -= 1
             if now > self._turn_ends > 0:
                 self._turn_ends = 0.0
                 await trio.lowlevel.cancel_shielded_checkpoint()
         self._turn_ends = 0.0
         self._release_if_overdue(now)
+
+    def _next_of_run(self, run: PrefetchRun, previous: GrantedJob) -> GrantedJob:
+        """End the jobs of the run that have already succeeded, and return the job after them. They
+        skip the steps of `_run` that concern only failures, filters and large results."""
+        for job, result in run.take_succeeded(previous.ended):
+            self.counts.started += 1
+            self._count(job, Succeed(result))
+            self._reports.add_success(job, result)
+            self._forget(job.grant)
+        return run.following.popleft()
 
     def _before_job_waits(self) -> None:
         self._turn_ends = 0.0
@@ -371,7 +381,7 @@ class Worker:
         """Take a job through the steps of one attempt."""
         grant, attempts = job.grant, self._attempts
         self.counts.started += 1
-        job.began = began = self._clock.monotonic()
+        job.began = job.began or self._clock.monotonic()  # A job of a run may have begun already.
         try:
             ended = await attempts.call_task(job, task, chain, scope, run)
             if type(ended) is Done and ended.report is not None:
@@ -379,7 +389,7 @@ class Worker:
                 return
             outcome = await attempts.decide(job, chain, ended)
             outcome = await attempts.store_large_result(job, outcome)
-            self._count(job, outcome, began)
+            self._count(job, outcome)
             await self._reports.send(job, outcome, chain)
         except BaseException:
             job.stop("the worker is shutting down")  # A task in a thread sees this as `is_cancelled`.
@@ -404,9 +414,12 @@ class Worker:
             return chain
         return with_asyncio_hooks(chain, self._app.loop_of, run)
 
-    def _count(self, job: GrantedJob, outcome: Outcome, began: float) -> None:
+    def _count(self, job: GrantedJob, outcome: Outcome) -> None:
         """Add the attempt to the metrics, and send a failure to Sentry."""
+        assert job.began is not None
         grant, now, failure = job.grant, self._clock.monotonic(), None
+        # The time that the outcome has waited in a pipe is not part of the duration.
+        began = job.began if job.ended is None else job.began + (now - job.ended)
         if isinstance(outcome, Fail):
             sentry.report(failure := outcome.failure)
         elif isinstance(outcome, Delete):

@@ -1,6 +1,8 @@
 """Runs: several jobs that a worker process gets in one message."""
 
+import importlib
 import math
+import os
 import threading
 from pathlib import Path
 
@@ -8,16 +10,23 @@ import pytest
 import trio
 
 from quorker.options import ProcessLimits
+from quorker.runtime.importing import ModuleLocation
+from quorker.telemetry.messaging import WorkerCounts
 from quorker.values.payload import decode_result, encode_call
 from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import ChildCall
-from quorker.worker.children import Done
-from quorker.worker.pool import open_child_pool
+from quorker.worker.children import GATHERED_BYTES_MAX, Done
+from quorker.worker.pool import Preload, open_child_pool
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_jepsen_like.waiting import wait_until
 
 pytestmark = pytest.mark.trio
 FUNCTIONS = str(Path(__file__).with_name("short_functions.py"))
+PRELOAD = Preload([ModuleLocation("short_functions", FUNCTIONS)], None)
+
+
+async def say_yes(_):
+    return ["value", True]
 
 
 class Slot:
@@ -28,7 +37,7 @@ class Slot:
         self.file.touch()
         self.backlog = Backlog(1)
         self.run = PrefetchRun(self.backlog, lambda: None)
-        self.outcomes, self.lines = [], []
+        self.outcomes, self.lines, self.gathered = [], [], []
         for number, action in enumerate(actions):
             args = encode_call((str(self.file), number, action), {}, bytes_max=1000)
             grant = JobGrant(f"J{number}", number, "default", "act", args, 1, 0, 0, 1, is_prefetched=True)
@@ -37,11 +46,15 @@ class Slot:
     async def one_run(self, pool, timeout=None):
         job = self.backlog.held.popleft()
         while job:
-            call = ChildCall("short_functions", FUNCTIONS, "act", 1000, timeout, job.grant)
-            outcome = await pool.run(call, None, lambda notes: self.lines.extend(notes.lines), self.run)
+            call = ChildCall("short_functions", FUNCTIONS, "act", 1 << 20, timeout, job.grant)
+            call = call._replace(gathered_bytes_max=GATHERED_BYTES_MAX)
+            outcome = await pool.run(call, say_yes, lambda notes: self.lines.extend(notes.lines), self.run)
             self.outcomes.append(
                 decode_result(outcome.result)[0] if isinstance(outcome, Done) else outcome.kind
             )
+            for each, result in self.run.take_succeeded(None) if self.run.following else ():
+                self.outcomes.append(decode_result(result)[0])
+                self.gathered.append(each.grant.token)
             job = self.run.following and self.run.following.popleft()
 
     @property
@@ -58,9 +71,66 @@ def run_seconds(monkeypatch):
     return lambda seconds: monkeypatch.setattr("quorker.worker.pool.RUN_SECONDS", seconds)
 
 
+@pytest.fixture
+def only_the_bell_wakes(monkeypatch, run_seconds):
+    run_seconds(600)
+    monkeypatch.setattr("quorker.worker.children.GATHER_SECONDS", 600)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("preload", [None, PRELOAD], ids=["fresh", "forked"])
+async def test_outcomes_gather_until_the_process_has_more_to_say(tmp_path, only_the_bell_wakes, preload):
+    ends = {"": 3, "log": 3, "ask": 3, "large": 3, "fail": "ValueError", "die": "WorkerProcessDied"}
+    descriptors = len(os.listdir("/dev/fd"))
+    async with open_child_pool(1, preload=preload) as pool:
+        for action, outcome in ends.items():
+            slot = Slot(tmp_path, ["", "", "", action, ""])
+            await slot.one_run(pool)
+            assert slot.outcomes == [0, 1, 2, outcome, *([] if action == "die" else [4])]
+            assert slot.gathered == ([1, 2] if action else [1, 2, 3])
+            assert slot.lines == (["line 3"] if action == "log" else [])
+    assert (slot.held, pool.ended) == ([4], {"died": 1})
+    assert len(os.listdir("/dev/fd")) <= descriptors
+
+
+async def test_gathered_outcomes_do_not_wait_for_the_end_of_the_run(tmp_path, run_seconds):
+    run_seconds(600)
+    slot = Slot(tmp_path, ["", "", "", "wait", ""])
+    async with open_child_pool(1) as pool, trio.open_nursery() as nursery:
+        nursery.start_soon(slot.one_run, pool)
+        await wait_until(lambda: slot.outcomes == [0, 1, 2] and 3 in slot.started, "the outcomes arrive")
+        slot.file.unlink()
+    assert slot.outcomes == [0, 1, 2, 3, 4]
+
+
+@pytest.mark.slow
+async def test_each_job_of_a_run_is_counted_with_its_own_duration(tmp_path, monkeypatch, only_the_bell_wakes):
+    for name in ("SHORT_SECONDS", "WINDOW_SECONDS", "HOLD_SECONDS"):
+        monkeypatch.setattr(f"quorker.worker.backlog.{name}", 600)
+    durations, gathered, take_succeeded = [], [], PrefetchRun.take_succeeded
+    monkeypatch.setattr(
+        WorkerCounts, "add_attempt", lambda _, queue, seconds, failure: durations.append(seconds)
+    )
+    monkeypatch.setattr(
+        PrefetchRun,
+        "take_succeeded",
+        lambda run, began: gathered.extend(run.gathered) or take_succeeded(run, began),
+    )
+    monkeypatch.syspath_prepend(Path(__file__).parent)
+    short = importlib.import_module("short_functions")
+    async with short.app.node(tmp_path / "data", workers=1) as connection:
+        calls = [short.act.call(str(tmp_path / "starts"), number, "nap") for number in range(40)]
+        began, jobs = trio.current_time(), await short.app.aenqueue_many(calls)
+        assert [(await job.aresult(timeout=120))[0] for job in jobs] == list(range(40))
+        assert gathered
+        assert connection._worker.counts.started == len(durations) == 40
+        assert min(durations) >= 0.01
+        assert sum(durations) <= trio.current_time() - began
+
+
 async def test_death_of_a_worker_process_fails_only_the_job_that_it_was_running(tmp_path, run_seconds):
     run_seconds(600)
-    slot = Slot(tmp_path, ["", "fail", "", "die", "", ""])
+    slot = Slot(tmp_path, ["log", "fail", "log", "die", "", ""])
     async with open_child_pool(1) as pool:
         await slot.one_run(pool)
     assert slot.outcomes == [0, "ValueError", 2, "WorkerProcessDied"]

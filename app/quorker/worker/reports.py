@@ -84,17 +84,10 @@ class Reports:
         self._recent = recent
         self._successes: list[tuple[JobGrant, bytes]] = []  # not sent yet
 
-    async def send(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
-        """Report an outcome."""
+    def send_success(self, job: GrantedJob, result: bytes) -> None:
+        """Report a success that no `applied` hook waits for. The report waits up to
+        `LINGER_SECONDS` if prefetched jobs follow."""
         self._job_logs.close(job.grant)
-        if type(outcome) is not Succeed or chain.applied:
-            await self._send_alone(job, outcome, chain)
-        else:
-            self.add_success(job, bytes(outcome.packed))
-
-    def add_success(self, job: GrantedJob, result: bytes) -> None:
-        """Report the success of a job that has no open log and no `applied` hooks. The report waits
-        up to `LINGER_SECONDS` if prefetched jobs follow."""
         is_first = not self._successes
         self._successes.append((job.grant, result))
         if not job.grant.is_prefetched or not self._has_more_work() or job.is_shutting_down:
@@ -129,8 +122,9 @@ class Reports:
     def _on_refused(self, grant: JobGrant, result: bytes, error: QuorkerError) -> None:
         ReportReply(self._gateway, grant, Succeed(result), None).set(None, error)
 
-    async def _send_alone(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
+    async def send_alone(self, job: GrantedJob, outcome: Outcome, chain: FilterChain) -> None:
         """Send the outcome as a command of its own. Wait for the reply if a filter needs it."""
+        self._job_logs.close(job.grant)
         reply = ReportReply(self._gateway, job.grant, outcome, trio.Event() if chain.applied else None)
         if isinstance(outcome, Delete) and job.grant.steps is not None:
             command = await undo_before_deletion(self._gateway, job.grant, outcome)

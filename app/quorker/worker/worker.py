@@ -352,7 +352,7 @@ class Worker:
         for job, result in run.take_succeeded(previous.ended):
             self.counts.started += 1
             self._count(job, Succeed(result))
-            self._reports.add_success(job, result)
+            self._reports.send_success(job, result)
             self._forget(job.grant)
         return run.following.popleft()
 
@@ -390,7 +390,10 @@ class Worker:
             outcome = await attempts.decide(job, chain, ended)
             outcome = await attempts.store_large_result(job, outcome)
             self._count(job, outcome)
-            await self._reports.send(job, outcome, chain)
+            if type(outcome) is Succeed and not chain.applied:
+                self._reports.send_success(job, bytes(outcome.packed))
+            else:
+                await self._reports.send_alone(job, outcome, chain)
         except BaseException:
             job.stop("the worker is shutting down")  # A task in a thread sees this as `is_cancelled`.
             self._job_logs.close(grant)

@@ -301,13 +301,11 @@ def test_confirmation_is_asked_on_the_terminal_before_changes(
         (("tail", "--interval", "0.5"), "--interval is 0.5: give 1 to 3600 seconds"),
         (("tail", "--interval", "nan"), "--interval is nan: give 1 to 3600 seconds"),
         (("tail", "--count", "0"), "--limit is 0: give at least 1"),
-        (("tail", "--tag", "x"), "Unknown option"),
         (("-A", "tasks", "worker"), "'-A' belongs to Celery: name the app after the command"),
         (("beat",), "'beat' belongs to Celery: leave it out"),
         (("worker", "-A", "tasks"), "'-A' belongs to Celery"),
         (("worker", "tasks:app", "--concurrency=4"), "'--concurrency' belongs to Celery: write --workers"),
         (("worker", "tasks:app", "--max-tasks-per-child", "4"), "write --max-jobs-per-process"),
-        (("tail", "-c"), "Unknown option"),
         (("job", "purge"), 'Unknown command "purge"'),
         (("completion", "tcsh"), "fish"),  # The choices are listed, in words that depend on cyclopts.
     ],
@@ -319,6 +317,16 @@ def test_usage_errors_are_one_line_and_exit_code_2(
     assert (ran.code, ran.out, ran.err.count("\n")) == (EXIT_USAGE, "", 1)
     assert ran.err.startswith("quorker: ")
     assert said in ran.err
+
+
+@pytest.mark.parametrize("words", [("--tag", "x"), ("-c",)])
+def test_unknown_option_is_named_in_one_line(quorker: Quorker, words: tuple[str, ...]) -> None:
+    ran = quorker("tail", *words)
+    assert (ran.code, ran.out, ran.err.count("\n")) == (EXIT_USAGE, "", 1)
+    # Only older versions of cyclopts, such as 4.8, put quotes around the name.
+    assert ran.err.startswith(
+        tuple(f"quorker: Unknown option: {name}." for name in (words[0], f'"{words[0]}"'))
+    )
 
 
 # Queues, servers, locks ---------------------------------------------------------------------------
@@ -523,11 +531,8 @@ def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path:
 def test_zsh_and_fish_have_a_completion_script(quorker: Quorker, shell: str) -> None:
     shown = ok(quorker("completion", shell))
     assert all(word in shown for word in ("requeue", "dry-run", "quorker", "enqueued scheduled processing"))
-
-
-@pytest.mark.slow
-def test_zsh_completion_function_is_named_like_its_file(quorker: Quorker) -> None:
-    assert re.findall(r"^(\w+)\(\)", ok(quorker("completion", "zsh")), re.MULTILINE) == ["_quorker"]
+    if shell == "zsh":  # The function must have the name of its file.
+        assert re.findall(r"^(\w+)\(\)", shown, re.MULTILINE) == ["_quorker"]
 
 
 def test_shell_completion_offers_all_job_states() -> None:

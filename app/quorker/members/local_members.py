@@ -256,12 +256,11 @@ def run_member() -> int:
     Return the exit code."""
     from quorker.cli import main
 
-    starter, *arguments = sys.argv[1:]
-    _die_with(int(starter))
+    _die_with(int(sys.argv.pop(1)))
     until_ready = _UntilReady(open(sys.stdout.fileno(), "wb", closefd=False))  # noqa: SIM115
     # Also keep the stream in a variable, so that it stays open while `print` still uses it.
     sys.stdout = until_ready
-    return main(arguments, is_program=True)
+    return main()
 
 
 class _UntilReady(io.TextIOWrapper):

@@ -39,7 +39,7 @@ def test_no_page_is_empty():
 
 
 def test_make_help_describes_every_target():
-    helpers = {"python", "slow-checks", "slow-pytest", "test-tools"}
+    helpers = {"mypy-cache", "pytest-cache", "python", "slow-checks", "slow-pytest", "test-tools"}
     targets = set(re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)) - helpers
     shown = subprocess.run(["make", "help"], cwd=ROOT, capture_output=True, text=True, check=True).stdout
     assert set(re.findall(r"^  ([a-z-]+) +[A-Z]", shown, re.MULTILINE)) == targets

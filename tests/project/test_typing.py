@@ -1,4 +1,4 @@
-"""mypy finds wrong arguments where a job is enqueued."""
+"""mypy finds wrong arguments where a job is enqueued, and accepts the shop example."""
 
 from __future__ import annotations
 
@@ -14,12 +14,23 @@ CALLS = Path(__file__).with_name("typed_calls.txt")
 ERROR = re.compile(r"typed_calls\.py:(\d+): error: .*\[([a-z-]+)\]$", re.MULTILINE)
 
 
+def mypy(path: Path) -> subprocess.CompletedProcess[str]:
+    """Run mypy with the cache of `make types`, so that it does not check quorker again."""
+    command = [sys.executable, "-m", "mypy", str(path)]
+    return subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.slow
+def test_shop_example_passes_the_type_checker() -> None:
+    ran = mypy(ROOT / "examples/shop/shop")
+    assert ran.returncode == 0, ran.stdout
+
+
 @pytest.mark.slow
 def test_mypy_accepts_right_and_refuses_wrong_calls(tmp_path: Path) -> None:
     program = tmp_path / "typed_calls.py"
     program.write_text(CALLS.read_text())
-    command = [sys.executable, "-m", "mypy", "--cache-dir", str(tmp_path), str(program)]
-    shown = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False).stdout
+    shown = mypy(program).stdout
     found = {(int(line), code) for line, code in ERROR.findall(shown)}
     lines = enumerate(CALLS.read_text().splitlines(), 1)
     wanted = {

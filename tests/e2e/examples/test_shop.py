@@ -1,4 +1,4 @@
-"""The web shop of examples/: its own tests, its types, and its code in the docs."""
+"""The web shop of examples/: its own tests, and its code in the docs."""
 
 import subprocess
 import sys
@@ -22,11 +22,6 @@ def run(*command, **options):
 def test_shop_examples_own_tests_pass():
     ran = run("-m", "pytest", "-q", "-p", "no:cacheprovider", cwd=SHOP)
     assert ran.returncode == 0, ran.stdout + ran.stderr
-
-
-def test_shop_example_passes_the_type_checker():
-    ran = run("-m", "mypy", SHOP / "shop", cwd=ROOT)
-    assert ran.returncode == 0, ran.stdout
 
 
 def test_docs_show_the_code_of_the_shop_example():

@@ -12,6 +12,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 import pytest
@@ -41,6 +42,9 @@ _reset_inherited_signals()
 self_checks.ON = True
 
 gc.set_threshold(20_000)  # With the default, the collector takes a fifth of the import time.
+
+# With the real package, importing jsonschema takes seconds. It checks a format that no test uses.
+sys.modules["rfc3987_syntax"] = ModuleType("rfc3987_syntax")
 
 settings.register_profile(
     "change", max_examples=60, deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]

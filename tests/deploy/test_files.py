@@ -62,16 +62,16 @@ def test_dockerfile_is_valid(path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("path", COMPOSE, ids=name)
-def test_compose_file_is_valid(path):
-    code, said = output_of(BIN / "check-jsonschema", "--builtin-schema", "vendor.compose-spec", path)
+def test_compose_files_are_valid():
+    code, said = output_of(BIN / "check-jsonschema", "--builtin-schema", "vendor.compose-spec", *COMPOSE)
     assert code == 0, said
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("overlay", OVERLAYS, ids=name)
-def test_manifests_are_valid(overlay, tmp_path):
-    (tmp_path / "all.yaml").write_text(rendered(overlay))
+def test_manifests_are_valid(tmp_path):
+    """The validator is slow, so an object that several overlays share is checked only once."""
+    objects = {each.strip() for overlay in OVERLAYS for each in rendered(overlay).split("\n---\n")}
+    (tmp_path / "all.yaml").write_text("\n---\n".join(sorted(objects)))
     code, said = output_of(BIN / "kubernetes-validate", "--strict", tmp_path / "all.yaml")
     assert code == 0, said
 

@@ -28,6 +28,7 @@ def test_primary_backup_store_loses_no_acknowledged_write(bugs):
     assert find(bugs.Stores, seeds=40) is None
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "trouble", "shown"),
     [

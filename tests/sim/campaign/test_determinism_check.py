@@ -19,7 +19,7 @@ network.mix = lambda word, mix=network.mix: mix(word ^ hash("salt"))
 """
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_runs_are_identical_under_different_python_hash_seeds() -> None:
     places = [place for place in everywhere() if place.python == sys.executable]
     assert len(places) == 3

@@ -58,7 +58,7 @@ kept = ExactlyOnce(
 careless = Simulation(Hosts(Front, CarelessStore), Names, CrashStore, kept, faults=[])
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_lost_write_is_found_shrunk_and_explained_with_its_messages(tmp_path):
     with pytest.raises(Violation, match="was acknowledged, but is lost") as caught:
         careless.check(20)

@@ -103,6 +103,7 @@ def rows(picture):
     return list(found.values())
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", ["partition", "snapshot-during-partition", "rejoin-after-wipe"])
 def test_recorded_logs_equal_those_of_the_run_when_it_is_stopped(name):
     finished = ran(name)
@@ -114,6 +115,7 @@ def test_recorded_logs_equal_those_of_the_run_when_it_is_stopped(name):
             assert [terms[entry.index - 1] for entry in node.log] == [entry.term for entry in node.log]
 
 
+@pytest.mark.sim_self_test
 def test_logs_show_the_tail_of_a_deposed_leader_and_its_truncation():
     finished = ran("partition")
     old = finished.at("219ms").leader.id
@@ -124,6 +126,7 @@ def test_logs_show_the_tail_of_a_deposed_leader_and_its_truncation():
     assert drawn[1][1:] != drawn[2][1 : len(drawn[1])]
 
 
+@pytest.mark.sim_self_test
 def test_logs_of_a_long_run_begin_shortly_before_their_first_difference():
     finished = ran("partition-leader")
     cut_off = min(finished.at("899ms").nodes, key=lambda node: node.commit_index)
@@ -132,6 +135,7 @@ def test_logs_of_a_long_run_begin_shortly_before_their_first_difference():
     assert str(cut_off.commit_index + 1) in heading
 
 
+@pytest.mark.sim_self_test
 def test_lease_shows_the_freeze_the_refused_token_and_the_accepted_result():
     shown = texts(ran("freeze").plot_lease())
     story = ["worker c1", "lease expires", "result refused: lease lost", "the worker is frozen"]
@@ -141,6 +145,7 @@ def test_lease_shows_the_freeze_the_refused_token_and_the_accepted_result():
     assert [text for text in shown if text.startswith("token")] == [f"token …{each[-6:]}" for each in held]
 
 
+@pytest.mark.sim_self_test
 def test_torn_write_shows_the_lost_sectors_and_what_the_recovery_kept():
     finished = ran("power cut")
     (torn,) = finished.story.facts.torn_writes
@@ -152,6 +157,7 @@ def test_torn_write_shows_the_lost_sectors_and_what_the_recovery_kept():
     assert texts(finished.plot_torn_write()).count("never reached the disk") == len(torn.lost)
 
 
+@pytest.mark.sim_self_test
 def test_calls_show_each_request_with_its_result_and_the_violation():
     finished = ran("simulation")
     drawn = rows(finished.plot_calls())
@@ -160,11 +166,13 @@ def test_calls_show_each_request_with_its_result_and_the_violation():
     assert drawn[-1] == [f"breaks Marks: {MARKUP}"]
 
 
+@pytest.mark.sim_self_test
 def test_hosts_of_programs_are_drawn_by_their_names():
     assert "web-server" in texts(ran("programs").plot_members())
     assert "web-server" in texts(ran("programs").plot_explanation())
 
 
+@pytest.mark.sim_self_test
 def test_run_of_an_app_on_the_real_stack_has_members_logs_and_leases():
     app = App("pictures")
 
@@ -186,6 +194,7 @@ def test_run_of_an_app_on_the_real_stack_has_members_logs_and_leases():
     assert set(finished.story.facts.log_at(1, finished.report.true_ns)[0]) > {IN_SNAPSHOT}
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "method"),
     [
@@ -204,6 +213,7 @@ def test_markup_in_the_text_of_a_user_is_drawn_as_it_is(name, method, tmp_path):
     assert not [each for each in ElementTree.parse(tmp_path / "picture.svg").iter() if "script" in each.tag]
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "method"),
     [("torn-writes", "plot_members"), ("torn-writes", "plot_logs"), ("freeze", "plot_lease")],
@@ -215,6 +225,7 @@ def test_no_two_labels_overlap(name, method):
     assert [(one, other) for (one, a), (other, b) in combinations(boxes, 2) if a.overlaps(b)] == []
 
 
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize(
     ("name", "draw", "message"),
     [

@@ -22,7 +22,7 @@ from tests.sim.programs.planted import BUGS, FIXED, Writes, count, tallies, tall
 from tests.sim.programs.running import idle, run_script
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("bug", BUGS)
 def test_bug_is_found_and_shrunk(bug):
     failure = BUGS[bug].search(30).failure
@@ -38,7 +38,7 @@ def test_corrected_program_passes(name):
     assert FIXED[name].check(10).calls["ok"] > 50
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_two_phase_commit_is_explained_by_the_names_of_its_hosts(tmp_path):
     smallest = two_phase_commit.simulation.search(30).failure.shrink(runs=40)
     assert "ends as" in smallest.violation.detail
@@ -56,7 +56,7 @@ def test_digests_do_not_depend_on_the_hash_seed():
     assert digests_elsewhere(2, "1") == digests(2)
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_each_kind_of_fault_strikes_programs():
     simulation = two_phase_commit.fixed
     case = simulation.case(0)
@@ -94,7 +94,7 @@ class Words(StateMachine):
         self.words = state
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_linearizable_judges_calls_by_a_model():
     async def position(word):
         return (await count(word)).index(word)

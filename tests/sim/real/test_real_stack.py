@@ -111,7 +111,7 @@ def test_oracle_rejects_reporting_a_timed_out_task_as_succeeded():
         assert run_case(case).violation.oracle == "reports are true"
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_failure_is_shrunk_and_explained():
     story = Story()
     with planted(MUTANTS["real-client-mixes-up-callers"]):

@@ -46,7 +46,7 @@ def switches(monkeypatch):
     return switches
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.usefixtures("switches")
 def test_each_kind_of_mutant_gets_its_expected_verdict():
     results = measure([Mutation(name, "", "") for name in VERDICTS], ["jobs"], 2, 100, jobs=2)

@@ -103,6 +103,7 @@ DOCUMENTS = {
     "check-determinism": "check-determinism {small}",
 }
 """A command of each verb. `replay-recording` and the measurements are tried in other files."""
+SELF_CHECKS = ("pairs", "check-determinism")
 
 
 def test_json_output_tests_cover_every_sim_subcommand() -> None:
@@ -111,7 +112,13 @@ def test_json_output_tests_cover_every_sim_subcommand() -> None:
     }
 
 
-@pytest.mark.parametrize("verb", DOCUMENTS)
+@pytest.mark.parametrize(
+    "verb",
+    [
+        pytest.param(verb, marks=pytest.mark.sim_self_test if verb in SELF_CHECKS else ())
+        for verb in DOCUMENTS
+    ],
+)
 def test_subcommands_print_one_json_document_per_line(
     verb: str, small: str, tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

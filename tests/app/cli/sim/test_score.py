@@ -10,7 +10,7 @@ from quorker_sim.score.functions import excuses, function_probe
 from quorker_sim.score.mutations import generate
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_sim_score_detects_generated_bugs_in_the_raft_log(capsys, monkeypatch):
     monkeypatch.setattr("quorker_sim.score.measure.RAFT_RUNS", 2)

@@ -760,7 +760,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
     def loop_of(self, function: UserFunction) -> Loop:
         """Return which event loop, asyncio or trio, runs an async task that does not set
         `runs_in`."""
-        return self._loops.loop_of(function)
+        return self._loops.choice_of(function).loop
 
     def filters_for(self, task: str) -> FilterChain:
         """Return the filters of the app and of the task, in order."""

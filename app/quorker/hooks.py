@@ -131,7 +131,9 @@ class WorkerHooks(TracedApp):
                 before = of_sync_hooks.copy()
                 await trio.to_thread.run_sync(of_sync_hooks.run, function)
                 adopt_variables(of_sync_hooks, since=before)
-            elif run_on_asyncio is not None and (runs_in or self._loops.loop_of(function)) == "asyncio":
+            elif (
+                run_on_asyncio is not None and (runs_in or self._loops.choice_of(function).loop) == "asyncio"
+            ):
                 await run_on_asyncio(
                     partial(with_own_connections, f"the hook {hook_name(function)}", function)
                 )

@@ -92,9 +92,9 @@ class LoopChoice:
         for name in ("performing", "performed", "electing", "applied"):
             self.add(getattr(type(added), name), f"{type(added).__name__}.{name}")
 
-    def loop_of(self, function: UserFunction) -> Loop:
-        """Return the event loop that runs the function."""
-        return self._choose(function).loop
+    def choice_of(self, function: UserFunction) -> Choice:
+        """Return the event loop that runs the function, and why."""
+        return self._default or self._own_choice(function) or self._choice_of_program()
 
     def log_choices(self) -> None:
         """Log the event loop of each async task and hook, with one line for each reason."""
@@ -102,14 +102,11 @@ class LoopChoice:
             return
         groups: dict[tuple[str, str], list[str]] = {}
         for name, (function, runs_in) in self._added.items():
-            choice = (runs_in, "the option runs_in says so") if runs_in else self._choose(function)
+            choice = (runs_in, "the option runs_in says so") if runs_in else self.choice_of(function)
             groups.setdefault(choice, []).append(name)
         for (loop, reason), names in groups.items():
             more = f" and {len(names) - _NAMES_LOGGED} more" if len(names) > _NAMES_LOGGED else ""
             logger.info("%s runs %s%s, because %s", loop, ", ".join(names[:_NAMES_LOGGED]), more, reason)
-
-    def _choose(self, function: UserFunction) -> Choice:
-        return self._default or self._own_choice(function) or self._choice_of_program()
 
     def _own_choice(self, function: UserFunction) -> Choice | None:
         """Return the event loop that the function and its module ask for, if any."""

@@ -134,8 +134,7 @@ class Listings(JobIndex):
         """Protect a job, or the members of a batch, from eviction until `unpin`. `counts` is
         `fetched` or `read_later`."""
         jobs = [] if reference in counts else self._named(reference)
-        for job in jobs:
-            self._expire_no_more(job)
+        self._expire_no_more(jobs)
         counts[reference] = counts.get(reference, 0) + 1
         for job in jobs:
             self._expire(job)

@@ -179,5 +179,5 @@ class Kernel(Hooks):
     def evict(self, job: Job) -> int:
         """Remove a job from the store, and return how many queue entries it had."""
         entries = self.queues.remove_job(job)
-        self.jobs.remove(job)
+        self.jobs.remove([job])
         return entries

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
@@ -248,14 +248,16 @@ class AppWorkload(RealWorkload):
 
     # ------------------------------------------------------------------ the log and backups
 
-    def noting_removals(self, remove: Callable[[Jobs, Job], None]) -> Callable[[Jobs, Job], None]:
+    def noting_removals(
+        self, remove: Callable[[Jobs, Sequence[Job]], None]
+    ) -> Callable[[Jobs, Sequence[Job]], None]:
         """Wrap `Jobs.remove`, so that the ledger sees the last state of each job that is removed
         from the store of the committed log."""
 
-        def note_and_remove(jobs: Jobs, job: Job) -> None:
+        def note_and_remove(jobs: Jobs, removed: Sequence[Job]) -> None:
             if jobs is self._deployment.log.store.jobs:
-                self._ledger.removed.append(job)
-            remove(jobs, job)
+                self._ledger.removed.extend(removed)
+            remove(jobs, removed)
 
         return note_and_remove
 

@@ -215,7 +215,7 @@ def test_retention_index_behaves_like_a_sorted_set(batches, random) -> None:
         patched.setattr(retention, "BUCKET_ROWS_MAX", 2)
         real, model = retention.Retention(), set()
         for batch in batches:
-            rows = {(instant, created, f"j{created}") for instant, created in batch} - model
+            rows = {(instant, created, f"j{instant}.{created}") for instant, created in batch} - model
             together = sorted(rows)[:: random.randint(1, 3)]
             real.add_all(together)
             for row in rows.difference(together):
@@ -225,4 +225,7 @@ def test_retention_index_behaves_like_a_sorted_set(batches, random) -> None:
             for row in random.sample(sorted(model), len(model) // 3):
                 real.remove(row)
                 model.remove(row)
+            together = sorted(random.sample(sorted(model), random.randint(0, len(model))))
+            real.remove_all(together)
+            model.difference_update(together)
             assert ([*real], real.head) == (sorted(model), min(model, default=None))

@@ -43,6 +43,20 @@ class OrderedIdsMachine(RuleBasedStateMachine):
         self.model = dict(sorted({**self.model, **dict.fromkeys(numbers, item)}.items()))
         self.number = max([self.number, *numbers])
 
+    @rule(first=st.integers(-3, 40), count=st.integers(0, 9), skipped=st.sets(st.integers(0, 8), max_size=2))
+    def replace_neighbours(self, first, count, skipped):
+        numbers = [first + each for each in range(count) if each not in skipped]
+        items = [f"{number} of {first}" for number in numbers]
+        self.real.extend(numbers, items)
+        self.model = dict(sorted({**self.model, **dict(zip(numbers, items, strict=True))}.items()))
+        self.number = max([self.number, *numbers])
+
+    @rule(first=st.integers(-3, 40), count=st.integers(0, 9), skipped=st.sets(st.integers(0, 8), max_size=2))
+    def discard_neighbours(self, first, count, skipped):
+        numbers = [first + each for each in range(count) if each not in skipped]
+        assert self.real.discard_all(numbers) == len(self.model.keys() & numbers)
+        self.model = {number: item for number, item in self.model.items() if number not in numbers}
+
     @rule(most=st.integers(1, 5))
     def drop_head(self, most):
         head = list(self.real.head(most))

@@ -103,6 +103,11 @@ def open_chromium(tmp_path: Path) -> Callable[..., AbstractAsyncContextManager[C
         "--disable-background-networking",
         "--disable-component-update",
         "--disable-sync",
+        # A start page and the popups of the address bar would take more time than most tests.
+        "--no-startup-window",
+        "--disable-extensions",
+        "--disable-component-extensions-with-background-pages",
+        "--disable-features=WebUIOmniboxPopup,WebUIOmniboxAimPopup,SpareRendererForSitePerProcess",
         f"--user-data-dir={tmp_path}/browser",
     ]
     options += ["--no-sandbox"] if os.geteuid() == 0 else []

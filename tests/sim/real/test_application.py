@@ -153,7 +153,7 @@ def test_oracle_notices_a_job_that_is_not_retried():
         assert next(each.violation.oracle for each in reports if each.violation) == "jobs end as declared"
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_oracle_notices_a_snapshot_that_does_not_sync_the_job_history():
     plan = (
         Fault(1_700 * MS, FaultKind.SNAPSHOT, MS, node=1),
@@ -163,7 +163,7 @@ def test_oracle_notices_a_snapshot_that_does_not_sync_the_job_history():
     assert first_violation("history-is-not-synced", case) == "finished jobs are kept [D6]"
 
 
-@pytest.mark.slow
+@pytest.mark.sim_self_test
 def test_oracle_rejects_removing_a_member_if_no_majority_remains():
     case = using(*3 * ["hand-over"], voters=3)
     assert first_violation("removal-leaves-no-majority", case) == "members change as asked"

@@ -245,6 +245,10 @@ class Replica:
             for group in waiting:
                 self._queue(group)
 
+    def allow_rounds(self, count: int) -> None:
+        """Set how many proposals may be in flight. More of them help if the disks are slow."""
+        self.config = replace(self.config, rounds_in_flight_max=count)
+
     def observe_time(self, now_ms: int) -> None:
         """Set the time of the following inputs, without firing timers."""
         self.now_ms = now_ms

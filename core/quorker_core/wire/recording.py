@@ -134,6 +134,7 @@ class InputKind(IntEnum):
     NEED_LEVEL = 21
     SPACE_SNAPSHOTS = 22
     ANNOUNCE_COMMIT = 23
+    ALLOW_ROUNDS = 24
 
 
 @dataclass(frozen=True, slots=True)

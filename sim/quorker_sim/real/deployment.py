@@ -24,10 +24,12 @@ from quorker_sim.real.log import CommittedLog
 from quorker_sim.real.workload import RealWorkload
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.member.config import SNAPSHOT_ENTRIES, NodeConfig
 from quorker_transport.member.node import Node
+from quorker_transport.member.pacing import SLOW_DISK_MS
 from quorker_transport.member.start import open_node
 
 DATA_DIR: Final = Path("simulated")
@@ -35,10 +37,18 @@ CALL_SECONDS: Final = 4.0
 RECORD_EVERY: Final = 4  # One in this many seeds records the inputs of a member.
 RAISE_AFTER_MS: Final = 200
 RESTART_SECONDS: Final = 0.05
+SLOW_DISK_WRITES: Final = 3  # fewer than in production, because runs are short
 
 
 def address_of(node: int) -> str:
     return f"127.0.0.1:{node}"
+
+
+def _notice_slow_disk(node: Node) -> None:
+    """Make a member count its writes as slow, although those on its event loop take no virtual
+    time."""
+    slow_disk = node.driver.writer.slow_disk
+    slow_disk.slow_ms, slow_disk.writes_min = 0, SLOW_DISK_WRITES
 
 
 class Deployment:
@@ -213,6 +223,8 @@ class Deployment:
         process.at_end.append(partial(setattr, node, "faulted", "killed"))  # prevents a hand-over
         if not process.is_dead:
             process.on_io = partial(self._on_io, process, node, self.log)
+            if self.site.case.disk.median_ns >= SLOW_DISK_MS * MS:
+                _notice_slow_disk(node)
             self._check_history_was_synced(process, node)
 
     def _on_io(self, process: Process, node: Node, log: CommittedLog) -> None:

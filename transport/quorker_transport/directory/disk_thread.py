@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import AsyncGenerator, Callable, Generator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from functools import partial
 from typing import Final, Generic, TypeVar, TypeVarTuple
 
@@ -43,23 +43,31 @@ class TimeSlice:
 
 
 class DiskCall(Generic[T]):
-    """Runs one call in a thread. The constructor waits for it for up to `PATIENCE_SECONDS`."""
+    """Runs one call in a thread. The constructor waits for it for up to `PATIENCE_SECONDS`.
 
-    def __init__(self, call: Callable[[], T]) -> None:
+    With `on_end`, the event loop never blocks, and calls that function when the call has ended.
+    """
+
+    def __init__(self, call: Callable[[], T], on_end: Callable[[], None] | None = None) -> None:
         self.result: Callable[[], T]  # after the call has ended, this returns its result or raises its error
+        self.needs_polling = on_end is None
         self._over = threading.Event()
+        report_end = None if on_end is None else _from_any_thread(on_end)
 
         def deliver(result: Callable[[], T]) -> None:
             self.result = result
             self._over.set()
+            if report_end is not None:
+                report_end()
 
         devices = this_machine().devices
-        self._check_seconds = 0 if devices else CHECK_SECONDS
+        self._check_seconds = CHECK_SECONDS if self.needs_polling and not devices else 0
         if devices:
             devices.begin_disk_call(call, deliver)
             return
         trio.lowlevel.start_thread_soon(call, lambda outcome: deliver(outcome.unwrap), "quorker-disk")
-        self._over.wait(PATIENCE_SECONDS)
+        if self.needs_polling:
+            self._over.wait(PATIENCE_SECONDS)
 
     def is_over(self) -> bool:
         return self._over.wait(self._check_seconds)
@@ -70,6 +78,20 @@ class DiskCall(Generic[T]):
         while not self.is_over():
             with trio.CancelScope(shield=True):
                 await trio.sleep(POLL_SECONDS)
+
+
+def _from_any_thread(function: Callable[[], None]) -> Callable[[], None]:
+    """Return a function with which any thread can have the running event loop call `function`."""
+    token, thread = trio.lowlevel.current_trio_token(), threading.get_ident()
+
+    def call() -> None:
+        if threading.get_ident() == thread:  # A simulated disk has no thread of its own.
+            function()
+            return
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(function)
+
+    return call
 
 
 class DiskThread:
@@ -98,8 +120,8 @@ class DiskThread:
         busy, so the log is written in the thread for a while."""
         self._needed_until_ms = monotonic_ms() + COPY_WRITTEN_MS
 
-    def begin(self, function: Callable[[*Arguments], T], *args: *Arguments) -> DiskCall[T]:
-        return DiskCall(partial(self._in_turn, partial(function, *args)))
+    def begin(self, call: Callable[[], T], on_end: Callable[[], None] | None = None) -> DiskCall[T]:
+        return DiskCall(partial(self._in_turn, call), on_end)
 
     async def run(self, function: Callable[[*Arguments], T], *args: *Arguments) -> T:
         with self.needed():

@@ -190,7 +190,7 @@ class Driver:
         self.waiting = 0  # how many calls of `wait` are in progress
         self.recent = RecentEvents(member, owner.trouble_with)
         self.replay_watch = ReplayWatch(self.replica, disk)
-        self.writer = LogWriter(member, disk, snapshots.disk_thread, self.recent, self._on_durable)
+        self.writer = LogWriter(member, disk, snapshots.disk_thread, self.recent, self._on_durable, self.wake)
         self.commit_timer = CommitTimer(member)
         self.eager_followers = EagerFollowers(self.replica)
         self._deferred = DeferredApplies(self.alarm)
@@ -337,7 +337,7 @@ class Driver:
 
     async def _pump_when_woken(self) -> None:
         while True:
-            if self.writer.late is not None:
+            if self.writer.late is not None and self.writer.late.call.needs_polling:
                 await trio.sleep(POLL_SECONDS)
             elif not self._woken:
                 self._parked = trio.lowlevel.current_task()
@@ -464,7 +464,7 @@ class Driver:
         if is_leader and not self.commit_timer.index:
             self.commit_timer.start()
         has_written = self.writer.write()
-        if self.writer.late is not None:
+        if self.writer.late is not None and self.writer.late.call.needs_polling:
             self.wake()  # The write continues in a thread, and `run` must poll for its end.
         elif has_written and is_leader:  # followers may have answered during the fsync
             self._is_reading = True

@@ -2,8 +2,9 @@
 
 All pending writes share one fsync. They normally block the event loop, which is faster than a
 thread. While the disk is busy with a snapshot they run in a thread, and the member continues
-without them (decision 16). A write that finds the disk full had no effect, and is tried again. Any
-other disk error ends the member.
+without them (decision 16). So does a leader on a slow disk while several entries are in flight
+(decision 83). A write that finds the disk full had no effect, and is tried again. Any other disk
+error ends the member.
 
 A seal proves to a later recovery that the writes before it were durable (guarantee D3). It costs
 two more fsyncs, so all writes of one second share it.
@@ -12,6 +13,7 @@ two more fsyncs, so all writes of one second share it.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, Protocol
 
 import trio
@@ -26,7 +28,7 @@ from quorker_transport.clock import monotonic_ms
 from quorker_transport.directory.disk_thread import DiskCall, DiskThread
 from quorker_transport.machine import this_machine
 from quorker_transport.member.events import RecentEvents
-from quorker_transport.member.pacing import Recipient
+from quorker_transport.member.pacing import Recipient, SlowDisk
 from quorker_transport.member.replay_watch import DigestDisk
 from quorker_transport.threads import in_thread
 
@@ -66,7 +68,7 @@ class LateWrite(NamedTuple):
 
 class LogWriter:
     """Writes the records in `unwritten` when `write` is called. `on_durable` gets the records of
-    each fsync before the replica hears of it."""
+    each fsync before the replica hears of it. `wake` asks for another call of `write`."""
 
     def __init__(
         self,
@@ -75,6 +77,7 @@ class LogWriter:
         disk_thread: DiskThread,
         recent: RecentEvents,
         on_durable: Callable[[list[Persist]], None],
+        wake: Callable[[], None],
     ) -> None:
         self.disk = disk
         self.unwritten: list[Persist] = []
@@ -82,10 +85,11 @@ class LogWriter:
         self.written_ms = 0
         self.last_fsync_ms = 0.0
         self.fsync_seconds = Histogram(FAST)
+        self.slow_disk = SlowDisk(member.replica)
         self._member, self._replica = member, member.replica
         self._disk_thread = disk_thread
         self._recent = recent
-        self._on_durable = on_durable
+        self._on_durable, self._wake = on_durable, wake
         self._seal_at_ms = NEVER
         self._full_since_ms = self._retry_at_ms = 0
         self._segment = 0
@@ -100,7 +104,9 @@ class LogWriter:
             return False
         call, writes, began = self.late or (None, self.unwritten[:], this_machine().perf_counter())
         if call is None and disk_thread.is_needed(now_ms):
-            call = disk_thread.begin(self.disk.write, writes)
+            call = disk_thread.begin(partial(self.disk.write, writes))
+        elif call is None and self.slow_disk.is_slow and self._should_overlap(now_ms):
+            call = disk_thread.begin(partial(self.disk.write, writes), self._wake)
         if call is not None and not call.is_over():
             self.late = LateWrite(call, writes, began)
             self._replica.disk_latency(round((this_machine().perf_counter() - began) * 1000))
@@ -117,6 +123,14 @@ class LogWriter:
             self._on_written(writes, began)
         return True
 
+    def _should_overlap(self, now_ms: int) -> bool:
+        """Return whether a write on the loop would delay the commit of another entry. If a seal is
+        due, the thread must become idle first."""
+        raft = self._replica.raft
+        return (
+            self._replica.is_leader and raft.last_index > raft.commit_index + 1 and now_ms < self._seal_at_ms
+        )
+
     def _on_written(self, writes: list[Persist], began: float) -> None:
         took = this_machine().perf_counter() - began
         assert writes[0] is self.unwritten[0], "writes become durable in order"
@@ -124,6 +138,9 @@ class LogWriter:
         del self.unwritten[: len(writes)]
         self.fsync_seconds.add(took)
         self.last_fsync_ms = took * 1000
+        was_slow = self.last_fsync_ms >= self.slow_disk.slow_ms
+        if (was_slow or self.slow_disk.slow_writes) and writes[-1].entries:  # Others may need no fsync.
+            self.slow_disk.on_written(was_slow=was_slow)
         if self.last_fsync_ms >= SLOW_WRITE_MS:
             self._on_slow_write(round(self.last_fsync_ms))
         # Check the free space at each new segment, because fast writes can fill the disk between
@@ -162,8 +179,7 @@ class LogWriter:
     def next_deadline(self) -> int:
         """Return when `tick` or `write` has something to do."""
         if self.late is not None:
-            # While a thread is writing, the driver polls for the end of the write, so no alarm is
-            # needed.
+            # While a thread is writing, the driver polls or is woken, so no alarm is needed.
             return NEVER
         if not self._is_preparing and self.disk.wants_prepare:
             return 0

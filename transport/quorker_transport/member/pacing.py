@@ -27,6 +27,9 @@ EAGER_MS: Final = 250  # for this long after a call, its caller is likely to wai
 PAUSE_MS: Final = 5  # after this long without a reply to a client, no next command is expected
 SLICE_MS: Final = 20  # for this long, entries may follow each other in one turn of the loop
 QUERY_SLICE_MS: Final = 5  # the same for queries, which share their turn with those entries
+SLOW_DISK_MS: Final = 3  # A disk is slow if its last `SLOW_DISK_WRITES` writes each took this long.
+SLOW_DISK_WRITES: Final = 50  # so many, because a busy machine makes most writes of a fast disk look slow
+SLOW_DISK_ROUNDS: Final = 8  # entries in flight at a leader whose disk is slow
 _SESSION: Final = attrgetter("session")
 
 
@@ -86,6 +89,25 @@ class DeferredApplies:
             self._alarm.set(now_ms + DEFER_MS)
         self.size += entries_bytes(entries)
         return self.size < DEFERRED_BYTES
+
+
+class SlowDisk:
+    """Notices that the disk is slow, and then lets a leader keep more entries in flight, so that a
+    command need not wait for an earlier commit. On a fast disk that would only cost CPU time."""
+
+    def __init__(self, replica: Replica) -> None:
+        self.is_slow = False
+        self.slow_ms: float = SLOW_DISK_MS
+        self.slow_writes = 0  # in a row
+        self.writes_min = SLOW_DISK_WRITES
+        self._replica = replica
+        self._usual_rounds = replica.config.rounds_in_flight_max
+
+    def on_written(self, *, was_slow: bool) -> None:
+        self.slow_writes = self.slow_writes + 1 if was_slow else 0
+        if self.is_slow != (self.slow_writes >= self.writes_min):
+            self.is_slow = not self.is_slow
+            self._replica.allow_rounds(SLOW_DISK_ROUNDS if self.is_slow else self._usual_rounds)
 
 
 class Outbox:

@@ -26,10 +26,13 @@ def first_startable(state: ModelState, queue: str) -> QueueEntry | None:
 def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
     held_up: set[str] = set()
     for entry in state.queues[queue]:
-        options = state.start_options_of(entry[2])
-        if (options.ordered and is_behind(state, entry[2])) or (state.rules and is_stopped(state, options)):
+        own = state.own_options_of(entry[2])
+        if own.key in held_up or (own.ordered and is_behind(state, entry[2])):
             continue
-        if not options.key or (options.key not in held_up and has_capacity(state, options)):
+        options = state.start_options_of(entry[2])
+        if state.rules and is_stopped(state, options):
+            continue
+        if not options.key or has_capacity(state, options):
             yield entry
         else:
             held_up.add(options.key)
@@ -37,9 +40,9 @@ def startable(state: ModelState, queue: str) -> Iterator[QueueEntry]:
 
 def is_behind(state: ModelState, job_id: str) -> bool:
     """Return whether this job must wait behind an earlier job with the same ordered key."""
-    since, key = state.jobs[job_id].in_line_since, state.start_options_of(job_id).key
+    since, key = state.jobs[job_id].in_line_since, state.own_options_of(job_id).key
     return any(
-        0 < job.in_line_since < since and state.start_options_of(job.id).key == key
+        0 < job.in_line_since < since and state.own_options_of(job.id).key == key
         for job in state.jobs.values()
     )
 
@@ -58,7 +61,7 @@ def _granted(state: ModelState) -> list[str]:
 
 def running_of(state: ModelState, tenant: str) -> int:
     held = [*_granted(state), *(lent.job_id for lent in state.fetched.values())]
-    return sum(state.start_options_of(job_id).tenant == tenant for job_id in held)
+    return sum(state.own_options_of(job_id).tenant == tenant for job_id in held)
 
 
 def has_capacity(state: ModelState, options: StartOptions) -> bool:
@@ -72,7 +75,7 @@ def is_at_limit(state: ModelState, options: StartOptions) -> bool:
 def holders_of(state: ModelState, key: str) -> int:
     """Return how many jobs with this limit key are running."""
     fetched = sum(lent.limit_key == key for lent in state.fetched.values())
-    return fetched + sum(state.start_options_of(job_id).key == key for job_id in _granted(state))
+    return fetched + sum(state.own_options_of(job_id).key == key for job_id in _granted(state))
 
 
 def count_start(state: ModelState, job: ModelJob) -> None:
@@ -153,7 +156,7 @@ def next_in_turn(state: ModelState, queue: str) -> QueueEntry | None:
 def _party(state: ModelState, entry: QueueEntry) -> tuple[str, str]:
     """Return the tenant of a queued job, and its limit key if several tenants have used that
     key."""
-    options = state.start_options_of(entry[2])
+    options = state.own_options_of(entry[2])
     return options.tenant, options.key if len(state.tenants_by_key.get(options.key, ())) > 1 else ""
 
 
@@ -171,7 +174,7 @@ def _check_shares(
     if shared_key or state.fetched:
         return
     running = Counter(
-        state.start_options_of(job.id).tenant
+        state.own_options_of(job.id).tenant
         for job in state.jobs.values()
         if job.taken_from == queue and state.holder(job.id) is not None
     )

@@ -178,7 +178,7 @@ class ReferenceModel(ModelCommands):
         promise = what_forbids(state, grant.job_id) if grant is not None else ""
         if grant is None and expected and state.is_callback(state.jobs[expected[1]]):
             promise = "callbacks come [J20]"
-        elif grant is None and expected and state.start_options_of(expected[1]).tenant:
+        elif grant is None and expected and state.own_options_of(expected[1]).tenant:
             promise = "no slot idles for fairness [F2]"
         actual = "granted nothing" if grant is None else f"granted job {grant.job_id} to session {to}"
         right = (
@@ -325,8 +325,8 @@ class ReferenceModel(ModelCommands):
     def _compare_limits(self, store: JobStore) -> None:
         state = self.state
         queued = [position[2] for positions in state.queues.values() for position in positions]
-        waiting = Counter(state.start_options_of(job_id).key for job_id in queued)
-        keys = {state.start_options_of(job_id).key for job_id in state.jobs} | set(state.wakes)
+        waiting = Counter(state.own_options_of(job_id).key for job_id in queued)
+        keys = {state.own_options_of(job_id).key for job_id in state.jobs} | set(state.wakes)
         expected = [
             (key, holders_of(state, key), waiting[key], state.wakes[key] if key in state.shut else 0)
             for key in sorted(keys - {""})
@@ -341,7 +341,7 @@ class ReferenceModel(ModelCommands):
         for _, job_id in sorted(
             (job.in_line_since, job.id) for job in state.jobs.values() if job.in_line_since
         ):
-            lines.setdefault(state.start_options_of(job_id).key, []).append(job_id)
+            lines.setdefault(state.own_options_of(job_id).key, []).append(job_id)
         self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
 
 

@@ -25,6 +25,7 @@ RELEASES: Final = {
 BATCH: Final = "batch#"
 PENDING: Final = "Pending"
 CLOCK_ERROR_MS: Final = 1000  # the clocks of healthy members may differ by this much
+NO_OPTIONS: Final = StartOptions()
 QueueEntry: TypeAlias = tuple[int, int, str]  # the negated priority, the position and the job id
 
 
@@ -268,9 +269,15 @@ class ModelState:
         holder, until = self.unique.get(key, ("", 0))
         return "" if 0 < until <= self.lt else holder
 
-    def start_options_of(self, job_id: str) -> StartOptions:
+    def own_options_of(self, job_id: str) -> StartOptions:
+        """Return the start options with which a job was enqueued. No rule changes their key, their
+        tenant or their order."""
         job = self.jobs.get(job_id)
-        options = StartOptions() if job is None or job.spec.start is None else job.spec.start
+        return (job and job.spec.start) or NO_OPTIONS
+
+    def start_options_of(self, job_id: str) -> StartOptions:
+        """Return the start options of a job, with the limit and the rate that rules have set."""
+        options = self.own_options_of(job_id)
         if not self.rules or not options.key:
             return options
         rate, rate_ms, burst = self.setting("limit", options.key, "rate") or (

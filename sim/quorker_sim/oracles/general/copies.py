@@ -116,12 +116,12 @@ class MovingStore(JobStore):
         self.late_reports: set[tuple[int, int]] = set()  # by session and sequence number
         self._is_recalling = False
 
-    def move_all(self) -> list[Record]:
-        """Move all jobs that may move, and return the records of this entry's moves."""
+    def move_all(self) -> dict[str, Record]:
+        """Move all jobs that may move, and return the records of this entry's moves by job id."""
         self.history.memory_jobs = self.history.cursor = 0
         move_surplus(self, len(self.jobs))
-        records = [record for record in self.outcome.records if record.job_id]
-        self.disk.update((record.job_id, record) for record in records)
+        records = {record.job_id: record for record in self.outcome.records if record.job_id}
+        self.disk.update(records)
         return records
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
@@ -196,11 +196,12 @@ class OnDisk:
     def _move_all(self) -> None:
         """Move jobs to the history, and check that each history record has all that clients can
         read of its job."""
-        for record in self._store.move_all():
-            alone = JobStore(level=self._running.level)
-            load_record(alone, record.data)
-            job_id = record.job_id
-            if difference := first_difference(_readable(alone, job_id), _readable(self._running, job_id)):
+        if not (records := self._store.move_all()):
+            return
+        loaded = JobStore(level=self._running.level)
+        for job_id, record in records.items():
+            load_record(loaded, record.data)
+            if difference := first_difference(_readable(loaded, job_id), _readable(self._running, job_id)):
                 raise Violation(SAME_ANSWERS, f"the record of {job_id} has {difference}")
 
     def _told(self, outcome: ApplyResult) -> list[object]:

@@ -74,13 +74,7 @@ class Starts:
             self._check_limits(job)
             self._check_rate(job)
         self._has_run.update(lease.job_id for lease in store.leases.values())
-        used_turns = self._turns_without_start(outcome)
-        opened_lines = self._lines_opened_by_dispatch(outcome)
-        free = self._free_jobs(started)
-        self._passed = {job.id: self._passed.get(job.id, Counter()) for job in free}
-        for job in free:
-            is_late = job.spec.start is not None and job.spec.start.key in opened_lines
-            self._check_wait(job, [] if is_late else started, used_turns)
+        self._check_waits(started, outcome)
 
     def _check_quotas(self, accepted: Accepted) -> None:
         """Check that no tenant that got new jobs exceeds its quota of waiting jobs. Entries with
@@ -163,20 +157,42 @@ class Starts:
 
     # ------------------------------------------------------------------ jobs that wait
 
+    def _check_waits(self, started: list[Job], outcome: ApplyResult) -> None:
+        used_turns = self._turns_without_start(outcome)
+        opened_lines = self._lines_opened_by_dispatch(outcome)
+        free = self._free_jobs(started)
+        for job in {job.spec.queue: job for job in reversed(free)}.values():
+            self._check_no_slot_is_free(job)
+        running = {lease.tenant for lease in self._store.leases.values()}
+        passed, self._passed = self._passed, {}
+        for job in free if started or passed else ():
+            rules = job.spec.start or _NO_RULES
+            rivals = [] if rules.key in opened_lines else self._rivals(job, started)
+            if rules.tenant not in running and (job.spec.queue, rules.tenant) not in used_turns:
+                self._count_passing(job, rivals, passed.get(job.id) or Counter())
+
     def _free_jobs(self, started: list[Job]) -> list[Job]:
         """Return the queued jobs that nothing holds back. Jobs are left out if their limit key has
         a rate, or several limits or tenants, because such jobs may have to wait for each other."""
         store = self._store
-        waiting = [store.jobs[job_id] for _, job_id in store.index.states[ENQUEUED].after(0)]
+        # A job that this entry has changed is in `recent`, so the others need not be decoded again.
+        recent, known = store.jobs.recent, self._waiting
+        waiting = [
+            recent.get(job_id) or known.get(job_id) or store.jobs[job_id]
+            for job_id in store.index.states[ENQUEUED].values()
+        ]
         self._waiting = {job.id: job for job in waiting}
-        for job in (*waiting, *started):
+        # Jobs with the same queue and options meet the same limits, so one stands for all.
+        kinds = {(job.spec.queue, job.spec.start): job for job in waiting}
+        for job in (*kinds.values(), *started):
             if (rules := self._rules(job)).key:
                 self._rules_by_key[rules.key].add((rules.tenant, job.spec.start.limit, rules.rate))  # type: ignore[union-attr]
+        free = {kind for kind, job in kinds.items() if self._has_plain_key(job) and not self._obstacle(job)}
         return [
             job
             for job in waiting
-            if job.id not in self._foreign and self._has_plain_key(job)
-            if not self._obstacle(job) and not store.ordered_keys.first_ahead_of(job)
+            if (job.spec.queue, job.spec.start) in free and job.id not in self._foreign
+            if not (job.spec.start and store.ordered_keys.first_ahead_of(job))
         ]
 
     def _has_plain_key(self, job: Job) -> bool:
@@ -206,27 +222,32 @@ class Starts:
         jobs = [self._store.jobs.get(job_id) or self._waiting.get(job_id) for job_id in ended]
         return {job.spec.start.key for job in jobs if job and job.spec.start and job.spec.start.ordered}
 
-    def _check_wait(self, job: Job, started: list[Job], used_turns: set[tuple[str, str]]) -> None:
-        queue, rules = self._store.queues.get(job.spec.queue), job.spec.start or _NO_RULES
+    def _check_no_slot_is_free(self, job: Job) -> None:
+        queue = self._store.queues.get(job.spec.queue)
         is_left_for_later = not self._store.takes_left and job.spec.queue in self._store.queues.to_dispatch
         if queue and queue.ready and not is_left_for_later:
             raise Violation(BUSY, f"{job.id} waits in {queue.name}, where a worker has a free slot")
+
+    def _rivals(self, job: Job, started: list[Job]) -> list[Job]:
+        """Return the jobs that have started ahead of a free job, and check their priorities."""
         rivals = [
             each for each in started if each.spec.queue == job.spec.queue and each.id not in self._foreign
         ]
         for rival in rivals:
             if rival.spec.priority < job.spec.priority:
                 raise Violation(TURNS, f"{rival.id} starts before {job.id}, which has a higher priority")
-        if self._running(rules)[1] or (job.spec.queue, rules.tenant) in used_turns:
-            self._passed[job.id].clear()
-            return
+        return rivals
+
+    def _count_passing(self, job: Job, rivals: list[Job], passed: Counter[str]) -> None:
+        """Check how often other tenants have passed a free job, whose own tenant runs nothing."""
+        own = (job.spec.start or _NO_RULES).tenant
         for rival in filter(self._has_plain_key, rivals):
             tenant = (rival.spec.start or _NO_RULES).tenant
-            self._passed[job.id][tenant] += rival.spec.priority == job.spec.priority
-            if (count := self._passed[job.id][tenant]) > self._weight(tenant) // self._weight(
-                rules.tenant
-            ) + 1:
-                raise Violation(TURNS, f"{count} jobs of tenant {tenant!r} pass {job.id} of {rules.tenant!r}")
+            passed[tenant] += rival.spec.priority == job.spec.priority
+            if (count := passed[tenant]) > self._weight(tenant) // self._weight(own) + 1:
+                raise Violation(TURNS, f"{count} jobs of tenant {tenant!r} pass {job.id} of {own!r}")
+        if passed:
+            self._passed[job.id] = passed
 
     def _weight(self, tenant: str) -> int:
         return (tenant and self._store.run_rules.effective("tenant", tenant).weight) or 1

@@ -27,7 +27,8 @@ from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import ignore
 from quorker_sim.world.randomness import Stream
 
-DIGEST_EVERY: Final = 8  # replicas are compared at every eighth index
+DIGEST_EVERY: Final = 8  # Small stores are compared at every eighth index.
+JOBS_PER_INTERVAL: Final = 16  # A digest reads every job, so this many more jobs add that interval again.
 
 
 class ReplicaNode(MemberNode):
@@ -74,12 +75,13 @@ class ReplicaNode(MemberNode):
 
     def work(self) -> bool:
         has_more = super().work()
-        index = self.replica.store.applied_index
-        if index % DIGEST_EVERY == 0 and index != self._compared_index:
+        store, is_thorough = self.replica.store, self.world.case.thorough
+        index, intervals = store.applied_index, 1 if is_thorough else 1 + len(store.jobs) // JOBS_PER_INTERVAL
+        if index % (intervals * DIGEST_EVERY) == 0 and index != self._compared_index:
             self._compared_index = index
-            self.jobs.on_state(self.id, index, self.replica.store)
-            if self.world.case.thorough:
-                self.jobs.check_invariants(self.id, self.replica.store)
+            self.jobs.on_state(self.id, index, store)
+            if is_thorough:
+                self.jobs.check_invariants(self.id, store)
         return has_more
 
     def on_forwarded(self, message: Forwarded) -> None:

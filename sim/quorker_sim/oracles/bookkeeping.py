@@ -11,6 +11,7 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import Final
 
+from quorker_core.jobs.commands.wire_form import Wire
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.table import Weights
 from quorker_core.jobs.store import JobStore
@@ -49,10 +50,9 @@ def check_size(job: Job, weights: Weights) -> None:
         raise Violation("store invariant", f"{job.id} counts as {job.size} bytes, but its parts are {size}")
 
 
-def check_deadline(store: JobStore) -> None:
+def check_deadline(store: JobStore, commands: list[Wire]) -> None:
     """Check that a leader would neither sleep through due maintenance nor wake up when none is
-    due."""
-    commands = store.due(store.lt, store.wt)
+    due. `commands` are due now."""
     lt, wt = store.next_due()
     if bool(commands) != ((lt is not None and lt <= store.lt) or (wt is not None and wt <= store.wt)):
         now = f"at log time {store.lt} and wall time {store.wt}"

@@ -38,10 +38,9 @@ def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
     raise Violation(EXPIRES, f"maintenance is still due after {ENTRIES_MAX} entries without clients")
 
 
-def check_nothing_is_overdue(store: JobStore, model: ReferenceModel) -> None:
-    """Check that the store asks for maintenance if the time of a record in the model is over."""
-    if store.due(store.lt, store.wt):
-        return
+def check_nothing_is_overdue(model: ReferenceModel) -> None:
+    """Check that the time of no record in the model is over. Call this if the store asks for no
+    maintenance."""
     state, held = model.state, all_held(model.state)
     ends = [
         *((job.expires, job.id) for job in state.jobs.values() if job.id not in held),

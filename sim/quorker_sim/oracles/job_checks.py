@@ -248,7 +248,7 @@ class JobOracles:
             self._check_bookkeeping([*outcome.finished, *(self.model.state.touched if self.model else ())])
 
     def _check_bookkeeping(self, job_ids: list[str]) -> None:
-        check_deadline(self.store)
+        check_deadline(self.store, self.store.due(self.store.lt, self.store.wt))
         for job in map(self.store.jobs.get, dict.fromkeys(job_ids)):
             if job is not None and job.created > self._raised_order:
                 check_size(job, self.store.jobs.weights)

@@ -106,12 +106,14 @@ class StoreRun:
             raise Violation(
                 "entries make sense", f"index {store.applied_index}: {record_words(outcome.faults)}"
             )
+        due = store.due(store.lt, store.wt)
         if self._model is not None:
             self._model.on_entry(store.applied_index, batch, outcome)
             self._model.compare_touched(store)
-            check_nothing_is_overdue(store, self._model)
+            if not due:
+                check_nothing_is_overdue(self._model)
             self._check_schedules(batch, outcome)
-        check_deadline(store)
+        check_deadline(store, due)
         for job in map(store.jobs.get, outcome.finished):
             if job is not None and job.created > self._raised_order:
                 check_size(job, store.jobs.weights)

@@ -1,12 +1,14 @@
 """The general checks accept a correct store, and reject one with a planted bug."""
 
 from dataclasses import replace
+from unittest.mock import patch
 
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records import job_map
 from quorker_core.jobs.steps import handlers, lifecycle
 from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.store import JobStore
@@ -15,6 +17,7 @@ from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import around, bug, instead, planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
+from quorker_sim.oracles.general.starts import Starts
 
 TAKE_ONE = c.Subscribe(("default",), 1, durable=(("durable", 1),))
 
@@ -300,3 +303,15 @@ def test_oracle_rejects_a_requeue_that_repeats_a_failed_step_after_which_the_job
         log.do(c.RequeueJob(job_id))
 
     check(fail_and_requeue, instead(lifecycle, "last_places", set), "recorded steps stay [W1]")
+
+
+def test_oracle_of_starts_decodes_a_waiting_job_only_once():
+    log = Log()
+    log.do(c.EnqueueJobs((c.NewJob("task", b""),) * 20))
+    store = log.checks.store
+    store.jobs.pack()
+    starts = Starts(store, ())
+    with patch.object(job_map, "unpack_job", wraps=job_map.unpack_job) as unpack:
+        for _ in range(3):
+            starts.on_entry([], store.outcome)
+    assert unpack.call_count == 20

@@ -192,7 +192,7 @@ HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=applicatio
 API: Final = replace(
     PRODUCT, name="api", sizes=(1, 1, 1, 3), faults_max=4, ops_max=20, actions=application.API
 )
-STORE: Final = Profile("store", (1,), (0, 0), 0, 300, 0, store_alone=True)
+STORE: Final = Profile("store", (1,), (0, 0), 0, 220, 0, store_alone=True)
 PROFILES: Final = {
     profile.name: profile
     for profile in (

@@ -4,7 +4,8 @@ Each seed turns on some features of the store, and some of their commands (swarm
 draws its moves from its own stream, so a new command adds moves and changes no others.
 
 Some bugs need five commands of one feature on one job, which an even mix hardly ever sends. So most
-seeds have a *focus*: one feature gets up to half of the moves, and few other features are on.
+seeds have a *focus*: one feature gets up to half of the moves, and few other features are on. Many
+bugs lie between two features, so half of these seeds also have a *partner*, which is always on.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from quorker_sim.world.randomness import MILLION, Stream
 
 COMMANDS: Final = {kind.__name__: kind for _, kind in sorted(c.COMMANDS.items())}
 OTHER_MOVES: Final = {
-    "wait": 20, "deadline": 14, "work": 6, "read": 1, "repeat": 3, "set-clock": 1, "raise-level": 1,
+    "wait": 12, "deadline": 10, "work": 6, "follow": 4, "read": 1, "repeat": 2, "set-clock": 1, "raise-level": 1,
 }  # fmt: skip
 """Maps the moves that are not commands to their weights."""
 NEVER_OFF: Final = (
@@ -31,11 +32,15 @@ NEVER_OFF: Final = (
     "wait",
     "deadline",
     "work",
+    "follow",
     "read",
     "raise-level",
 )
-WEIGHTS: Final = {"EnqueueJobs": 16, "WriteStep": 40, "EndRun": 16, "SignalJob": 6, "SetRule": 6}
-"""Has the weights of the commands that a run needs most often. `_weight` estimates all others."""
+WEIGHTS: Final = {
+    "EnqueueJobs": 12, "WriteStep": 30, "EndRun": 12, "SignalJob": 6, "SetRule": 6, "Transaction": 8, "FetchNext": 6,
+    "TryLock": 4,
+}  # fmt: skip
+"""Has the weights of the commands that a run needs most often. `weight_of` estimates all others."""
 MOVES_PER_WEIGHT: Final = 4
 FOCUS_WEIGHTS: Final = (40, 120, 240)  # The commands of the focus have one of these weights together.
 WITHOUT_MODEL: Final = ("history", "steps")  # The reference model does not know these features.
@@ -48,16 +53,23 @@ def _feature_of(kind: type[c.Command]) -> str:
 
 FEATURE_OF: Final = {name: _feature_of(kind) for name, kind in COMMANDS.items()}
 FEATURES: Final = sorted({*FEATURE_OF.values()})
+FOCI: Final = (*FEATURES, "steps", "steps", "tenants", "tenants", "storage_api")  # These have most rules.
+
+
+def partner_of(seed: int, focus: str) -> str:
+    """Return the feature that this seed combines with its focus, or ""."""
+    draw = Stream(seed, "partner")
+    return draw.choice(FOCI) if focus and draw.below(2) else ""
 
 
 def store_case(seed: int, moves_max: int, focus: str = "") -> Case:
     """Return the case of this seed, which also chooses the focus unless one is given. More than a
     third of the seeds begin at an older format level."""
     draw = Stream(seed, "store")
-    focus = focus or (draw.choice(FEATURES) if draw.chance(700_000) else "")
+    focus = focus or (draw.choice(FOCI) if draw.chance(800_000) else "")
     needed = min((COMMANDS[name].LEVEL for name in COMMANDS if FEATURE_OF[name] == focus), default=0)
     level = draw.choice((NEWEST, draw.choice([each for each in LEVELS if each >= needed])))
-    has_model = draw.chance(600_000) and focus not in WITHOUT_MODEL
+    has_model = draw.chance(750_000) and {focus, partner_of(seed, focus)}.isdisjoint(WITHOUT_MODEL)
     knobs = StoreKnobs(level, has_model, not has_model and draw.chance(400_000), focus)
     placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name, focus))
     moves = tuple(Move(name, number) for _, name, number in placed[:moves_max])
@@ -69,19 +81,20 @@ def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     draw, feature = Stream(seed, "moves", name), Stream(seed, "feature", FEATURE_OF.get(name, name))
     shares_ppm = (150_000, 350_000, 600_000) if focus else (350_000, 600_000, 850_000)
     is_on = feature.chance(Stream(seed, "share of moves").choice(shares_ppm))
-    weight = (_weight(name) if name in COMMANDS else OTHER_MOVES[name]) * feature.choice(
+    is_on |= FEATURE_OF.get(name) == partner_of(seed, focus)
+    weight = (weight_of(name) if name in COMMANDS else OTHER_MOVES[name]) * feature.choice(
         (1, 2, MOVES_PER_WEIGHT)
     )
     if FEATURE_OF.get(name) == focus:
-        total = sum(_weight(each) for each in COMMANDS if FEATURE_OF[each] == focus)
-        is_on, weight = True, max(weight, feature.choice(FOCUS_WEIGHTS) * _weight(name) // total)
+        total = sum(weight_of(each) for each in COMMANDS if FEATURE_OF[each] == focus)
+        is_on, weight = True, max(weight, feature.choice(FOCUS_WEIGHTS) * weight_of(name) // total)
     if name in NEVER_OFF or (is_on and (name in WEIGHTS or draw.chance(850_000))):
         for _ in range(draw.between(1, 2 * weight)):
             yield draw.below(MILLION), name, draw.below(DRAW_MAX)
 
 
 @cache
-def _weight(name: str) -> int:
+def weight_of(name: str) -> int:
     """Return how often a command is sent. A command about a job has more to decide than others."""
     kind = COMMANDS[name]
     fields = get_type_hints(kind).keys()

@@ -21,6 +21,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.handlers import SETTINGS
 from quorker_core.replay import UNDO
 from quorker_sim.cases.data import TypeHint
+from quorker_sim.cases.store_moves import partner_of
 from quorker_sim.store.declarations import Field, build, fields_of, options_of
 from quorker_sim.store.fitting import completed, is_well_formed, with_own_key
 from quorker_sim.store.values import DURABLE, DURATIONS_MS, KEYS, NAMES, QUEUES, StateValues
@@ -29,14 +30,17 @@ from quorker_sim.world.randomness import Stream
 RecordT = TypeVar("RecordT")
 
 TRIES_MAX: Final = 8
+KINDS_OF_JOBS: Final = 3
 OF_DURABLE_JOBS: Final = (c.WriteStep, c.EndRun)
 STORAGE_CALLS: Final = [kind for _, kind in sorted(c.COMMANDS.items()) if issubclass(kind, c.StorageCall)]
 STEP_STATES: Final[Sequence[StepState]] = ("done", "done", "failed", "waiting")
 BRANCHES: Final = ("", "", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the places of step records
 FOCUSED_OPTIONS: Final = {
     "batches": ("retry.attempts", "batch_id", "parent_id", "unique_key"),
+    "commands": ("retry.attempts", "unique_ms", "priority", "timeout_ms"),
     "history": ("retry.attempts", "parent_id"),
-    "operators": ("retry.attempts", "parent_id", "on", "delay_ms"),
+    "operators": ("retry.attempts", "parent_id", "on", "delay_ms", "unique_ms", "start.within_ms"),
+    "steps": ("retry.attempts",),
     "tenants": ("start.tenant", "start.limit", "start.ordered", "start.rate", "start.debounce"),
 }
 """Lists the options of a job without which a feature has little to do. With that focus, many
@@ -46,21 +50,29 @@ jobs have the first one, and each of the others is more often on than usual."""
 _options: Final[Callable[[TypeHint, int], tuple[str, ...]]] = cache(options_of)
 
 
+def needs_lease(kind: type[c.Command]) -> bool:
+    """Return whether commands of this kind name the token of a job's lease."""
+    return {field.name for field in fields_of(kind)} & {"token", "resource"} == {"token"}
+
+
 class DrawnCommands(StateValues):
     """Draws the commands of one run."""
 
     def __init__(self, store: JobStore, seed: int, *, has_model: bool, focus: str = "") -> None:
-        super().__init__(store, Stream(seed, "values"), has_model=has_model)
-        self._seed = seed
+        super().__init__(store, seed, has_model=has_model)
+        self.features = partner_of(seed, focus), focus
         self._share_ppm = self.draw.choice(
             (50_000, 150_000, 400_000) if focus else (100_000, 250_000, 500_000)
         )
-        durable_ppm = 800_000 if focus == "steps" else self.draw.choice((0, 0, 300_000, 800_000))
+        durable_ppm = 800_000 if "steps" in self.features else self.draw.choice((0, 0, 300_000, 800_000))
         self._durable_ppm = 0 if has_model else durable_ppm
         self._chances_ppm: dict[tuple[type, str], int] = {
             (c.NewJob, name): self.draw.choice((0, 300_000, 800_000) if position else (500_000, 900_000))
-            for position, name in enumerate(FOCUSED_OPTIONS.get(focus, ()))
+            for feature in self.features
+            for position, name in enumerate(FOCUSED_OPTIONS.get(feature, ()))
         }
+        self._resembles_ppm = self.draw.choice((0, 300_000, 700_000))
+        self._earlier: list[c.NewJob] = []
         self.is_crowded = self.draw.chance(350_000)  # Workers have one slot, so jobs wait for their turn.
         self._failures = 0  # how often the current command was drawn in vain
         self._former_leases: list[Lease] = []
@@ -74,6 +86,7 @@ class DrawnCommands(StateValues):
     def command(self, kind: type[c.Command], *, is_repeated: bool = False) -> c.Command | None:
         """Return a well-formed command of this kind, or None if it has no subject. A repeated
         command has the subject of the previous one."""
+        self.is_repeated = is_repeated
         if not is_repeated and not self._choose_subject(kind):
             return None
         for self._failures in range(TRIES_MAX):
@@ -83,6 +96,12 @@ class DrawnCommands(StateValues):
                 return command
         return None
 
+    def command_about(self, kind: type[c.Command], job_id: str) -> c.Command | None:
+        """Return a command about this job and its lease, or None if none is well-formed."""
+        leases = (each for each in self.store.leases.values() if each.job_id == job_id)
+        self.job_id, self.lease = job_id, self.pick([*leases], None)
+        return self.command(kind, is_repeated=True)
+
     def _choose_subject(self, kind: type[c.Command]) -> bool:
         """Choose the job and the lease that the command names. Return False if the command needs a
         lease and there is no suitable one."""
@@ -91,7 +110,7 @@ class DrawnCommands(StateValues):
         if kind is c.SignalJob and not self.is_rare():
             running = [lease.job_id for lease in store.leases.values() if lease.job_id in store.steps]
             self.job_id = self.pick(self.draw.choice((running, [*store.steps])), self.job_id)
-        if "token" not in names or "resource" in names:
+        if not needs_lease(kind):
             return True
         if self.is_rare():  # The token is outdated, or belongs to another job.
             self.lease = self.pick([*self._former_leases[-3:], *store.leases.values()], None)
@@ -137,7 +156,8 @@ class DrawnCommands(StateValues):
 
     def _job(self) -> c.NewJob:
         """Return a new job. Half of the jobs of a command differ only in their arguments from the
-        one before them, or wait for the first one."""
+        one before them, or wait for the first one. An app has few kinds of jobs, so many others
+        resemble a job of an earlier command."""
         draw, job = self.draw, self._previous
         if job is None or draw.below(2):
             job = self.record(c.NewJob)
@@ -146,10 +166,19 @@ class DrawnCommands(StateValues):
                 job = job._replace(unique_ms=UNTIL_START)
             if job.start and self.has_model:
                 job = job._replace(start=with_own_key(job.start))
+            if self._earlier and not self._failures and draw.chance(self._resembles_ppm):
+                job = self._resembling(job, draw.choice(self._earlier[-KINDS_OF_JOBS:]))
+            else:
+                self._earlier.append(job)
         if self._previous and draw.chance(100_000):
             job = job._replace(parent_id="#0")
         self._previous = job._replace(args=self.unique_bytes())
         return self._previous
+
+    def _resembling(self, job: c.NewJob, earlier: c.NewJob) -> c.NewJob:
+        """Give a job nearly all fields of an earlier one. Ids and instants would be outdated."""
+        names = (name for name in job._fields if not name.endswith(("_id", "_wt")) and not self.is_rare())
+        return job._replace(**{name: getattr(earlier, name) for name in names})
 
     # ------------------------------------------------------------------ dependent fields
 
@@ -168,6 +197,10 @@ class DrawnCommands(StateValues):
                 return self._rule(command)
             case c.SetRangeInHash() if draw.chance(600_000):
                 return self.special_hash()
+            case c.Transaction() if not self.has_model and draw.chance(300_000):
+                return c.Transaction((), self.stored_result())
+            case c.Transaction() if draw.chance(700_000):  # Several preconditions hardly ever hold at once.
+                return replace(command, preconditions=command.preconditions[: draw.choice((0, 1, 1))])
             case c.AdvanceRecurring() if self.store.recurring:
                 return c.AdvanceRecurring(tuple(map(self._schedule_step, command.steps)))
             case c.WriteStep():
@@ -198,7 +231,8 @@ class DrawnCommands(StateValues):
         return ((DURABLE, version),) if self._durable_ppm and self.store.level >= c.WriteStep.LEVEL else ()
 
     def _rule(self, command: c.SetRule) -> c.SetRule:
-        names = (ALL_TENANTS, *NAMES) if command.kind == "tenant" else KEYS
+        in_use = self.store.queues.limiters.by_key
+        names = (ALL_TENANTS, *NAMES) if command.kind == "tenant" else (*KEYS, *in_use)
         settings = {name: getattr(command, name) for name in SETTINGS[command.kind]}
         is_reset = command.reset and self.draw.chance(400_000)
         return c.SetRule(command.kind, self.draw.choice(names), reset=is_reset, **settings)
@@ -250,7 +284,8 @@ class DrawnCommands(StateValues):
             state = draw.choice(STEP_STATES)
             return record._replace(state=state, has_undo=not draw.below(2))
         if kind == "receive" or (kind == "any" and draw.below(2)):
-            record = record._replace(signals=(draw.choice(NAMES),))
+            unread = [signal.name for signal in self.store.steps.of(self.job_id).mailbox]
+            record = record._replace(signals=(draw.choice((*NAMES, *unread * 4)),))
         if kind in ("job", "any", "all", "cancel"):
             record = record._replace(jobs=jobs[:1] if kind == "job" else jobs)
         return record
@@ -261,6 +296,7 @@ class DrawnCommands(StateValues):
         if waits and self.draw.below(5):
             return replace(command, how="park", waits=waits)
         how = "closed" if durable.progress.closing and self.draw.below(4) else command.how
+        how = how if durable.progress.closing or self.draw.below(2) else "park"
         return replace(
             command, how=how, waits=tuple(self.draw.sample([*durable.records], len(command.waits)))
         )

@@ -20,7 +20,8 @@ STRANGE: Final[tuple[object, ...]] = (
     None, True, -1, 0, 2**40, 2**63 - 1, 2**64 - 1, 0.5, float("nan"), float("inf"), "", "*", "ä b", "ä", "#²", "#9",
     "x" * 200, "x" * 3_000, b"", bytes(40_000), list[object](), [list[object]()],
 )  # fmt: skip
-COMMANDS_AT_ONCE: Final = 60
+COMMANDS_AT_ONCE: Final = 40
+SPOILED_COPIES: Final = 4
 
 
 def spoiled(value: Decoded, draw: Stream) -> Decoded:
@@ -49,12 +50,14 @@ def check_spoiled_entries(drawn: DrawnCommands) -> None:
         if command := drawn.command(kind):
             session, wire = store.sessions.get(draw.choice([0, *store.sessions])), c.encode(command)
             seq = max([session.acked_below, *session.replies]) + 1 if session else 0
-            numbered = [(seq, spoiled(wire, draw) if draw.below(4) else wire)]
+            wires = [wire, *(spoiled(wire, draw) for _ in range(SPOILED_COPIES))]
+            numbered = [*enumerate(draw.sample(wires, SPOILED_COPIES), seq)]
             _apply(
                 store,
                 encode_entry(store.lt, store.wt, [encode_group(session.id if session else 0, 0, numbered)]),
             )
     group = [draw.choice([0, *store.sessions]), 0, [[1, [66]]]]
+    _apply(store, b"")  # A new leader appends an empty entry.
     _apply(store, encode_entry(store.lt, store.wt, [packb(spoiled(group, draw))]))
     _apply(
         store,

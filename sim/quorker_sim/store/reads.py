@@ -50,7 +50,8 @@ def check_drawn_queries(store: JobStore, loaded: JobStore, values: StateValues) 
 
 def _arguments(name: str, values: StateValues) -> dict[str, Decoded]:
     draw, share_ppm = values.draw, values.draw.choice((100_000, 400_000))
-    values.job_id = values.any_job_id()
+    running = [lease.job_id for lease in values.store.leases.values() if "token" in QUERIES[name].arguments]
+    values.job_id = values.pick(running, values.any_job_id())
     values.lease = (
         values.store.leases.get(job.token) if (job := values.store.jobs.get(values.job_id)) else None
     )

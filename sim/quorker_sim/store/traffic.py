@@ -13,13 +13,14 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.lifecycle import DELETED, ENDED, ENQUEUED
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
 from quorker_sim.cases.case import Case, Move
-from quorker_sim.cases.store_moves import COMMANDS
+from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF, weight_of
 from quorker_sim.model.reference_model import ReferenceModel
-from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.store.commands import OF_DURABLE_JOBS, DrawnCommands, needs_lease
 from quorker_sim.store.mistakes import spoiled
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.randomness import MILLION, Stream
@@ -38,6 +39,11 @@ FROM_MEMBERS: Final = (
     c.OpenSession, c.ExpireSessions, c.SuspendSessions, c.AdvanceRecurring, c.RecallJobs, c.ClaimDigest,
 )  # fmt: skip
 """These commands are sent outside of a session."""
+ABOUT_A_JOB: Final = [
+    kind for kind in COMMANDS.values() if needs_lease(kind) or "job_id" in kind.__match_args__
+]
+WITH_REPORTS: Final = (c.PrefetchJobs, c.PrefetchJobs, c.Transaction, c.LendPlace, c.FetchJobs)
+"""In some seeds, the workers send one of these commands with most of their reports."""
 WAITS_MS: Final = (1, 5, 20, 20, 50, 100, 100, 400, 1_500)
 NEAR_MS: Final = 5_000  # Time rarely jumps to a later deadline, because nearly everything ends there.
 CLOCK_STEPS_MS: Final = (-5_000, -2_000, -500, 3_000)
@@ -69,6 +75,7 @@ class Traffic:
         self._revivals = 0  # since the last grant
         self._series_ppm = draw.choice((0, 150_000, 300_000))
         self._backlog = 12 if self.drawn.is_crowded else draw.choice((1, 4))
+        self._habits = draw.sample(WITH_REPORTS, draw.below(3))
         self._groups: list[bytes] = []  # of the next entry
         self._sent: list[bytes] = []
         self._sequences: Counter[int] = Counter()
@@ -87,6 +94,8 @@ class Traffic:
             self._send(COMMANDS[move.name])
         elif move.name == "work":
             yield from self._work(draw.choice((2, 4, 8)))
+        elif move.name == "follow":
+            yield from self._follow_job(draw.choice((4, 8, 16)))
         elif move.name == "wait":
             yield from self._pass(draw.choice(WAITS_MS))
         elif move.name == "deadline":
@@ -131,7 +140,7 @@ class Traffic:
     # ------------------------------------------------------------------ clients
 
     def _keep_workers(self) -> Iterator[LogItem]:
-        """Start a worker if too many sessions have ended. The first one also sets the limits."""
+        """Start a worker if too many sessions have ended. The first one also sends settings."""
         sessions = self._store.sessions
         if len(sessions) < min(self._workers, self._store.limits.max_sessions):
             known, is_first = {*sessions}, not self._sequences
@@ -139,7 +148,8 @@ class Traffic:
             yield from self.flush()
             for session_id in [each for each in sessions if each not in known]:
                 self._send(c.Subscribe, session_id)
-            for kind in (c.SetLimits, c.ConfigureHistory) if is_first else ():
+            rules = [c.SetRule] * 3 if "tenants" in self.drawn.features else []
+            for kind in (c.SetLimits, c.ConfigureHistory, *rules) if is_first else ():
                 self._send(kind)
 
     def _work(self, count: int) -> Iterator[LogItem]:
@@ -156,9 +166,50 @@ class Traffic:
                 failure = c.FailJob(lease.job_id, lease.token, "Error", "it happens", "", final=True)
                 report = failure if draw.chance(150_000) else c.CompleteJob(lease.job_id, lease.token)
                 self._add(lease.session, c.encode(report))
+                for kind in draw.sample(self._habits, 1):
+                    self._send(kind, lease.session)
             if store.queues.total_length < self._backlog:
                 self._send(c.EnqueueJobs)
             yield from self.flush()
+
+    def _follow_job(self, count: int) -> Iterator[LogItem]:
+        """Send a series of commands about one job, or about its relatives, and help it to run. Only
+        then does a job fail, undo its steps, get requeued and run again within a short run."""
+        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        running = [lease.job_id for lease in store.leases.values()]
+        job_id = drawn.pick(running if draw.below(3) else (), drawn.any_job_id())
+        # The storage API takes a job away from the other features.
+        uses_api = draw.chance(500_000 if "storage_api" in drawn.features else 50_000)
+        kinds = [kind for kind in ABOUT_A_JOB if uses_api or FEATURE_OF[kind.__name__] != "storage_api"]
+        kinds = [kind for kind in kinds if draw.below(4)]
+        is_patient = draw.chance(500_000)  # Operators leave the job alone until it has ended.
+        for _ in range(count):
+            yield from self._keep_workers()
+            job, drawn.job_id = store.jobs.get(job_id), job_id
+            subject = drawn.pick(drawn.relatives() if draw.chance(150_000) else (), job_id)
+            if job is None and job_id not in drawn.disk:
+                return
+            fitting = [kind for kind in kinds if self._fits(kind, subject, is_patient=is_patient)]
+            if job and not job.token and job.state not in ENDED and draw.below(2):
+                yield from self._work(1) if job.state == ENQUEUED else self._pass(self._until_deadline_ms())
+            elif fitting:
+                weighted = [kind for kind in fitting for _ in range(weight_of(kind.__name__))]
+                self._send(draw.choice(weighted), job_id=subject)
+            yield from self.flush()
+
+    def _fits(self, kind: type[c.Command], job_id: str, *, is_patient: bool) -> bool:
+        """Return whether the store might accept this kind of command about the job."""
+        store = self._store
+        job = store.jobs.get(job_id)
+        if issubclass(kind, (*OF_DURABLE_JOBS, c.SignalJob)) and job_id not in store.steps:
+            return False
+        if is_patient and FEATURE_OF[kind.__name__] == "operators" and job and job.state not in ENDED:
+            return False
+        if kind is c.RestoreJob:
+            return job is None or job.state == DELETED
+        if not needs_lease(kind):
+            return True
+        return job_id in store.index.fetched if issubclass(kind, c.StorageCall) else bool(job and job.token)
 
     def _revive(self) -> None:
         """Remove one possible reason why no job runs. Random commands soon stop all work, with a
@@ -179,13 +230,13 @@ class Traffic:
         if remedies:
             self._add(drawn.session_id(), c.encode(drawn.draw.choice(remedies)))
 
-    def _send(self, kind: type[c.Command], session_id: int = 0) -> None:
+    def _send(self, kind: type[c.Command], session_id: int = 0, job_id: str = "") -> None:
         drawn = self.drawn
         if self._is_known and not (self._is_known(kind) and kind is not c.AdvanceRecurring):
             return
         if self._store.level < kind.LEVEL and not drawn.is_rare():
             return
-        if (command := drawn.command(kind)) is None:
+        if (command := drawn.command_about(kind, job_id) if job_id else drawn.command(kind)) is None:
             if kind is not c.EnqueueJobs and drawn.draw.chance(self._revives_ppm):
                 self._revive()
             return
@@ -194,7 +245,10 @@ class Traffic:
         while command is not None:  # Signals, renewals and merges pile up only in a series.
             wire = c.encode(command)
             self._add(session_id, spoiled(wire, drawn.draw) if self._errs() else wire)
-            command = drawn.command(kind, is_repeated=True) if drawn.draw.chance(self._series_ppm) else None
+            if not drawn.draw.chance(self._series_ppm):
+                return
+            if not kind.__name__.startswith("Set") or drawn.draw.below(2):  # Apps repeat their settings.
+                command = drawn.command(kind, is_repeated=True)
 
     def _errs(self) -> bool:
         """Return whether the sender makes a mistake, which the reference model would not know."""

@@ -95,7 +95,7 @@ def test_failure_shrinks_to_a_few_moves_that_replay_and_are_explained(monkeypatc
     )
     case = case_with(*["EnqueueJobs", "wait", "SetRule", "FailJob", "DeleteJob"] * 8, model=True)
     found = shrink(case)
-    assert [move.name for move in found.case.moves] == ["EnqueueJobs", "wait", "DeleteJob"]
+    assert [move.name for move in found.case.moves] == ["EnqueueJobs", "DeleteJob"]
     saved = parse(dump(Scenario("saved", found.case))).case
     assert saved == case_of(token_of(found.case))[0] == found.case
 

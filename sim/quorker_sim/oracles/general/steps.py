@@ -15,6 +15,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job, number_of
 from quorker_core.jobs.steps.commands import KEEPS_CHILDREN, StepRecord, step_from_wire
+from quorker_core.jobs.steps.table import DurableJob
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded, unpackb
 from quorker_core.replay import UNDO
@@ -45,7 +46,7 @@ class JobLedger:
     signal_keys: set[str] = field(default_factory=set[str])
     is_cancelled: bool = False
     state: str = ""
-    seen: object = None  # the row of the job in the table of steps, at the last check
+    seen: DurableJob | None = None  # the row of the job in the table of steps, at the last check
     ended_by: str = ""  # the `how` of the job's `EndRun` command in this log entry, if any
     restarts: list[c.Command] = field(default_factory=list[c.Command])  # the requeues in this entry
     has_progressed: bool = False  # true if this log entry gave the job a new step record
@@ -80,6 +81,8 @@ class StepRecords:
     def on_entry(self, accepted: Accepted, outcome: ApplyResult) -> None:
         self._named = []
         for command, value in accepted:
+            if isinstance(command, c.SignalJob) and value and not command.unique:
+                self._check_listens(self._ledger(command.job_id))
             self._on_accepted(command, value)
         for job_id in (*outcome.evicted, *(record.job_id for record in outcome.records)):
             self._ledgers[job_id] = JobLedger(job_id, is_complete=False)
@@ -134,6 +137,14 @@ class StepRecords:
                     self._note("wait ended before its job parked")
             case _:
                 pass
+
+    def _check_listens(self, ledger: JobLedger) -> None:
+        """Check that a job which accepts a signal had not finished or begun to undo its steps."""
+        if ledger.seen and not ledger.restarts and ledger.job_id not in self._foreign:
+            progress = ledger.seen.progress
+            # A finished child comes back when its parent is restored.
+            is_deaf = progress.closing or (progress.is_finished and ledger.state != "Deleted")
+            ledger.require(not is_deaf, RECEIVED, "accepts a signal that it can never receive")
 
     def _check_version(self, grant: c.JobGrant, versions: dict[str, int]) -> None:
         if grant.steps is not None and grant.job_id not in self._foreign:

@@ -16,16 +16,19 @@ pytestmark = pytest.mark.trio
 async def test_each_block_ends_with_its_work_or_at_its_own_timeout(autojump_clock, nursery, seed):
     timer, draw = SharedTimer(nursery), random.Random(seed)
 
+    async def block(scope):
+        work, timeout = draw.randrange(20) + 0.5, draw.choice([1, 2, 5, 15, 600, math.inf])
+        began = trio.current_time()
+        with scope:
+            if timeout < math.inf:
+                scope.cancel_after(timeout, runs_user_code=draw.random() < 0.2)
+            await trio.sleep(work)
+        assert trio.current_time() - began == min(work, timeout)
+
     async def runner():
         with closing(ReusedScope(timer)) as scope:
             for _ in range(20):
-                work, timeout = draw.randrange(20) + 0.5, draw.choice([1, 2, 5, 15, 600, math.inf])
-                began = trio.current_time()
-                with scope:
-                    if timeout < math.inf:
-                        scope.cancel_after(timeout, runs_user_code=draw.random() < 0.2)
-                    await trio.sleep(work)
-                assert trio.current_time() - began == min(work, timeout)
+                await block(scope)
                 await trio.sleep(draw.choice([0, 30]))
 
     async with trio.open_nursery() as runners:

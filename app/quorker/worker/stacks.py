@@ -61,6 +61,8 @@ def stack_of_coroutine(coroutine: object, thread: threading.Thread | None) -> st
     while frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None):
         places.append(_place(frame, frame.f_lineno))
         coroutine = getattr(coroutine, "cr_await", None) or getattr(coroutine, "gi_yieldfrom", None)
+        if frame.f_code.co_name == "watch_for_blocking":  # It steps through the attempt without an await.
+            coroutine = frame.f_locals.get("attempt")
     return _as_text(places)
 
 

@@ -8,7 +8,8 @@ import trio
 
 from quorker import NO_RETRY, JobFailed
 from quorker.values.failure import TRACE_BYTES_MAX
-from quorker.worker.stacks import stack_of_dump
+from quorker.worker.loops import watch_for_blocking
+from quorker.worker.stacks import stack_of_coroutine, stack_of_dump
 
 pytestmark = pytest.mark.trio
 
@@ -75,6 +76,12 @@ async def test_timeout_names_the_line_of_a_process_that_keeps_the_gil(
     async with app.node(tmp_path / "data", workers=1, preload=preload):
         trace = await trace_of(await task.aenqueue(str(tmp_path / "alive"), 3600))
     assert trace.splitlines()[1].endswith("in hold_interpreter"), trace
+
+
+async def test_stack_is_found_on_the_loop_of_the_program_where_tasks_are_watched_for_blocking():
+    watched = watch_for_blocking("task", ask_the_carrier(lambda _: asyncio.sleep(0)))
+    next(watched)
+    assert "await sleep(3600)" in stack_of_coroutine(watched, None)
 
 
 async def test_dump_is_unescaped_and_bounded():

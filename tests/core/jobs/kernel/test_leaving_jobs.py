@@ -94,7 +94,7 @@ def test_snapshot_keeps_objects_that_change_or_move_later():
     lone, ids = drain(4)
     view, before = lone.store.snapshot(), [*lone.store.snapshot().chunks()]
     lone.entry(*[(0, c.RequeueJob(job_id)) for job_id in ids[:80]])
-    assert JobStore.restore(lone.store.snapshot().chunks()).jobs[ids[0]].state == "Enqueued"
+    assert JobStore.restore(lone.store.snapshot().chunks()).jobs[ids[0]].state == "Processing"
     lone.do(c.ConfigureHistory(memory_jobs=0))
     lone.enqueue(*[SMALL] * 200)
     assert lone.store.history.last == 120

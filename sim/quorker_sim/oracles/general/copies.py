@@ -39,7 +39,7 @@ from quorker_core.jobs.history.moving import load_record, move_surplus
 from quorker_core.jobs.history.recall import jobs_on_disk
 from quorker_core.jobs.kernel.store import DEFERRED
 from quorker_core.jobs.records.finished import Record
-from quorker_core.jobs.records.lifecycle import FINAL
+from quorker_core.jobs.records.lifecycle import FINAL, FINISHED, TAKEABLE
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
@@ -198,6 +198,9 @@ class OnDisk:
         read of its job."""
         if not (records := self._store.move_all()):
             return
+        for reader, job_id in _still_read(self._store):
+            if job_id in records:
+                raise Violation(SAME_ANSWERS, f"{job_id} moves to the history, but {reader} may read it")
         loaded = JobStore(level=self._running.level)
         for job_id, record in records.items():
             load_record(loaded, record.data)
@@ -213,6 +216,16 @@ class OnDisk:
             (to, seq, reply[0] if (to, seq) in late else reply) for to, seq, reply in outcome.replies if to
         ]
         return [*replies, *outcome.notices, *outcome.finished, *outcome.faults]
+
+
+def _still_read(store: JobStore) -> Iterator[tuple[str, str]]:
+    """Yield each continuation that may run with its parent, and each unfinished durable job with
+    its children. Those must stay in memory, because the history may drop them."""
+    for job in store.jobs.values():
+        if job.state in TAKEABLE:
+            yield job.id, job.spec.parent_id
+        records = () if job.state in FINISHED else store.steps.of(job.id).records.values()
+        yield from ((job.id, child) for record in records for child in record.children)
 
 
 def _readable(store: JobStore, job_id: str) -> list[object]:

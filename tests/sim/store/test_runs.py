@@ -10,7 +10,9 @@ from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.outcome import rejected
+from quorker_core.jobs.history import moving
 from quorker_core.jobs.levels import LEVELS, NEWEST
+from quorker_core.jobs.steps.table import Signal
 from quorker_core.jobs.store import JobStore
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, Move, StoreKnobs
@@ -123,6 +125,37 @@ def test_change_of_an_outdated_copy_of_a_job_is_noticed(monkeypatch):
 
     plant(monkeypatch, c.EditJob, edit)
     assert "outdated copy" in run_case(case_with(*["EnqueueJobs", "EditJob"] * 3)).violation.detail
+
+
+def first_violation(focus, *names):
+    """Return the first violation in a few runs that repeat these moves."""
+    knobs = StoreKnobs(focus=focus)
+    cases = (replace(case_with(*names * 8), seed=seed, store=knobs) for seed in range(20))
+    return next(filter(None, (run_case(case).violation for case in cases)))
+
+
+@pytest.mark.slow
+def test_signal_that_is_accepted_too_late_is_noticed(monkeypatch):
+    def accept(store, command):
+        reply = signal(store, command)
+        if reply == (0, False):
+            store.steps.add_signal(command.job_id, Signal(command.name, command.value, store.wt))
+            store.steps.follow_state(command.job_id, store.jobs.state_of(command.job_id))
+        return reply if reply[0] else (0, True)
+
+    signal = LEVELS[NEWEST].handlers[c.SignalJob.OP]
+    plant(monkeypatch, c.SignalJob, accept)
+    assert "can never receive" in first_violation("steps", "work", "CancelJob", "SignalJob").detail
+
+
+@pytest.mark.slow
+def test_job_that_moves_to_the_history_while_it_is_needed_is_noticed(monkeypatch):
+    def is_needed(tables, job):
+        return not tables.index.is_pinned(job) and original(tables, job)
+
+    original = moving._is_needed
+    monkeypatch.setattr(moving, "_is_needed", is_needed)
+    assert "may read it" in first_violation("history", "EnqueueJobs", "work").detail
 
 
 def test_maintenance_that_never_comes_is_noticed_at_once(monkeypatch):

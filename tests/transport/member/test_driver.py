@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
+from functools import partial
 from typing import Any, Final
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -21,6 +24,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_transport import alarm
 from quorker_transport.directory.disk_thread import DiskThread
+from quorker_transport.machine import REAL, running_on
 from quorker_transport.member import driver as driver_module
 from quorker_transport.member import log_writer, pacing
 from quorker_transport.member.driver import Driver
@@ -141,3 +145,19 @@ async def test_full_disk_is_retried_at_most_ten_times_a_second(
     pauses = [later - earlier for earlier, later in zip(disk.tried_ms, disk.tried_ms[1:], strict=False)]
     assert len(pauses) > 5
     assert 100 <= min(pauses) <= max(pauses) <= 125
+
+
+async def test_late_event_loop_does_not_make_a_write_of_the_thread_look_slow(
+    driver: Driver, autojump_clock: trio.testing.MockClock
+) -> None:
+    seconds, ends = [0.0], []
+    devices = Mock(begin_disk_call=lambda call, deliver: ends.append(partial(deliver, call)))
+    writer, thread = driver.writer, Elsewhere.disk_thread
+    with running_on(replace(REAL, perf_counter=lambda: seconds[0], devices=devices)), thread.needed():
+        driver.member.submit(driver.owner, encode_group(0, 0, [(1, encode(OpenSession("a", TTL_MS)))]))
+        driver.pump()
+        seconds[0] = 0.005
+        ends.pop()()
+        seconds[0] = 0.9
+        assert writer.write()
+    assert writer.last_fsync_ms == 5

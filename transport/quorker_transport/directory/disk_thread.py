@@ -51,16 +51,18 @@ class DiskCall(Generic[T]):
     def __init__(self, call: Callable[[], T], on_end: Callable[[], None] | None = None) -> None:
         self.result: Callable[[], T]  # after the call has ended, this returns its result or raises its error
         self.needs_polling = on_end is None
+        self.ended = 0.0  # by `perf_counter`; the event loop may notice the end much later
         self._over = threading.Event()
+        machine = this_machine()
         report_end = None if on_end is None else _from_any_thread(on_end)
 
         def deliver(result: Callable[[], T]) -> None:
-            self.result = result
+            self.result, self.ended = result, machine.perf_counter()
             self._over.set()
             if report_end is not None:
                 report_end()
 
-        devices = this_machine().devices
+        devices = machine.devices
         self._check_seconds = CHECK_SECONDS if self.needs_polling and not devices else 0
         if devices:
             devices.begin_disk_call(call, deliver)

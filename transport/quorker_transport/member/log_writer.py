@@ -120,7 +120,7 @@ class LogWriter:
         except DiskFull:
             self._on_disk_full()
         else:
-            self._on_written(writes, began)
+            self._on_written(writes, (call.ended if call else this_machine().perf_counter()) - began)
         return True
 
     def _should_overlap(self, now_ms: int) -> bool:
@@ -131,8 +131,7 @@ class LogWriter:
             self._replica.is_leader and raft.last_index > raft.commit_index + 1 and now_ms < self._seal_at_ms
         )
 
-    def _on_written(self, writes: list[Persist], began: float) -> None:
-        took = this_machine().perf_counter() - began
+    def _on_written(self, writes: list[Persist], took: float) -> None:
         assert writes[0] is self.unwritten[0], "writes become durable in order"
         self._on_durable(writes)
         del self.unwritten[: len(writes)]

@@ -46,6 +46,14 @@ async def test_workers_that_are_served_in_turns_get_one_message_each(tmp_path, s
         assert sizes == [20, 20]
 
 
+async def receive(worker, count):
+    received = []
+    with trio.fail_after(PROCESS_PATIENCE_SECONDS):
+        while len(received) < count:
+            received += [(grant.job_id, grant.args[-1]) for grant in await worker.receive()]
+    return received
+
+
 @pytest.mark.slow
 @pytest.mark.trio
 async def test_grants_that_exceed_the_send_queue_wait_and_arrive_in_order(tmp_path, sizes):
@@ -53,14 +61,12 @@ async def test_grants_that_exceed_the_send_queue_wait_and_arrive_in_order(tmp_pa
         open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node,
         open_client([node.address], session_ttl=PROCESS_PATIENCE_SECONDS) as client,
     ):
-        ids, received = [], []
+        ids = []
         for start in range(0, 240, 10):
             jobs = tuple(NewJob("t", bytes([start + number]) * 100_000) for number in range(10))
             ids += await node.submit(EnqueueJobs(jobs))
         async with client.worker(["default"], len(ids), Mock()) as worker:
-            with trio.fail_after(PROCESS_PATIENCE_SECONDS):
-                while len(received) < len(ids):
-                    received += [(grant.job_id, grant.args[-1]) for grant in await worker.receive()]
+            received = await receive(worker, len(ids))
             assert received == [*zip(ids, range(240), strict=True)]
             assert (max(sizes), client.route.connections) == (2, 1)
 

@@ -127,14 +127,12 @@ class Outbox:
         messages, before_ms, self._sent_ms = self.messages, self._sent_ms, now_ms
         if type(messages[-1].message) is Notices:
             self._deferred.on_client_waits(now_ms)
-        first, last = messages[0], messages[-1].client
-        is_one_reply = (
-            len(messages) == 1 and type(first.message) is Replies and len(first.message.replies) == 1
-        )
+        first, last, count = messages[0], messages[-1].client, len(messages)
+        is_one_reply = count == 1 and type(first.message) is Replies and len(first.message.replies) == 1
         self._only_caller = last if is_one_reply else None
         if first.client is not last and self._sent_ms > before_ms + PAUSE_MS:
             messages.sort(key=lambda effect: effect.client is not last)
-        for effect in _with_joined_notices(messages) if len(messages) > 2 else messages:
+        for effect in _with_joined_notices(messages) if count > 2 else messages:
             effect.client.deliver(effect.message)
         messages.clear()
 

@@ -221,8 +221,10 @@ def snapshots_in(data: Path) -> set[Path]:
     return {*data.glob("snap/*.snap")}
 
 
-async def measure(folder: Path, stored: int, jobs: int) -> None:
-    data = folder / "on"
+async def measure(data: Path, folder: Path, stored: int, jobs: int) -> None:
+    """Measure the member of `data`. The two members without history are made in `folder`."""
+    fill(folder / "full", 0, max_jobs=FULL_JOBS)
+    fill(folder / "growing", 0)
     async with serving(data) as served:
         async with (
             serving(folder / "full") as full,
@@ -253,15 +255,17 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--stored", type=int, default=5_000_000, help="jobs in the history, at least 2,000")
     parser.add_argument("--jobs", type=int, default=60_000, help="jobs for measuring the throughput")
+    parser.add_argument("--rounds", type=int, default=3, help="measurements on the same history")
     options = parser.parse_args()
     with TemporaryDirectory() as folder:
         on, began = Path(folder, "on"), time.process_time()
         fill(on, options.stored)
         size, seconds = (on / FILE).stat().st_size, time.process_time() - began
         print(f"{options.stored:,} jobs written in bulk: {size >> 20} MiB, {seconds:.1f} s of CPU")
-        fill(Path(folder, "full"), 0, max_jobs=FULL_JOBS)
-        fill(Path(folder, "growing"), 0)
-        trio.run(measure, Path(folder), options.stored, options.jobs)
+        for number in range(1, options.rounds + 1):
+            print(f"round {number} of {options.rounds}")
+            with TemporaryDirectory() as others:
+                trio.run(measure, on, Path(others), options.stored, options.jobs)
 
 
 if __name__ == "__main__":

@@ -100,11 +100,13 @@ class ThreadOrigin(NamedTuple):
 
 class RunningStep(NamedTuple):
     """The idempotency key of a step, and the version of its job. `should_stop` returns whether the
-    job was cancelled or is past its deadline."""
+    job was cancelled or is past its deadline. `on_stopped` notes that the step was told that its
+    attempt must stop."""
 
     id: str
     version: int
     should_stop: Callable[[], bool]
+    on_stopped: Callable[[], None]
     has_timeout: bool
 
 

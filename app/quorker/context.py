@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from contextvars import Context, ContextVar
@@ -39,6 +38,7 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_core.packing import Decoded, UserValue
 from quorker_core.session_terms import Resolve
+from quorker_transport.machine import this_machine
 
 
 class StopState(Protocol):
@@ -250,7 +250,7 @@ class CurrentJob(DurableCalls):
     def seconds_left(self) -> float | None:
         """Return seconds until the timeout stops this attempt; None without a timeout."""
         deadline = self._running.deadline
-        return None if deadline is None else max(0.0, deadline - time.monotonic())
+        return None if deadline is None else max(0.0, deadline - this_machine().job_clock.monotonic())
 
     @property
     def is_cancelled(self) -> bool:
@@ -263,11 +263,14 @@ class CurrentJob(DurableCalls):
         In a step of a durable job, this also becomes true about a second after the job was
         cancelled or has passed its deadline. Nothing interrupts the step, but it can end early.
         """
-        stopping = self._running.stopping
+        stopping, step = self._running.stopping, current_step.get()
         if self.seconds_left() == 0:
             stopping.on_time_up()
-            return True
-        return stopping.is_cancelled or ((step := current_step.get()) is not None and step.should_stop())
+        elif not stopping.is_cancelled:
+            return step is not None and step.should_stop()
+        if step is not None:
+            step.on_stopped()
+        return True
 
     @property
     def is_shutting_down(self) -> bool:

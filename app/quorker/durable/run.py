@@ -141,6 +141,7 @@ class BodyRun:
         # Maps the coroutine of each async step call to the file and line of that call.
         self.step_coroutines: dict[UserValue, str] = {}
         self.is_past_deadline = False  # A step has seen that the job's deadline has passed.
+        self.has_stopped_step = False  # A step has seen a timeout, a shutdown or a lost lease.
         self.has_ended = False  # The body has given its result or its error to the worker.
         self.is_over = False  # The run has ended in any way.
         self.threads: list[ThreadWork] = []
@@ -331,6 +332,9 @@ class BodyRun:
             self._polled = second
             self._poll(self.gateway)
         return self._is_cancelled or self.is_past_deadline
+
+    def on_step_stopped(self) -> None:
+        self.has_stopped_step = True
 
     def _poll(self, gateway: Gateway) -> None:
         def ask() -> Operation[None]:

@@ -155,7 +155,9 @@ async def try_step(
     run.running_steps += 1
     try:
         outcome = run.code.lost.get((call.place, tries)) or await _outcome(run, call, tries)
-        # The step may have stopped early because of the deadline, so do not record its outcome.
+        # A step that was told to stop may have ended early, so do not record its outcome.
+        if run.has_stopped_step:
+            run.end("park")
         if run.is_past_deadline:
             run.wait_for_deadline()
         if isinstance(outcome, Failure):
@@ -253,7 +255,9 @@ def _retry_delay_ms(call: StepCall, tries: int, failure: Failure) -> int | None:
 async def _perform(run: BodyRun, call: StepCall, tries: int) -> object:
     """Call the function of a step. Inside it, calls are not recorded."""
     step = call.step
-    running = RunningStep(call.id, run.version, run.step_should_stop, step.timeout is not None)
+    running = RunningStep(
+        call.id, run.version, run.step_should_stop, run.on_step_stopped, step.timeout is not None
+    )
     start = partial(step.replacement or step.function, *call.args, **call.kwargs)
     is_main = run.code.is_alone and bool(process_body) and process_body[0].is_called_by_owner
     hidden = process_body.pop() if is_main else None

@@ -429,26 +429,27 @@ class WorkerProcess:
         return body_function(self._app, code, grant, self._gateway)
 
     def _attempt(self, call: ChildCall, grant: JobGrant, job_log: PipeJobLog) -> Frame:
+        stopping = WorkerShutdown(self._gateway)
         try:
             _, task, read_result = self._prepare(call, grant.task)
             packed = _load_arguments(grant) if grant.args[:1] == MARK else grant.args
             args, kwargs = typed_arguments(task, *decode_call(packed))
-            stopping = WorkerShutdown(self._gateway)
             enter_job(self._context_of(grant, job_log, stopping, read_result))
             function = (
                 self._durable(task, call, grant) if call.step_bytes_max else with_job_hooks(self._app, task)
             )
             value = function(*args, **kwargs)
             result = NO_RESULT if value is None else packed_result(task, value, call.result_bytes_max)
+            frame: Frame = "done", result
         except RunEnded as ended:
-            return "suspended", encode(ended.report)
+            frame = "suspended", encode(ended.report)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
             failure = raised_failure(error)
             return "failed", *failure_to_wire(failure, is_reported=sentry.report(failure))
-        # A task that has noticed its timeout may have returned an incomplete result.
+        # A task or a step that has noticed its timeout may have returned an incomplete result.
         if stopping.knows_time_is_up:
             return "failed", *timed_out(grant.task, call.timeout)
-        return "done", result
+        return frame
 
 
 def _load_arguments(grant: JobGrant) -> bytes:

@@ -22,7 +22,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from quorker import App, JobNotFound, LockLost, LockTimeout, NotConnected, current_job
+from quorker import App, JobNotFound, LockLost, LockTimeout, NotConnected, Step, current_job
 from quorker.client.gateway import QueryRequest, SubmitOne
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import DeleteJob
@@ -37,6 +37,10 @@ def add(a: int, b: int) -> int:
 def work_until_its_time_is_up() -> None:
     while not current_job.is_cancelled:
         time.sleep(0.001)
+
+
+def step_until_its_time_is_up() -> None:
+    Step(work_until_its_time_is_up)()
 
 
 @dataclass

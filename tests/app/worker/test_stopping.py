@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 import trio
 
-from quorker import NO_RETRY, App, JobFailed, JobHandle, OpenConnection, current_job
+from quorker import NO_RETRY, App, JobFailed, JobHandle, OpenConnection, Step, current_job
 from quorker.testing import AppUnderTest
 
 pytestmark = pytest.mark.trio
@@ -134,6 +134,33 @@ async def test_thread_task_is_told_to_stop_when_its_worker_is_cancelled(
             scope.cancel()
             await trio.sleep_forever()
     assert await happens(stubborn.ended)
+
+
+async def test_step_that_ends_early_at_a_shutdown_is_not_recorded(app: App, serve: Serve) -> None:
+    stubborn = Stubborn()
+
+    @app.task(durable=True, runs_in="thread")
+    def work() -> None:
+        Step(stubborn.work)()
+
+    async with serve(app, grace=0.0):
+        job = await start(app, stubborn)
+    async with serve(app, workers=0):
+        assert (await job.astate(), await job.asteps()) == ("Enqueued", [])
+
+
+@pytest.mark.parametrize("runs_in", ["thread", "process"])
+async def test_step_that_ends_early_at_the_timeout_of_its_job_is_not_recorded(
+    app: App, serve: Serve, sync_functions: Any, monkeypatch: pytest.MonkeyPatch, runs_in: Any
+) -> None:
+    monkeypatch.setattr("quorker.worker.attempts.timeout_seconds", lambda grant: PATIENCE_SECONDS)
+    register = app.task(durable=True, runs_in=runs_in, retry=NO_RETRY, timeout=0.3)
+    task = register(sync_functions.step_until_its_time_is_up)
+    async with serve(app):
+        job = await task.aenqueue()
+        with pytest.raises(JobFailed, match="timeout"):
+            await job.aresult()
+        assert [step for step in await job.asteps() if step.state == "done"] == []
 
 
 async def test_every_kind_of_job_sees_the_shutdown(

@@ -12,25 +12,32 @@ from quorker_sim.store.traffic import applied_log
 from tests.support.lone_store import LoneStore
 
 
-def drawn_log(seed, store, moves=STORE.ops_max):
-    """Apply the log of a seed to the store, and yield each item afterwards."""
-    case = store_case(seed, moves)
-    return applied_log(replace(case, store=replace(case.store, model=False)), store)
+def drawn_log(seed, store, moves=STORE.ops_max, focus="", only=None):
+    """Apply the log of a seed to the store, and yield each item afterwards. If `only` is given,
+    moves with other names are left out."""
+    case = store_case(seed, moves, focus)
+    kept = tuple(move for move in case.moves if only is None or move.name in only)
+    return applied_log(replace(case, store=replace(case.store, model=False), moves=kept), store)
 
 
-def drawn_store(seed, moves=STORE.ops_max):
+def drawn_store(seed, moves=STORE.ops_max, **choice):
     store = JobStore(level=NEWEST)
-    for _ in drawn_log(seed, store, moves):
+    for _ in drawn_log(seed, store, moves, **choice):
         pass
     return store
 
 
+def continued(store):
+    """Return a `LoneStore` that continues a drawn store, with the default limits."""
+    lone = LoneStore(careful=False)
+    lone.store, lone.lt, lone.wt = store, store.lt, store.wt
+    lone.do(c.SetLimits(DEFAULT_LIMITS.values()))
+    return lone
+
+
 def busy_store():
     """Return a store with drawn jobs, and with a row in each of the usual tables."""
-    lone = LoneStore(careful=False)
-    store = lone.store = drawn_store(7, 150)
-    lone.lt, lone.wt = store.lt, store.wt
-    lone.do(c.SetLimits(DEFAULT_LIMITS.values()))
+    lone = continued(store := drawn_store(7, 150))
     ((_, worker),) = lone.group(0, 0, [(10**6, c.OpenSession("busy", 60_000))])
     lone.entry((worker, c.Subscribe(("busy",), 1)), (worker, c.AcquireLock("busy")))
     lone.enqueue(*(c.NewJob("task", bytes(200), "busy", unique_key=f"busy {n}") for n in range(40)))

@@ -20,7 +20,7 @@ def enter(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0) ->
     job.token = job.expires = 0
     set_state(state, job, state_name, due=due)
     if state_name in state.kept:
-        job.expires = 0 if _holds_its_key(job) else max(1, state.lt + retention(state, job))
+        job.expires = 0 if holds_its_key(job) else max(1, state.lt + retention(state, job))
         state.stats[state_name.lower()] += 1
         state.ended[state_name.lower()] += 1
 
@@ -34,7 +34,7 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
         state.unresolved.remove(job.id)
     job.state, job.entered, job.due_wt, job.due_lt, job.reported = state_name, state.change(), due, 0, 0
     job.entered_lt = state.lt
-    if state_name in ENDED and not _holds_its_key(job):
+    if state_name in ENDED and not holds_its_key(job):
         job.in_line_since = 0
     elif job.spec.start and job.spec.start.ordered and state_name not in (*ENDED, "Awaiting"):
         job.in_line_since = job.in_line_since or job.entered
@@ -52,7 +52,7 @@ def set_state(state: ModelState, job: ModelJob, state_name: str, *, due: int = 0
         job.start_by = 0
 
 
-def _holds_its_key(job: ModelJob) -> bool:
+def holds_its_key(job: ModelJob) -> bool:
     return job.state in ("Failed", "Quarantined") and bool(
         job.spec.start and job.spec.start.ordered == "hold"
     )

@@ -14,7 +14,14 @@ from quorker_core.packing import Decoded
 from quorker_sim.model.dispatch import allow_takes, take_entry
 from quorker_sim.model.eviction import drop
 from quorker_sim.model.leases import expire_lock, pass_on, pop_fetched, requeue_fetched, revoke
-from quorker_sim.model.lifecycle import add_queue_entry, add_transition, expire_if_late, retention, set_state
+from quorker_sim.model.lifecycle import (
+    add_queue_entry,
+    add_transition,
+    expire_if_late,
+    holds_its_key,
+    retention,
+    set_state,
+)
 from quorker_sim.model.limits import count_start
 from quorker_sim.model.state import ENDED, Fetched, ModelJob, ModelLock, ModelState
 
@@ -77,7 +84,7 @@ def _expire(state: ModelState, op: c.ExpireJob) -> bool:
     job = state.jobs.get(op.job_id)
     if op.expire_in_ms is not None:
         return _set_expiry(state, op.job_id, max(1, state.lt + op.expire_in_ms))
-    if job is None or job.state not in state.kept:
+    if job is None or job.state not in state.kept or holds_its_key(job):
         return _set_expiry(state, op.job_id, 0)
     return _set_expiry(state, op.job_id, state.lt + retention(state, job) or 1)
 

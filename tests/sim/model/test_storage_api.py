@@ -136,3 +136,10 @@ def test_model_predicts_the_default_expiry_of_each_state(pair):
     for job_id, state in zip((*made, pair.do(create("j"))), ("Deleted", "Odd", "Failed"), strict=True):
         pair.do(c.SetJobState(job_id, state, "", ()), c.ExpireJob(job_id, None), c.ExpireJob("nobody", None))
     pair.model.compare(pair.store)
+
+
+def test_model_predicts_that_a_failed_job_which_holds_its_ordered_key_has_no_default_expiry(pair):
+    pair.worker(1)
+    (job_id,) = pair.jobs(1, start=c.StartOptions("line", ordered="hold"))
+    pair.do(c.FailJob(job_id, pair.token(job_id), "Error", "why", "", final=True), c.ExpireJob(job_id, None))
+    pair.model.compare(pair.store)

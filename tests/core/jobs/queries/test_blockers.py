@@ -6,6 +6,8 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import BlockerRow
+from quorker_sim.store.values import DURABLE, QUEUES
+from tests.support.drawn_logs import continued, drawn_store
 from tests.support.lone_store import FIRST_WT, LoneStore
 
 DAY_MS = 24 * 3600 * 1000
@@ -99,66 +101,29 @@ def test_job_created_by_the_storage_api_has_the_storage_api_blocker(lone):
 # Random stores ------------------------------------------------------------------------------------
 
 
+MOVES = {
+    *("EnqueueJobs", "FailJob", "ReleaseJob", "WriteStep", "EndRun", "Subscribe", "CloseSession", "wait"),
+    *("SetQueuePaused", "SetServerPaused", "SetRule"),
+}
+CODES = {
+    *("delay", "retry", "postponed", "parent", "sleep", "signal", "child"),
+    *("queue_paused", "tenant", "ordered", "limit_paused", "concurrency", "rate"),
+    *("no_worker", "unknown_task", "old_version", "workers_paused", "workers_busy"),
+}
+
+
 class Scene:
-    """Fills a store at random, and then does only what the blockers of one job say."""
+    """Takes a store from the fuzzer, and then does only what the blockers of one job say."""
 
     def __init__(self, seed):
-        self.draw, self.lone = Random(seed), LoneStore(careful=False)
-        self.store, self.seen = self.lone.store, set()
-        for _ in range(self.draw.randint(0, 2)):
-            self.add_worker(self.draw.choice((("task",), ("task", "flow"))), version=2)
-        for _ in range(25):
-            self.lone.entry(*[(0, each) for each in self.any_commands()])
-            self.lone.pass_time(self.draw.choice((0, 20)))
-        for session in [*self.store.sessions] if self.draw.random() < 0.3 else ():
-            self.lone.do(c.CloseSession(), session)
-            self.add_worker(("task", "flow"), version=1)
+        self.store = drawn_store(seed, 120, focus=("steps", "tenants", "workers")[seed % 3], only=MOVES)
+        self.draw, self.lone, self.seen = Random(seed), continued(self.store), set()
         self.lone.maintain()
 
-    def add_worker(self, tasks=("task", "flow"), version=2, slots=2):
-        session = self.lone.open(f"worker-{self.store.applied_index}", DAY_MS)
-        durable = (("flow", version),) if "flow" in tasks else ()
-        self.lone.do(c.Subscribe(("default",), slots, tasks=tasks, durable=durable), session)
-
-    def any_job(self):
-        pick = self.draw.choice
-        rules = pick(
-            (
-                c.StartOptions(),
-                c.StartOptions("line", ordered=pick(("hold", "continue"))),
-                c.StartOptions(pick(("pool/a", "pool/b")), pick((1, 2))),
-                c.StartOptions("paced", rate=1, rate_ms=500),
-            )
-        )
-        return c.NewJob(
-            pick(("task", "flow")),
-            delay_ms=pick((0, 0, 0, 700)),
-            retry=c.RetryPolicy(pick((0, 1)), (700,)),
-            parent_id=pick([*self.store.jobs]) if self.store.jobs and self.draw.random() < 0.15 else "",
-            start=rules._replace(tenant=pick(("", "a", "b"))),
-        )
-
-    def any_commands(self):
-        pick, leases = self.draw.choice, [*self.store.leases.values()]
-        worker = pick([*self.store.sessions.by_name, "nobody"])
-        choices = [
-            *[[c.EnqueueJobs((self.any_job(),))]] * 8,
-            [c.SetQueuePaused("default", pick((True, False, False)), "", "")],
-            [c.SetServerPaused(worker, True, "", "")],
-            [c.SetRule("tenant", pick("*ab"), concurrency=1)],
-            [c.SetRule("limit", pick(("pool", "paced", "line")), paused=pick((True, False)))],
-        ]
-        for lease in leases[:2]:
-            held, place = (lease.job_id, lease.token), f"at#{self.store.applied_index}"
-            choices += [[c.FailJob(*held, "Error", "why", "")], [c.ReleaseJob(*held, 700)]]
-            waits = (
-                c.StepRecord(place, "sleep", delay_ms=700),
-                c.StepRecord(place, "receive", signals=("go",)),
-                c.StepRecord(place, "job", jobs=(next(iter(self.store.jobs)),), delay_ms=5000),
-            )
-            if lease.job_id in self.store.steps:
-                choices += [[c.WriteStep(*held, wait), c.EndRun(*held, "park", (place,))] for wait in waits]
-        return pick(choices)
+    def add_worker(self, slots):
+        nonce, name = 10**6 + self.store.applied_index, f"worker-{self.store.applied_index}"
+        ((_, session),) = self.lone.group(0, 0, [(nonce, c.OpenSession(name, DAY_MS))])
+        self.lone.do(c.Subscribe(QUEUES, slots, durable=((DURABLE, 9),)), session)
 
     def complete(self, is_chosen):
         """Complete the running jobs that use up a limit. There must be one."""
@@ -195,13 +160,17 @@ class Scene:
 
     def follow(self, job_id):
         """Remove one blocker after the other, until the job has started or ended."""
-        for _ in range(60):
+        for turn in range(60):
+            if job_id not in self.store.jobs:  # It has ended, and its retention is over.
+                return
             job, found = self.lone.job(job_id), blockers(self.lone, job_id)
             if job.state == "Quarantined":  # `complete` has ended a run that had to undo steps.
                 assert found == [BlockerRow(code="quarantined")]
-                assert job.current.reason == "its steps could not be undone"
+                assert not turn or job.current.reason == "its steps could not be undone"
                 return
             assert bool(found) == (job.state in ("Enqueued", "Scheduled", "Awaiting")), job
+            # No single command ends a wait for several other jobs.
+            found = [each for each in found if each.until_wt or each.code not in ("batch", "child")]
             if not found:
                 return
             self.remove(job_id, self.draw.choice(found))
@@ -225,13 +194,11 @@ def test_blocked_jobs_do_not_start_when_workers_are_free():
 @pytest.mark.slow
 def test_job_starts_once_its_blockers_are_removed():
     seen = set()
-    for seed in range(120):
+    for seed in range(400):
         scene = Scene(seed)
-        for job_id in scene.draw.sample([*scene.store.jobs], min(3, len(scene.store.jobs))):
+        for job_id in sorted(scene.store.jobs, key=lambda each: {*codes(scene.lone, each)} <= seen)[:3]:
             scene.follow(job_id)
         seen |= scene.seen
-    assert seen >= {
-        *("delay", "retry", "postponed", "parent", "sleep", "signal", "child"),
-        *("queue_paused", "tenant", "ordered", "limit_paused", "concurrency", "rate"),
-        *("no_worker", "unknown_task", "old_version", "workers_paused", "workers_busy"),
-    }
+        if seed >= 40 and seen >= CODES:
+            break
+    assert not CODES - seen

@@ -6,7 +6,6 @@ A careful `LoneStore` also checks after every entry that a restored snapshot dec
 from collections import Counter
 from functools import partial
 from itertools import islice
-from random import Random
 
 import pytest
 
@@ -14,9 +13,12 @@ from quorker_core.errors import Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.kernel import dispatch
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants import handlers as run_rules
 from quorker_core.jobs.tenants.limiters import Limiter
+from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 
 
@@ -363,49 +365,14 @@ def test_format_level_4_refuses_the_tenant_ordered_and_debounce_options():
 # All together -------------------------------------------------------------------------------------
 
 
-def any_job(draw):
-    tenant, key = draw.choice(("", "a", "b", "c")), draw.choice(("g/1", "g/2", "g/3"))
-    kinds = (
-        job(tenant),
-        job(tenant, key, limit=draw.randint(1, 3)),
-        job(tenant, key, rate=1, rate_ms=3),
-        job(tenant, key, ordered=draw.choice(("hold", "continue"))),
-        debounced(1, 2, tenant),
-    )
-    return draw.choice(kinds)._replace(queue=draw.choice("pq"), priority=draw.choice((0, 0, 1)))
-
-
-def any_command(draw, store):
-    found, number = draw.choice([*store.jobs.values()]), draw.randint(0, 2)
-    commands = [
-        *[c.EnqueueJobs((any_job(draw), any_job(draw)))] * 2,
-        draw.choice((c.DeleteJob, c.RequeueJob, c.RestoreJob))(found.id),
-        c.SetRule("tenant", draw.choice("*ab"), concurrency=number, weight=draw.randint(0, 3)),
-        c.SetRule(
-            "limit", draw.choice(("g", "g/1")), rate=number, rate_ms=number, paused=draw.random() < 0.2
-        ),
-        c.AddToQueue(queue=draw.choice("pq"), job_id=found.id),
-        c.FetchNext(("p", "q")),
-        c.ReleaseDue(),
-    ]
-    for each in store.leases.values():
-        failure = c.FailJob(each.job_id, each.token, "Error", "why", "", final=not number, delay_ms=1)
-        commands.append(draw.choice((c.CompleteJob(each.job_id, each.token), failure)))
-    return draw.choice(commands)
-
-
 @pytest.mark.parametrize("seed", range(3))
 def test_snapshot_that_is_read_slowly_shows_no_later_change(seed):
-    lone, draw, readers = LoneStore(careful=False), Random(seed), []
-    lone.enqueue(*[any_job(draw) for _ in range(12)])
-    lone.worker("p", "q", slots=3)
-    for _ in range(60):
-        view = lone.store.snapshot()
-        readers.append(([*view.rows()], [], view.rows()))
-        lone.advance(1)
-        lone.entry((0, any_command(draw, lone.store)))
+    store, readers = JobStore(level=NEWEST), []
+    for _ in drawn_log(seed, store, 70, "tenants"):
         for _, read, rows in readers:
             read += islice(rows, 1)
+        view = store.snapshot()
+        readers.append(([*view.rows()], [], view.rows()))
     for expected, read, rows in readers:
         assert [*read, *rows] == expected
 

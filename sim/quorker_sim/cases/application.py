@@ -53,6 +53,8 @@ API: Final = (
     "limit",
     "bulk",
     "search",
+    "change",
+    "restart-worker",
 )
 WORKFLOWS: Final = (
     *8 * ("workflow",),
@@ -65,13 +67,19 @@ WORKFLOWS: Final = (
     "retain",
     "back-up",
     "restore",
+    "api",
+    "restart-worker",
 )
 STEPS: Final = (*8 * ("workflow",), "recipe", "change", "change")
 HISTORY: Final = (
     *2 * ("burst", "batch", "recall", "back-up", "read", "search", "damage-history", "copy-member"),
-    "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore",
+    "enqueue", "chain", "workflow", "change", "bulk", "retain", "restore", "api",
 )  # fmt: skip
 KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
+AIMED_KINDS: Final = (*4 * (F.LINE_STALL,), F.LINE_RESET, F.CLIENT_PAUSE, F.CRASH)
+"""These faults also strike between a call and its answer, which a random time rarely does."""
+DISTURBING: Final = ("restore", "hand-over", "restart-worker")
+"""These actions delay or repeat jobs, as a fault does."""
 EVENTS_MAX: Final = 60_000
 FILL_EVERY: Final = 16  # One in this many seeds keeps the default sizes, and fills whole chunks.
 
@@ -98,6 +106,7 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
         case = _without_faults(case, ops)
         return with_changes_of_members(draw, case) if changes_members else case
     plan = [draw_fault(draw, case, KINDS) for _ in range(draw.between(1, faults_max))]
+    plan += [replace(draw_fault(draw, case, AIMED_KINDS), at_ns=op.at_ns) for op in draw.sample(ops, 2)]
     # Half of the seeds get a late crash, when members already have snapshots and histories.
     if draw.below(2):
         late = draw_fault(draw, case, (F.CRASH, F.POWER_CUT))
@@ -133,9 +142,9 @@ def _filled(draw: Stream, case: Case, ops: list[Op]) -> Case:
 
 def _without_faults(case: Case, ops: list[Op]) -> Case:
     """Return the case without faults and with fast networks and disks, so that delays can be
-    checked. Each `restore` or `hand-over` action is replaced by a burst of jobs, because
-    prefetching is checked only in runs without faults."""
-    ops = [replace(op, action="burst") if op.action in ("restore", "hand-over") else op for op in ops]
+    checked. Each disturbing action is replaced by a burst of jobs, because prefetching is
+    checked only in runs without faults."""
+    ops = [replace(op, action="burst") if op.action in DISTURBING else op for op in ops]
     return replace(
         case,
         plan=(),

@@ -28,7 +28,7 @@ QUEUES: Final = ("default", "other")
 ACTIONS: Final = (
     "enqueue", "workflow", "chain", "batch", "burst", "revise", "schedule", "change", "recall", "bulk", "limit", "retain",
     "read", "search", "monitor", "storage-api", "hand-over", "back-up", "restore", "damage-history",
-    "recipe", "broadcast", "misconnect", "copy-member", "api", "fill",
+    "recipe", "broadcast", "misconnect", "copy-member", "api", "fill", "restart-worker",
 )  # fmt: skip
 MANY: Final = 1 << 20
 NODES_MAX: Final = 16

@@ -46,6 +46,8 @@ class Strike:
         """Start the fault at its time, and end it after its duration or when cancelled."""
         site, fault = self._site, self._fault
         await trio.sleep_until(fault.at_ns / SECOND)
+        if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
+            await self._wait_for_write()
         name = self._target()
         if name not in self._deployment.processes:  # a member can be added before it starts
             return
@@ -59,6 +61,15 @@ class Strike:
             )
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
+
+    async def _wait_for_write(self) -> None:
+        """Wait briefly until the leader writes to its log. A fault that has the time of an action
+        so strikes after a command has arrived, and before it is answered."""
+        if leader := self._deployment.leader:
+            written = trio.Event()
+            self._deployment.processes[f"n{leader.node_id}"].before_call.setdefault("fdatasync", written.set)
+            with trio.move_on_after(SYNC_WAIT_SECONDS):
+                await written.wait()
 
     def _words(self, name: str) -> tuple[str, dict[str, Any]]:
         """Return the text and the details of the event with which the fault begins."""

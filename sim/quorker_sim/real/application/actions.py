@@ -39,13 +39,17 @@ from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.locks import LockUser
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import HOUR_MS, use_storage_api
-from quorker_sim.real.application.timeline import ENDED, KEPT, JobTimeline, require
+from quorker_sim.real.application.timeline import ENDED
 from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.real.threads import run_in_thread
 from quorker_sim.world.randomness import Stream
 
 ACTOR: Final = "simulation"
 API_CALLS: Final = 16  # in one action
+CHANGES: Final = tuple(
+    f"JobHandle.{each}" for each in ("cancel", "delete", "requeue", "reschedule", "restore")
+)
+READS: Final = tuple(f"JobHandle.{each}" for each in ("state", "result", "log", "steps", "published"))
 STORE_LIMITS: Final = {"max_jobs": 1_000_000, "piece": 500}
 
 
@@ -94,20 +98,23 @@ class Actions:
 
         return await self._program.enqueue(calls, send)
 
+    async def _enqueue_some(self, *calls: TaskCall) -> None:
+        """Enqueue the calls together, or each from its own task, as the requests of a web server
+        would."""
+        if self._draw.below(2):
+            await self._enqueue(*calls)
+            return
+        async with trio.open_nursery() as nursery:
+            for call in calls:
+                nursery.start_soon(_ignoring_errors, partial(self._enqueue, call))
+
     async def _pause(self, ms_max: int) -> None:
         await trio.sleep(self._draw.log_uniform(1, ms_max) / 1000)
-
-    def _jobs(self, count: int) -> list[AnyHandle]:
-        """Return handles of `count` random jobs of any process. Each is drawn from the jobs on
-        disk, from the newest jobs, or from all jobs."""
-        known = [*self._program.timeline.jobs]
-        groups = self._program.timeline.calls_on_disk() or known, known[-6:], known
-        return [self._app.job(self._draw.choice(self._draw.choice(groups))) for _ in range(count) if known]
 
     # ------------------------------------------------------------------ enqueueing
 
     async def enqueue(self) -> None:
-        await self._enqueue(*(self._call() for _ in range(self._draw.choice((1, 1, 2, 4)))))
+        await self._enqueue_some(*(self._call() for _ in range(self._draw.choice((1, 2, 2, 4)))))
 
     async def probe(self) -> None:
         """Enqueue a simple job, which any healthy cluster accepts."""
@@ -125,7 +132,7 @@ class Actions:
         )
         for job in jobs[-3:] if draw.below(2) else ():
             await self._pause(60)
-            await self._change(job, "delete")
+            await self._user.use("JobHandle.delete", job, expected=())
 
     async def revise(self) -> None:
         """Make several calls with one key, each after the answer to the one before."""
@@ -138,15 +145,9 @@ class Actions:
             await self._pause(100)
 
     async def chain(self) -> None:
-        on: Any = self._draw.choice(("success", "success", "failure", "any", "deleted"))
-        tasks = (*PLAIN_TASKS, "workflow")
-        for parent in self._jobs(3 * self._draw.below(2)):
-            unique = {"unique": OPTIONS["unique"](self._draw)} if self._draw.below(2) else {}
-            with suppress(QuorkerError), audit.finding(self._program, parent.id):
-                await self._enqueue(self._call(tasks, after=parent.id, on=on, **unique))
-        first, second = self._call(tasks, SHARED), self._follower(on, tasks)
-        chain = self._program.prepare(first).then(self._program.prepare(second), on)
-        await self._program.enqueue([first, second], partial(self._app.aenqueue_many, [chain]))
+        for _ in range(3 * self._draw.below(2)):
+            await self._user.use("JobHandle.then")
+        await self._user.use(self._draw.choice(("Call.enqueue", "App.enqueue_many")))
 
     async def batch(self) -> None:
         program, without = self._program, (*SHARED, "enqueue_timeout")
@@ -186,10 +187,11 @@ class Actions:
             await self._program.connection.query("job_blockers", {"job_id": job.id})
         if not self._draw.below(3):
             await self._pause(500)
-            await self._cancel(job)
+            await self._user.use("JobHandle.cancel", job)
         elif self._draw.below(2):
             await self._app.aresults([job.id], 1, return_exceptions=True)
-            await self._change(job, self._draw.choice(("requeue", "rewind")))
+            await self._user.use("JobHandle.requeue", job)
+            await self._user.use_some(self._draw.below(2), *CHANGES, target=job)
 
     async def _signal(self, job: AnyHandle, name: str, value: str) -> None:
         era, asked = self._ledger.era, self._program.timeline.index
@@ -202,17 +204,6 @@ class Actions:
         if is_stored and era == self._ledger.era and job.id in self._program.timeline.workflows:
             signal = SentSignal(name, value, asked, self._program.timeline.index)
             self._program.record(lambda timeline: timeline.workflows[job.id].on_signalled(signal))
-
-    async def _cancel(self, job: AnyHandle) -> None:
-        def on_cancelled(timeline: JobTimeline) -> None:
-            if job.id in timeline.workflows and job.id not in timeline.revived:
-                timeline.workflows[job.id].on_cancelled(timeline.jobs[job.id].state)
-
-        era = self._ledger.era
-        self._intents.cancelled.add(job.id)
-        self._program.tell(f"cancels {job.id}")
-        if await job.acancel() and era == self._ledger.era:
-            self._program.record(on_cancelled)
 
     async def schedule(self) -> None:
         await self._user.use("Schedules.set")
@@ -231,6 +222,8 @@ class Actions:
             without = {*OPTIONS} - {"tags", "priority", "delay", "tenant", "retry"}
             await self._enqueue(*(self._call(("plain", "workflow"), without, queue=IDLE) for _ in range(3)))
         async with trio.open_nursery() as nursery:
+            if not self._draw.below(3):
+                nursery.start_soon(_ignoring_errors, self.enqueue)
             for _ in range(self._draw.below(3)):
                 user = LockUser(self._program, Stream(self._draw.below(1 << 32), "lock"))
                 nursery.start_soon(_ignoring_errors, user.hold)
@@ -239,19 +232,12 @@ class Actions:
     # ------------------------------------------------------------------ changing
 
     async def change(self) -> None:
-        for job in self._jobs(3):
-            with suppress(QuorkerError), audit.finding(self._program, job.id):
-                await self._change(
-                    job,
-                    self._draw.choice(("cancel", "delete", "undo", "requeue", "requeue", "rewind", "delay")),
-                )
-            await self._pause(50)
+        await self._user.use_some(5, *CHANGES)
 
     async def recall(self) -> None:
         """Requeue jobs that are on disk. All clients do this at once, with the same jobs."""
         for job_id in self._draw.sample(self._program.timeline.calls_on_disk(), 3):
-            with suppress(QuorkerError), audit.finding(self._program, job_id):
-                await self._change(self._app.job(job_id), "requeue")
+            await self._user.use("JobHandle.requeue", self._app.job(job_id), expected=())
             await self._pause(30)
 
     async def race_recalls(self) -> None:
@@ -264,32 +250,15 @@ class Actions:
                     _ignoring_errors, partial(recall_slowly, self._program, job_id, self._draw)
                 )
                 await trio.sleep(0.1)
-                await _ignoring_errors(partial(self._change, self._app.job(job_id), "requeue"))
+                await _ignoring_errors(partial(self._app.job(job_id).arequeue, expected=ENDED))
                 await _ignoring_errors(
                     partial(self._enqueue, *(TaskCall(f"{self._name}-{at}", "plain") for at in range(8)))
                 )
 
-    async def _change(self, job: AnyHandle, verb: str) -> None:
-        self._program.tell(f"is asked to {verb} {job.id}")
-        (self._intents.moved if verb in ("requeue", "rewind", "delay") else set[str]()).add(job.id)
-        is_durable = job.id in self._program.timeline.workflows
-        if verb == "cancel":
-            await self._cancel(job)
-        elif verb == "requeue":
-            before, expected = self._program.timeline.jobs.get(job.id), ENDED if is_durable else ()
-            if not await job.arequeue(expected=expected) and before and before.state in ENDED:  # type: ignore[arg-type]
-                has_changed = self._program.timeline.jobs.get(job.id) is not before
-                require(has_changed, KEPT, f"{job.id} is {before.state}, and cannot be requeued")
-        elif verb == "rewind":
-            if is_durable and (places := [step.place for step in await job.asteps()]):
-                await job.arequeue(expected=(SUCCEEDED, FAILED), from_step=self._draw.choice(places))
-        elif verb == "delay":
-            await job.areschedule(delay=0.05, expected=(SUCCEEDED, FAILED) if is_durable else ())
-        else:
-            self._intents.deleted.add(job.id)
-            if await job.adelete() and verb == "undo":
-                await self._pause(300)
-                await job.arestore()
+    async def restart_worker(self) -> None:
+        """Shut the worker down or cancel it, while its process and its session live on."""
+        self._program.tell("restarts its worker")
+        self._draw.choice(self._program.worker_scopes).cancel()
 
     async def bulk(self) -> None:
         """Purge a queue and restore its jobs, or requeue all jobs in a final state."""
@@ -335,8 +304,7 @@ class Actions:
     # ------------------------------------------------------------------ reading
 
     async def read(self) -> None:
-        for job in self._jobs(4):
-            await audit.read_job(self._program, job)
+        await self._user.use_some(8, *READS)
 
     async def search(self) -> None:
         await self._user.use_some(2, "Monitoring.jobs")

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 import trio
 
-from quorker import InvalidInput, QuorkerError, Rejected
+from quorker import InvalidInput, JobNotFound, QuorkerError, Rejected
 from quorker.errors import OperationError
 from quorker.records import Page
 from quorker_sim.oracles.checks import Violation
@@ -25,7 +25,7 @@ from quorker_sim.real.application.calls import TaskCall, ms_of
 from quorker_sim.real.application.effects import CHECKS
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.public_api import OPERATIONS
-from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, require
+from quorker_sim.real.application.timeline import AS_ASKED, KEPT, RIGHT, require
 from quorker_sim.real.application.uses import Use, this_use
 from quorker_sim.real.threads import run_in_thread
 from quorker_sim.world.randomness import Stream
@@ -56,6 +56,7 @@ class ApiUser:
 
     def __init__(self, program: Program, draw: Stream, new_call: Callable[..., TaskCall]) -> None:
         self._program, self._ledger, self._draw, self._new_call = program, program.ledger, draw, new_call
+        self._handles: dict[str, object] = {}  # the newest job and batch, which half of the calls use again
 
     async def use_some(self, count: int, *prefixes: str, target: object = None) -> None:
         """Call `count` of the operations whose names begin with one of the prefixes. Then end the
@@ -73,8 +74,12 @@ class ApiUser:
         here, and neither is a refusal, because the oracles of the log judge those."""
         if self._ledger.level < LEVEL_MIN:
             return None
+        owner = OPERATIONS[operation].owner
+        target = target or self._draw.choice((self._handles.get(owner), None))
         use = Use(self._program, OPERATIONS[operation], target, given)
         Arguments(use, self._draw, self._new_call).fill()
+        if owner.endswith("Handle"):
+            self._handles[owner] = use.target
         if operation in INTENTS:
             getattr(self._ledger.intents, INTENTS[operation]).add(use.target.id)
         connection = self._program.connection
@@ -151,6 +156,9 @@ class ApiUser:
 
     def _judge(self, use: Use, answers: Sequence[tuple[float, object]], began: float) -> None:
         require(not isinstance(use.outcome, InvalidInput), AS_ASKED, f"{use} raises {use.outcome!r}")
+        if use.operation.owner == "JobHandle" and isinstance(use.outcome, JobNotFound):
+            must_exist = use.target.id in use.before and self._program.timeline.must_exist(use.target.id)
+            require(not must_exist or self._ledger.may_have_gaps, KEPT, f"{use} does not find its job")
         if not answers:
             CHECKS[use.operation.name](use)
             return

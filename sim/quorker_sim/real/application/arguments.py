@@ -35,7 +35,9 @@ from quorker_sim.world.randomness import Stream
 SCHEDULES: Final = ("schedule-a", "schedule-b")
 EACH_SECOND: Final = "* * * * * *"
 ALWAYS: Final = ("timeout", "limit")  # Their defaults are longer than a run and than most lists.
-NOT_FOR_FOLLOWERS: Final = (*SHARED, "delay", "at", "enqueue_timeout")
+TIMING: Final = ("debounce", "delay", "at", "enqueue_timeout")
+NOT_FOR_FOLLOWERS: Final = (*SHARED, *TIMING)
+IN_CHAINS: Final = (*PLAIN_TASKS, "workflow")
 
 
 class Arguments:
@@ -102,10 +104,10 @@ class Arguments:
         return self.prepared(self._new_call())
 
     def chain(self) -> Call[object]:
-        chain = self.prepared(self._new_call(without=SHARED))
+        chain = self.prepared(self._new_call(IN_CHAINS, SHARED))
         for _ in range(self.draw.below(3)):
             on = POOLS["on"](self)
-            call = self._new_call(without=NOT_FOR_FOLLOWERS)
+            call = self._new_call(IN_CHAINS, NOT_FOR_FOLLOWERS)
             behind = {"on": on, "behind": self.use.calls[-1].name}
             chain = chain.then(self.prepared(replace(call, options={**call.options, **behind})), on)
         return chain
@@ -129,10 +131,7 @@ class Arguments:
             self.use.given.pop(name, None)
 
     def fit_follower(self) -> None:
-        call, link = (
-            self._new_call(without=NOT_FOR_FOLLOWERS),
-            {"after": self.use.target.id, "on": self.use["on"]},
-        )
+        call, link = self._new_call(IN_CHAINS, TIMING), {"after": self.use.target.id, "on": self.use["on"]}
         self.use.given["call"] = self.prepared(replace(call, options={**call.options, **link}))
 
     def fit_requeue(self) -> None:
@@ -140,10 +139,11 @@ class Arguments:
         job_id, given = self.use.target.id, self.use.given
         records = self._program.ledger.store.steps.of(job_id).records
         places = [place for place in records if not place.startswith(NOTE_PREFIX)]
-        if job_id in self._program.timeline.workflows:
-            given["expected"] = self.states((SUCCEEDED, FAILED))
         if given.pop("from_step", None) and places:
             given["from_step"] = self.draw.choice(places)
+        if job_id in self._program.timeline.workflows:
+            is_plain = self.use.operation.method == "requeue" and "from_step" not in given
+            given["expected"] = sorted(ENDED) if is_plain else [SUCCEEDED, FAILED]
 
     def fit_reschedule(self) -> None:
         self.one_of("delay", "at")
@@ -204,7 +204,7 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
     # jobs and batches
     "job_id": Arguments.job_id,
     "jobs": lambda a: [a.draw.choice((a.job, a.job_id))() for _ in range(a.draw.below(5))],
-    "calls": lambda a: [a.call() for _ in range(a.draw.between(1, 4))],
+    "calls": lambda a: [a.draw.choice((a.call, a.chain))() for _ in range(a.draw.between(1, 6))],
     "call": _among(None),  # see `fit_follower`
     "on": _among("success", "success", "failure", "any", "deleted"),
     "timeout": lambda a: a.duration(0, 40, 40, 150, 700),

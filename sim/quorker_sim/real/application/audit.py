@@ -7,14 +7,13 @@ restore.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Generator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Collection, Mapping
 from datetime import UTC, datetime, timedelta
 from itertools import pairwise
 from typing import Any, Final
 from zoneinfo import ZoneInfo
 
-from quorker import JobCancelled, JobFailed, JobNotFound, JobPending, Rejected
+from quorker import JobCancelled, JobFailed, JobNotFound
 from quorker.client.step_records import stored_record
 from quorker.jobs import AnyHandle
 from quorker.values import folders
@@ -25,7 +24,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.bodies import STAGE
 from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS, TaskCall
 from quorker_sim.real.application.program import Program
-from quorker_sim.real.application.timeline import HEADER, KEPT, RIGHT, require
+from quorker_sim.real.application.timeline import HEADER, IN_BOUNDS, KEPT, RIGHT, require
 from quorker_sim.real.application.workflows import RECORDED
 from quorker_sim.world.randomness import Stream
 
@@ -70,35 +69,6 @@ def _may_show_earlier_run(program: Program, job_id: str) -> bool:
 
 
 # ---------------------------------------------------------------------- during the faults
-
-
-@contextmanager
-def finding(program: Program, job_id: str) -> Generator[None]:
-    """Check that the requests in this `with` block find the job, unless it may be gone."""
-    ledger, era = program.ledger, program.ledger.era
-    is_known = job_id in program.timeline.jobs
-    try:
-        yield
-    except (JobNotFound, Rejected) as error:
-        if not isinstance(error, JobNotFound) and error.reason != "not_found":
-            raise
-        may_be_gone = era != ledger.era or ledger.may_have_gaps or not is_known
-        require(may_be_gone or not program.timeline.must_exist(job_id), KEPT, f"{job_id} is not found")
-
-
-async def read_job(program: Program, job: AnyHandle) -> None:
-    """Read a job that may be changing. Its result must be one that its task has returned."""
-    era = program.ledger.era
-    with finding(program, job.id):
-        with suppress(JobFailed, JobCancelled, JobPending):
-            result = await job.aresult(0.1)
-            returned = [value for (job_id, _), value in program.timeline.results.items() if job_id == job.id]
-            require(
-                result in returned or era != program.ledger.era, RIGHT, f"{job.id} has the result {result}"
-            )
-        await job.alog()
-        await job.asteps()
-        await read_published(program, job)
 
 
 async def read_published(program: Program, job: AnyHandle) -> None:
@@ -204,9 +174,12 @@ async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     require(got == wrote, RIGHT, f"{job.id} has the log and progress {got}, not {wrote}")
 
 
-async def check_drained(program: Program) -> None:
-    """Check that nothing counts as waiting or running any more."""
-    app = program.app
+async def check_drained(program: Program, slots: int) -> None:
+    """Check that nothing counts as waiting or running any more, and that each worker takes as many
+    jobs as at its start."""
+    app, workers = program.app, await program.app.workers.alist()
+    wrong = [(each.name, each.slots) for each in workers if each.slots != slots]
+    require(not wrong, IN_BOUNDS, f"idle workers with {slots} slots take these numbers of jobs: {wrong}")
     counts = [
         *((f"tenant {each.name}", each.waiting, each.running) for each in await app.tenants.alist()),
         *((f"limit {each.key}", each.waiting, each.running) for each in await app.monitoring.alimits()),
@@ -215,7 +188,7 @@ async def check_drained(program: Program) -> None:
             for each in await app.queues.alist()
             if each.name in QUEUES
         ),
-        *((f"worker {each.name}", 0, each.running) for each in await app.workers.alist()),
+        *((f"worker {each.name}", 0, each.running) for each in workers),
     ]
     for what, waiting, running in counts:
         require(

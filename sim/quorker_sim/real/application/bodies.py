@@ -87,7 +87,8 @@ async def _act(path: str, failures: int, work_ms: int, detail: Any, *, has_undo:
     attempt.follow(lambda flow: flow.on_step(path, step_id, has_undo=has_undo))
     if has_undo and not crc32(f"{attempt.call.name} {path}".encode()) % FATAL_EVERY:
         await _cancel_and_die(attempt, step_id)
-    return parcel_of(f"{path} {await _execute('step', failures, work_ms)}", is_large=attempt.call.is_large)
+    count = await _execute("step", failures, work_ms)
+    return parcel_of(f"{path} {step_id} {count}", is_large=attempt.call.is_large)
 
 
 async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
@@ -106,9 +107,9 @@ async def _cancel_and_die(attempt: Attempt, step_id: str) -> None:
         await program.live()
 
 
-async def _watch_for_cancel(path: str, *, cancels: bool) -> None:
+async def _watch_for_cancel(path: str, *, cancels: bool) -> bool:
     """Work for a long time, and check that a cancel is noticed soon. With `cancels`, the step first
-    cancels its own job."""
+    cancels its own job. Return whether all the work was done."""
     attempt, turns_since_cancel = _attempt.get(), 0
     program = attempt.program
     if cancels:
@@ -117,7 +118,7 @@ async def _watch_for_cancel(path: str, *, cancels: bool) -> None:
             attempt.follow(lambda flow: flow.on_cancelled_by_step(path))
     for _ in range(2 * NOTICE_TURNS):
         if current_job.is_cancelled:
-            return
+            return False
         await attempt.work(100)
         is_held = program.ledger.intents.is_quiet and program.timeline.holds(attempt.job_id, attempt.token)
         turns_since_cancel += is_held and program.timeline.workflows[attempt.job_id].is_cancelled
@@ -125,6 +126,7 @@ async def _watch_for_cancel(path: str, *, cancels: bool) -> None:
             require(
                 turns_since_cancel <= NOTICE_TURNS, CANCELLED, f"{attempt.job_id} misses a cancel at {path}"
             )
+    return True
 
 
 async def _release(
@@ -135,7 +137,7 @@ async def _release(
     if attempt.program.timeline.holds(attempt.job_id, attempt.token):
         running = attempt.program.timeline.running_children(attempt.job_id)
         text = STEP_FAILED if result is None else result.content.decode()
-        attempt.follow(lambda flow: flow.on_undoing(path, text, running))
+        attempt.follow(lambda flow: flow.on_undoing(path, step_id, text, running))
     if (undo_failures := {0: 2, 1: 1}.get(crc32(path.encode()) % 9, 0)) > STEP_RETRY.max:
         attempt.program.ledger.intents.may_quarantine.add(attempt.job_id)
     await _execute("undo", undo_failures, work_ms % 7)
@@ -271,7 +273,11 @@ class DrawnBody:
         return " ".join(outcomes[own] for own in (sorted(outcomes) if has_retries else outcomes))
 
     async def long_step(self, path: str, draw: Stream) -> str:
-        await watch_for_cancel(path, cancels=not draw.below(3))
+        is_done = await watch_for_cancel(path, cancels=not draw.below(3))
+        intents = self._ledger.intents
+        is_cancelled = current_job.id in intents.cancelled or current_job.batch_id in intents.deleted
+        may_be_partial = is_cancelled or self._call.is_vetoed
+        self._require(is_done or may_be_partial, RECORDED, f"continues with the partial result of {path}")
         return "worked"
 
     async def time_and_id(self, _path: str, _: Stream) -> str:

@@ -110,8 +110,8 @@ OPTIONS: Final[Mapping[str, Callable[[Stream], Any]]] = {
     "at": lambda draw: instant_in(draw.between(-50, 300)),
     "enqueue_timeout": lambda draw: draw.choice((0.05, 0.4)),
 }  # fmt: skip
-"""Maps each task option that needs no other job to a function that draws its value. `Actions` adds
-`after`, `on` and `batch`."""
+"""Maps each task option that needs no other job to a function that draws its value. Chains and
+batches add `after`, `on` and `batch`."""
 EXCLUSIVE: Final = (
     ("delay", "at", "debounce", "after"),
     ("unique_for", "unique_while", "debounce"),
@@ -195,6 +195,12 @@ class TaskCall:
     @property
     def is_brief(self) -> bool:
         return bool(self.options.get("retention", 7200) != 7200)
+
+
+def with_handles(calls: Sequence[TaskCall]) -> list[TaskCall]:
+    """Return the calls for which an enqueue returns a handle. Of a chain, that is the last one."""
+    followed = {call.options.get("behind") for call in calls}
+    return [call for call in calls if call.name not in followed]
 
 
 def _body_options(draw: Stream) -> Options:

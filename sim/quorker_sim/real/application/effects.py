@@ -24,7 +24,7 @@ from quorker_core.jobs.records.lifecycle import DELETED, ENDED
 from quorker_core.jobs.schedules import commands as schedules
 from quorker_core.jobs.tenants.commands import SetRule
 from quorker_sim.real.application.answers import Having, disagreement, stored_job, summary_of
-from quorker_sim.real.application.calls import ms_of, states_of, wt_of
+from quorker_sim.real.application.calls import ms_of, states_of, with_handles, wt_of
 from quorker_sim.real.application.timeline import AS_ASKED, KEPT, RIGHT, difference, require
 from quorker_sim.real.application.uses import Sent, Use
 
@@ -138,6 +138,25 @@ def _check_command(use: Use) -> None:
         )
 
 
+def _check_cancel(use: Use) -> None:
+    """Also tell the oracle of a durable job that the job must stop."""
+    _check_command(use)
+    job_id, timeline = use.target.id, use.program.timeline
+    if use.outcome is True and job_id in timeline.workflows and job_id not in timeline.revived:
+        use.program.record(
+            lambda timeline: timeline.workflows[job_id].on_cancelled(timeline.jobs[job_id].state)
+        )
+
+
+def _check_requeue(use: Use) -> None:
+    """Also check that a finished job can be requeued, whether it is in memory or on disk."""
+    _check_command(use)
+    job, states = use.before.get(use.target.id), states_of(use["expected"]) or ENDED
+    if use.outcome is False and job and job.state in ENDED and job.state in states and not use["from_step"]:
+        has_changed = use.program.timeline.jobs[job.id] is not job
+        require(has_changed, KEPT, f"{job.id} is {job.state}, and cannot be requeued")
+
+
 # ---------------------------------------------------------------------- several commands
 
 
@@ -151,7 +170,7 @@ def _check_enqueue(use: Use) -> None:
         )
         return
     handles: list[Any] = use.outcome if use.operation.method == "enqueue_many" else [use.outcome]
-    for call, handle in zip(use.calls[-len(handles) :], handles, strict=True):
+    for call, handle in zip(with_handles(use.calls), handles, strict=True):
         is_known = use.operation.method != "then" and (
             handle.id in use.before or "unique" not in call.options
         )
@@ -291,6 +310,8 @@ def _check_search(use: Use) -> None:
 CHECKS: Final[Mapping[str, Callable[[Use], None]]] = {
     **dict.fromkeys(COMMANDS, _check_command),
     **dict.fromkeys(("Task.enqueue", "Call.enqueue", "App.enqueue_many", "JobHandle.then"), _check_enqueue),
+    "JobHandle.cancel": _check_cancel,
+    "JobHandle.requeue": _check_requeue,
     "JobHandle.restore": _check_restore,
     "BatchHandle.cancel": _check_batch_cancel,
     "Queues.purge": _check_purge,

@@ -17,6 +17,7 @@ from quorker_core.jobs.levels import LEVEL_3
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import OpKind
 from quorker_sim.real.application.calls import Features
 from quorker_sim.real.application.timeline import (
@@ -61,7 +62,7 @@ class Ledger:
         self.intents = Intents(
             is_quiet=not case.plan and not case.spares and not case.machine.snapshot_failure_ppm
         )
-        self.intents.is_quiet &= all(op.action not in ("restore", "hand-over") for op in case.ops)
+        self.intents.is_quiet &= all(op.action not in DISTURBING for op in case.ops)
         self.intents.is_fast = all(
             each.median_ns <= FAST_NS and each.latency != "heavy" for each in (case.network, case.disk)
         )

@@ -14,7 +14,7 @@ from quorker import App, Call, NotApplied, Rejected, current_job
 from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_sim.real.application.calls import Parcel, TaskCall
+from quorker_sim.real.application.calls import Parcel, TaskCall, with_handles
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
 from quorker_sim.real.application.workflows import Workflow
@@ -35,6 +35,8 @@ class Program:
         self.running: dict[int, str] = {}  # job ids, by token
         self.slots = 0
         self.has_lent_slots = self.is_working = False
+        # A cancel of the first scope cancels the worker, and one of the second shuts it down.
+        self.worker_scopes = trio.CancelScope(), trio.CancelScope()
         self.inside_hook: set[int] = set()  # the tokens of the jobs that the hook `around_job` wraps
 
     @property
@@ -75,8 +77,7 @@ class Program:
     async def enqueue(
         self, calls: Sequence[TaskCall], send: Callable[[], Awaitable[Sequence[AnyHandle]]]
     ) -> Sequence[AnyHandle]:
-        """Enqueue `calls` by calling `send`, and record the outcome. `send` returns a handle for
-        each call, or only for the last calls."""
+        """Enqueue `calls` by calling `send`, and record the outcome."""
         era = self.ledger.era
         self.tell(f"enqueues {'; '.join(f'{call.name} {dict(call.options)}' for call in calls[:4])}")
         try:
@@ -86,9 +87,7 @@ class Program:
                 self.record(lambda timeline, name=call.name: timeline.on_refused(name))  # type: ignore[misc]
             raise
         self.tell(f"is told {', '.join(handle.id for handle in handles[:4])} for {calls[0].name}")
-        for call, handle in (
-            zip(calls[-len(handles) :], handles, strict=True) if era == self.ledger.era else ()
-        ):
+        for call, handle in zip(with_handles(calls), handles, strict=True) if era == self.ledger.era else ():
             self._on_acknowledged(call.name, handle.id)
         return handles
 

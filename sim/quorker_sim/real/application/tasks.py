@@ -177,10 +177,21 @@ async def open_program(process: Process, connection: Connection, ledger: Ledger)
         nursery.cancel_scope.cancel()
 
 
+async def run_worker(program: Program, slots: int) -> None:
+    """Run jobs until the process is asked to stop, and then shut down as `quorker worker` does. A
+    worker that ends earlier is followed by a new one."""
+    while not program.process.stopping.is_set():
+        outer, inner = program.worker_scopes = trio.CancelScope(), trio.CancelScope()
+        with outer:
+            async with _working(program, slots):
+                with inner:
+                    await program.process.stopping.wait()
+
+
 @asynccontextmanager
-async def working(program: Program, slots: int) -> AsyncGenerator[None]:
-    """Run jobs during the block, and then shut down as `quorker worker` does. All tasks run on
-    trio, so the executor needs neither worker processes nor an asyncio loop."""
+async def _working(program: Program, slots: int) -> AsyncGenerator[None]:
+    """Run jobs during the block. All tasks run on trio, so the executor needs neither worker
+    processes nor an asyncio loop."""
     program.slots = slots
     app, nothing = program.app, SimpleNamespace(run=None)
     gateway: Any = app.gateway()

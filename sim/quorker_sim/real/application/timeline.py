@@ -248,6 +248,8 @@ class JobTimeline:
             self._check_options(job, call)
         if old is None and len(self._ids[call.name]) > 1:
             self._check_repetition(call)
+        if old is not None and not call.is_durable:  # A durable job gets its failure after its undos.
+            _check_fence(old, job)
         if job.state == PROCESSING and (old is None or old.token != job.token):
             self._check_limit(job, call)
             if job.id not in self.revived and job.id not in self._intents.moved:
@@ -404,6 +406,14 @@ class JobTimeline:
     def _holds_key_otherwise(self, name: str) -> bool:
         options = self._intents.calls[name].options
         return "debounce" not in options and any(each in options for each in SHARED)
+
+
+def _check_fence(old: Job, job: Job) -> None:
+    """Check that a new state which a run has reported comes from the run that held the job."""
+    known = max(each.log_index for each in old.states)
+    for state in (each for each in job.states if each.name != PROCESSING and each.log_index > known):
+        token = int(dict(state.data).get("token") or old.token)
+        require(token == old.token, "fenced [T4]", f"{job.id} becomes {state.name} by the old token {token}")
 
 
 def _holds_its_key(failed: TaskCall) -> bool:

@@ -182,11 +182,13 @@ class Workflow:
     def is_cancelled(self) -> bool:
         return self._after_cancel is not None
 
-    def on_undoing(self, path: str, result: str, running_children: Sequence[str]) -> None:
+    def on_undoing(self, path: str, step_id: str, result: str, running_children: Sequence[str]) -> None:
         """Check the start of an undo. `result` is the step's result that the undo has received."""
         self._require(not running_children, UNDONE, f"undoes {path} before the end of {running_children}")
         known = self.outcomes.get(path, STEP_FAILED)
         self._require(result == known, UNDONE, f"undoes {path} with {result!r}, but it returned {known!r}")
+        has_same_id = result == STEP_FAILED or step_id in result.split()
+        self._require(has_same_id, RECORDED, f"undoes {result!r:.80} as {step_id}")
 
     def on_undone(self, path: str, step_id: str) -> None:
         self._require(path not in self._committed, UNDONE, f"undoes {path} after its commit")

@@ -39,7 +39,8 @@ from quorker_sim.real.application.ledger import UNLIMITED_BYTES, Facts, Ledger, 
 from quorker_sim.real.application.locks import LOCKS
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
-from quorker_sim.real.application.tasks import FOLDER, open_program, working
+from quorker_sim.real.application.sizes import small_sizes
+from quorker_sim.real.application.tasks import FOLDER, open_program, run_worker
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.real.copies import check_copied_files
 from quorker_sim.real.deployment import Deployment
@@ -89,6 +90,7 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
     with ExitStack() as undo:
         workload = AppWorkload(deployment, operator)
         patches = replacements() | {"quorker.worker.backlog.STREAK_MIN": STREAK_MIN}
+        patches |= small_sizes(deployment.site.case.seed)
         for target, replacement in patches.items():
             if not (workload.has_default_sizes and isinstance(replacement, int)):
                 undo.enter_context(patch(target, replacement))
@@ -154,8 +156,7 @@ class AppWorkload(RealWorkload):
             nursery.start_soon(client.serve, nursery)
             if process.computer.starts == 1 and number == 1:
                 client.start(partial(self._keep_few_jobs_in_memory, program))
-            async with working(program, self._deployment.knobs.slots):
-                await process.stopping.wait()
+            await run_worker(program, self._deployment.knobs.slots)
             nursery.cancel_scope.cancel()
 
     async def _keep_few_jobs_in_memory(self, program: Program) -> None:
@@ -457,7 +458,7 @@ class AppWorkload(RealWorkload):
                     await self._sweep(program)
                     await audit.check_results(program, self._draw)
                     await self._recipes.check_ends(program)
-                    await audit.check_drained(program)
+                    await audit.check_drained(program, self._deployment.knobs.slots)
         check_copied_files(self._deployment, reader)
         await self._audit_histories(reader)
 

@@ -49,7 +49,7 @@ class AimedRequests(DrawnRequests):
         jobs = self._jobs_in(situation, oracles.current_store())
         if targets := [job for job in jobs if name_in(job.spec.args) in oracles.orders]:
             self.client.note(situation)
-            self.send_commands(draw.choice(targets), draw)
+            self.send_commands(draw.choice(targets).id, draw)
         elif looks:
             self.client.later(LOOK_EVERY_MS, partial(self._look_for, situation, draw, looks - 1))
 

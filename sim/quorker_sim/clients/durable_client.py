@@ -19,15 +19,15 @@ from quorker_core.replay import UNDO
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.client import SimClient
-from quorker_sim.clients.drawn_values import DURABLE, SIGNALS
 from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS
 from quorker_sim.oracles.job_checks import EDITED, name_in
+from quorker_sim.store.values import DURABLE
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 OUTDATED: Final = 2  # the client that runs an older version of the task
 # The first signal name is listed three times, so that a job often gets several signals of one name.
-NAMES: Final = (*SIGNALS, *2 * SIGNALS[:1])
+NAMES: Final = ("a", "b", "a", "a")
 BRANCHES: Final = ("", "", "gather#1/0/", "gather#1/1/")  # the prefixes of the ids of step records
 RECORDS_MAX: Final = 10  # the most step records of one job
 ENDS_PPM: Final = 200_000  # the chance that a job's run ends after it writes a step record
@@ -126,7 +126,8 @@ class DurableClient(SimClient):
 
     def _write(self, grant: c.JobGrant, records: dict[str, StepRecord]) -> c.WriteStep:
         assert grant.steps is not None
-        draw, requests = self._draw, self.drawn_requests
+        draw, drawn = self._draw, self.drawn_requests.drawn
+        drawn.prepare(draw)
         write = partial(c.WriteStep, grant.job_id, grant.token)
         if due := next((each for each in records.values() if each.state == "due"), None):
             return write(StepRecord(due.place, tries=due.tries + 1))
@@ -134,7 +135,7 @@ class DurableClient(SimClient):
         new = partial(StepRecord, f"{prefix}call#{grant.token}.{len(records)}")
         if not draw.below(4):
             kind = draw.choice([*ENCLOSABLE.values()]) if draw.below(4) else c.EnqueueJobs
-            if command := requests.drawn_command(kind, draw, requests.some_job(draw), []):
+            if command := drawn.command(kind, is_repeated=True):
                 return write(new("command"), command)
         delay_ms, signals = draw.log_uniform(1, 200), (draw.choice(NAMES),)
         children = tuple(child for each in records.values() for child in each.children)
@@ -145,8 +146,8 @@ class DurableClient(SimClient):
             new("any", delay_ms=delay_ms, jobs=children, signals=signals),
             new("commit") if draw.below(2) else new(tries=1),
         ]
-        if other := requests.some_job(draw):  # Unlike a child, it may have moved to the history.
-            choices.append(new("job", delay_ms=delay_ms, jobs=(other.id,)))
+        if drawn.job_id in drawn.store.jobs:  # Unlike a child, it may have moved to the history.
+            choices.append(new("job", delay_ms=delay_ms, jobs=(drawn.job_id,)))
         if children:
             choices += [
                 new("job", jobs=children[-1:]),

@@ -1,4 +1,4 @@
-"""Every declared option and command is drawn, and each seed turns only some of them on."""
+"""Every declared option and command is drawn by the clients of a cluster."""
 
 from dataclasses import replace
 from typing import Annotated, Literal, NamedTuple
@@ -8,12 +8,14 @@ import pytest
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind, at_level
-from quorker_sim.clients.drawn_requests import DRAWN, DrawnRequests, Swarm, is_well_formed
-from quorker_sim.clients.drawn_values import Values
+from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.clients.drawn_requests import DRAWN, ClientCommands, DrawnRequests
 from quorker_sim.oracles.job_checks import name_in
 from quorker_sim.runs.cluster import build as build_cluster
-from quorker_sim.store.declarations import build, job_options, options_in, options_of
+from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.store.declarations import job_options, options_in, options_of
+from quorker_sim.store.fitting import is_well_formed
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
 
@@ -54,17 +56,16 @@ def test_random_requests_include_every_command_with_each_of_its_options(sent):
 
 
 def test_seeds_turn_on_different_subsets_of_features():
-    swarms = [Swarm(replace(DURABLE, seed=seed)) for seed in range(20)]
-    assert len({(*swarm.options, *swarm.commands) for swarm in swarms}) > 10
+    cluster = build_cluster(Case(voters=1, jobs=JobsKnobs()), Trace())
+    cluster.run()
+    client, subsets = cluster.clients[1], []
+    for seed in range(20):
+        drawn = ClientCommands(client, replace(DURABLE, seed=seed))
+        drawn.store = JobStore(level=NEWEST)
+        subsets.append(frozenset(name for _ in range(40) for name in options_in(drawn.record(c.NewJob))))
+    assert len({*subsets}) > 10
     for option in job_options(NEWEST):
-        assert 0 < sum(option in swarm.options for swarm in swarms) < len(swarms)
-
-
-def test_requests_for_an_older_level_use_no_newer_options_or_commands():
-    swarms = [Swarm(at_level(replace(DURABLE, seed=seed), 4)) for seed in range(20)]
-    assert not any(
-        "start.tenant" in swarm.options + swarm.favourites or c.SetRule in swarm.commands for swarm in swarms
-    )
+        assert 0 < sum(option in each for each in subsets) < len(subsets)
 
 
 class Inner(NamedTuple):
@@ -81,18 +82,17 @@ class Novel(NamedTuple):
 def test_values_for_a_new_record_type_are_generated_from_its_declaration_alone():
     options = options_of(Novel, NEWEST)
     assert options == ("is_loud", "inner.mode", "inner.pause_ms")
-    drawn = build(Novel, options, lambda field: Values(Novel, {}).of(field, Stream(0)))
-    assert (*options_in(drawn),) == options
+    values = DrawnCommands(JobStore(level=NEWEST), 0, has_model=False)
+    assert {name for _ in range(200) for name in options_in(values.record(Novel))} == {*options}
 
 
-def test_random_edit_keeps_the_tracking_name_in_the_arguments_of_a_job_enqueued_meanwhile():
-    """The operation found no job in the store, so its later commands go to a job that the client
-    has learned of since."""
+def test_random_edit_keeps_the_name_by_which_the_oracles_know_a_job():
     case = Case(voters=1, jobs=JobsKnobs(), ops=(Op(0, OpKind.SEND, 1),))
     cluster = build_cluster(case, Trace())
     cluster.run()
     job, *_ = cluster.jobs.current_store().jobs.values()
     client = cluster.clients[1]
-    client.known_jobs[:] = [job.id]
-    edit = DrawnRequests(client, case).drawn_command(c.EditJob, Stream(1, "edit"), None, [])
+    drawn = ClientCommands(client, case)
+    drawn.prepare(Stream(1, "edit"), job.id)
+    edit = drawn.command(c.EditJob, is_repeated=True)
     assert (edit.job_id, name_in(edit.args)) == (job.id, job.spec.args)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker_core.history.archive import Found
 from quorker_core.history.recalls import Recall
@@ -40,7 +40,7 @@ FROM_MEMBERS: Final = (
 )  # fmt: skip
 """These commands are sent outside of a session."""
 ABOUT_A_JOB: Final = [
-    kind for kind in COMMANDS.values() if needs_lease(kind) or "job_id" in kind.__match_args__
+    kind for kind in COMMANDS.values() if needs_lease(kind) or "job_id" in get_type_hints(kind)
 ]
 WITH_REPORTS: Final = (c.PrefetchJobs, c.PrefetchJobs, c.Transaction, c.LendPlace, c.FetchJobs)
 """In some seeds, the workers send one of these commands with most of their reports."""

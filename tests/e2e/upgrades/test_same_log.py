@@ -33,9 +33,12 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL, INSTANT_MAX, INT64_MA
 from quorker_core.jobs.commands.catalogue import (
     COMMANDS,
     CreateJob,
+    EnqueueJobs,
     KeepAlive,
+    NewJob,
     OpenSession,
     SetLimits,
+    Subscribe,
     Transaction,
     TryLock,
     Unlock,
@@ -320,5 +323,8 @@ def test_comparison_with_the_released_code_detects_a_deliberate_change_of_behavi
     for path in sources:
         path.write_text(path.read_text().replace(was, changed))
     edges = {"EnqueueJobs": (FIRST_LEVEL, True, edge_entries()["EnqueueJobs"])}
-    few = edges if change == "bound" else shared_with(FIRST_LEVEL, drawn_logs())
+    # The log ends its session while two jobs run, which few drawn logs of the first level do.
+    running = map(encode, (EnqueueJobs((NewJob("a"), NewJob("b"))), Subscribe(("default",), 2)))
+    own = {"bound": edges, "order": {"two leases": (FIRST_LEVEL, True, log_of([*running]))}}
+    few = own.get(change) or shared_with(FIRST_LEVEL, drawn_logs())
     assert any(differences(applied(few, python_with(WHEELS["0.1.0"])), applied(few, path=tmp_path)))

@@ -183,15 +183,12 @@ async def run_worker(program: Program, slots: int) -> None:
     while not program.process.stopping.is_set():
         outer, inner = program.worker_scopes = trio.CancelScope(), trio.CancelScope()
         with outer:
-            async with _working(program, slots):
-                with inner:
-                    await program.process.stopping.wait()
+            await _work(program, slots, inner)
 
 
-@asynccontextmanager
-async def _working(program: Program, slots: int) -> AsyncGenerator[None]:
-    """Run jobs during the block. All tasks run on trio, so the executor needs neither worker
-    processes nor an asyncio loop."""
+async def _work(program: Program, slots: int, until: trio.CancelScope) -> None:
+    """Run jobs until the process stops or `until` is cancelled. All tasks run on trio, so the
+    executor needs neither worker processes nor an asyncio loop."""
     program.slots = slots
     app, nothing = program.app, SimpleNamespace(run=None)
     gateway: Any = app.gateway()
@@ -201,4 +198,5 @@ async def _working(program: Program, slots: int) -> AsyncGenerator[None]:
         serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, GRACE_SECONDS)),
         declaring(app, program.connection),
     ):
-        yield
+        with until:
+            await program.process.stopping.wait()

@@ -10,6 +10,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import CommandBatch, decode_entry, decode_group
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL, BadCommand
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import DRAW_MAX, Case
@@ -89,7 +90,9 @@ class StoreRun:
         self._raised_order = store.order  # A new level may count the sizes of new jobs differently.
         self._schedules.level = store.level
         if store.level >= WALL_FOLLOWS and not self._schedules.wall_follows:
-            self._schedules.follow_wall(store.jobs)
+            # A client's job that stood for a slot by its unique key does not name that slot.
+            of_slots = {job.id for job in store.jobs.values() if SLOT_HEADER in dict(job.spec.headers)}
+            self._schedules.follow_wall(of_slots)
         if model is not None and store.level > FIRST_LEVEL:
             model.on_raise(store.applied_index, store.level)
 

@@ -271,7 +271,8 @@ class JobOracles:
                 self.schedules.level = level
                 if level >= WALL_FOLLOWS and not self._wall_follows:
                     self._wall_follows = True
-                    self.schedules.follow_wall(() if self.model is None else self.model.state.jobs)
+                    jobs = () if self.model is None else self.model.state.jobs.values()
+                    self.schedules.follow_wall({job.id for job in jobs if job.by_slot})
                 if self.model is not None:
                     self.model.on_raise(entry.index, level)
 

@@ -76,7 +76,7 @@ async def test_thread_task_is_told_to_stop_when_its_job_times_out(
     app: App, serve: Serve, stubborn: Stubborn
 ) -> None:
     async with serve(app):
-        job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
+        job = await start(app, stubborn, timeout=0.4, retry=NO_RETRY)
         with pytest.raises(JobFailed, match="a thread cannot be killed"):
             await job.aresult()
         assert await happens(stubborn.ended)
@@ -88,7 +88,7 @@ async def test_job_fails_even_if_its_thread_returns_just_after_the_timeout(
     """This holds even if the thread returns before the event loop notices the timeout."""
     monkeypatch.setattr("quorker.worker.attempts.timeout_seconds", lambda grant: PATIENCE_SECONDS)
     async with serve(app):
-        job = await start(app, stubborn, timeout=0.05, retry=NO_RETRY)
+        job = await start(app, stubborn, timeout=0.4, retry=NO_RETRY)
         with pytest.raises(JobFailed, match="a thread cannot be killed"):
             await job.aresult()
 

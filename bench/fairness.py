@@ -14,6 +14,7 @@ import gc
 from collections.abc import Callable, Iterator
 from dataclasses import replace
 from itertools import islice
+from statistics import median
 from typing import Final
 
 from growth import ROUNDS, Figures, compare, microseconds
@@ -52,7 +53,7 @@ def small_tenant_is_next(kind: str, jobs: int) -> bool:
     assert len(feeder.store.jobs) == jobs
     enqueue = c.EnqueueJobs((c.NewJob("shop.send", start=KINDS[kind]("small", 0)),))
     cost_ms = microseconds(lambda: feeder.feed([enqueue])) / 1000
-    snapshot_ms = microseconds(feeder.store.snapshot) / 1000
+    snapshot_ms = median(microseconds(feeder.store.snapshot) for _ in range(3)) / 1000
     first = feeder.feed([c.Subscribe((c.DEFAULT_QUEUE,), 1)])
     tenants = [each.tenant for each in first + feeder.feed(completions(first))]
     print(

@@ -215,13 +215,14 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
 async def outcome_of(start: Start) -> Callable[[], object]:
     """Await the coroutine, and return a function that returns its result or raises its error.
     Raising a `SystemExit` here would end the loop for all jobs."""
-    own_task.set(asyncio.current_task())
+    token = own_task.set(asyncio.current_task())
     try:
         result = await start()
     except asyncio.CancelledError:
         raise
     except BaseException as error:  # noqa: BLE001  # The trio task that waits raises it again.
         return partial(_raise, error)
+    own_task.reset(token)  # Otherwise the task and its context would remain as a cycle.
     return lambda: result
 
 

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
+import gc
+import weakref
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 
@@ -9,7 +12,7 @@ import pytest
 import trio
 
 from quorker import NO_RETRY, App, JobFailed, OpenConnection
-from quorker.worker.loops import watch_for_blocking
+from quorker.worker.loops import outcome_of, watch_for_blocking
 
 pytestmark = pytest.mark.trio
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
@@ -99,3 +102,21 @@ async def test_exceptions_thrown_into_the_coroutine_reach_the_task() -> None:
     running.send(None)
     with pytest.raises(StopIteration, match="thrown"):
         running.throw(OSError("thrown"))
+
+
+async def test_finished_asyncio_task_is_freed_without_the_garbage_collector():
+    """A cycle would keep the arguments and the result of each job until the next collection."""
+
+    async def is_freed():
+        task = asyncio.create_task(outcome_of(lambda: asyncio.sleep(0)))
+        await task
+        left = weakref.ref(task)
+        del task
+        await asyncio.sleep(0)  # The event loop still refers to the task during this step.
+        return left() is None
+
+    gc.disable()
+    try:
+        assert await trio.to_thread.run_sync(asyncio.run, is_freed())
+    finally:
+        gc.enable()

@@ -296,6 +296,9 @@ def _replay_newest(
     seed = wal.segment_seed(header.segment, owner.dir_uuid)
     scan = scan_segment(data, seed, header.previous_batch, path)
     log.torn = judge_end(data, seed, header.segment, scan, slot, path)
+    if header.segment < slot.sealed_segment:  # Batch numbers miss this if a tail was written again.
+        why = f"is the newest segment, but segment {slot.sealed_segment} was known to be durable"
+        raise CorruptionError(path, scan.end.offset, why)
     last = scan.batches[-1]
     log.end = _proven_end(scan, header, slot)
     log.last_batch = last.number

@@ -24,12 +24,8 @@ ASIDE: Final = ".damaged"
 _DIRECTORIES: Final = (WAL_DIRECTORY, SNAPSHOT_DIRECTORY)
 
 
-def start_empty_log(fs: GuardedFileSystem, owner: Identity, segment_bytes: int) -> str:
-    """Rename log and snapshots and start an empty log. Returns the new names, as a pattern.
-
-    Raises CorruptionError if neither state slot can be read: then the incarnation is unknown.
-    """
-    slots = StateSlots(fs, owner.dir_uuid)
+def start_empty_log(fs: GuardedFileSystem, owner: Identity, slots: StateSlots, segment_bytes: int) -> str:
+    """Rename log and snapshots and start an empty log. Returns the new names, as a pattern."""
     promised = surviving_hard_state(fs, owner, slots.newest)
     slots.open()
     try:
@@ -116,10 +112,12 @@ def _is_end_of_log(data: bytes, owner: Identity, slot: Slot) -> bool:
     """Return whether nothing was written to this segment after `slot.sealed_end`.
 
     Zeros after that offset are not enough, because a damaged sector can read as zeros too. So the
-    record that ends there must be intact as well.
+    record that ends there must be intact as well. A file that ends at that offset proves nothing,
+    because it may have been cut.
     """
     end = slot.sealed_end
-    if len(data) < end or first_nonzero(data, end) is not None or not any(data[end - wal.ALIGNMENT : end]):
+    is_cut = len(data) < end + wal.ALIGNMENT  # Every record has its type in these bytes.
+    if is_cut or first_nonzero(data, end) is not None or not any(data[end - wal.ALIGNMENT : end]):
         return False
     seed = wal.segment_seed(slot.sealed_segment, owner.dir_uuid)
     sector = (end - 1) // SECTOR_BYTES * SECTOR_BYTES

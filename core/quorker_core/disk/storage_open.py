@@ -103,8 +103,9 @@ def open_directory(
         if not (trust.others_help or trust.rejoin):
             raise
         owner = read_identity(fs)
+        slots = StateSlots(fs, owner.dir_uuid)  # Raises without a slot, because the incarnation is unknown.
         remove_leftovers(fs)
-        aside = set_aside.start_empty_log(fs, owner, segment_bytes)
+        aside = set_aside.start_empty_log(fs, owner, slots, segment_bytes)
         found = read_directory(fs, identity)
         notes.append(f"{damage}; log and snapshots were renamed to {aside}")
     found.notes += notes

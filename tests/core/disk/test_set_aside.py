@@ -165,11 +165,38 @@ def test_zeros_inside_the_last_record_do_not_prove_that_no_vote_followed() -> No
         assert forgotten(lost_from(image, from_byte)) is DataLoss.HARD_STATE, from_byte
 
 
+def test_vote_is_marked_as_lost_if_the_segment_was_cut_where_a_later_vote_began() -> None:
+    image = voted()
+    (path,) = segments(image)
+    content = image[path] or b""
+    for size in range(len(content.rstrip(b"\0"))):
+        state = opened(ForgetfulFileSystem({**image, path: content[:size]})).hard_state
+        assert (state.term, state.forgotten) == (1, DataLoss.HARD_STATE), size
+
+
 def test_missing_newest_segment_makes_the_vote_uncertain() -> None:
     image = written()
     del image[segments(image)[-1]]
     fs = ForgetfulFileSystem(image)
     assert opened(fs).hard_state.forgotten is DataLoss.HARD_STATE
+
+
+def test_missing_newest_segment_is_noticed_if_it_began_with_a_batch_that_was_written_again() -> None:
+    """The older segment still ends with that batch, which is the last one that a slot names."""
+    fs = ForgetfulFileSystem(voted())
+    opened(fs).write([Persist(0, HardState(8, 3, 1))])
+    image = fs.image()
+    del image[segments(image)[-1]]
+    assert_begun_anew(image, DataLoss.HARD_STATE, (7, 2))
+
+
+def test_directory_without_both_state_slots_is_refused_unchanged() -> None:
+    image = {path: content for path, content in written().items() if not path.startswith("STATE")}
+    fs = ForgetfulFileSystem({**image, "wal/ahead-1.tmp": b""})
+    before = fs.image()
+    with pytest.raises(CorruptionError, match="neither it nor"):
+        opened(fs)
+    assert fs.image() == before
 
 
 def test_member_with_both_snapshots_damaged_loses_entries_but_keeps_its_vote() -> None:

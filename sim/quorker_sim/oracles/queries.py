@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from fnmatch import fnmatchcase
+from functools import cached_property
 from math import ceil
 from operator import attrgetter
 from typing import Final, TypeVar
@@ -91,15 +92,21 @@ class Survey:
     def __init__(self, store: JobStore, draw: Stream) -> None:
         self.checksum = 0
         self._store, self._draw = store, draw
-        self._jobs = sorted(store.jobs.values(), key=attrgetter("created"))
-        self._by_change = sorted(self._jobs, key=attrgetter("order"))
         start, count = draw.choice((0, 0, 1, 3)), draw.choice((1, 2, 3, 20))
         self._page, self._rows = {"start": start, "count": count}, slice(start, start + count)
+
+    @cached_property
+    def _jobs(self) -> list[Job]:
+        return sorted(self._store.jobs.values(), key=attrgetter("created"))
+
+    @cached_property
+    def _by_change(self) -> list[Job]:
+        return sorted(self._jobs, key=attrgetter("order"))
 
     def check(self, model: ReferenceModel | None) -> None:
         """Raise `Violation` at the first wrong answer."""
         for job in self._some({job.state: job for job in self._some(self._jobs, 50)}.values(), 3):
-            self._one_job(job)
+            self.check_job(job)
             self._lists_with(job)
             self._search_near(job)
             self._figures_near(job)
@@ -176,7 +183,8 @@ class Survey:
 
     # ------------------------------------------------------------------ jobs
 
-    def _one_job(self, job: Job) -> None:
+    def check_job(self, job: Job) -> None:
+        """Check only the queries about this job."""
         store, rules, parameters = self._store, _rules(job), dict(job.parameters)
         line, parent = list(store.ordered_keys.get(rules.key, ())), job.spec.parent_id
         details = _summary(

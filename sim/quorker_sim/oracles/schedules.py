@@ -33,9 +33,11 @@ from typing import Final
 
 from quorker_core.jobs.commands.catalogue import (
     AdvanceRecurring,
+    CreateJob,
     PauseRecurring,
     RemoveRecurring,
     SetRecurring,
+    Transaction,
     TriggerRecurring,
     dates_of,
 )
@@ -128,6 +130,11 @@ class ScheduleChecks:
                 self._on_advanced(value, wt, term)
                 if len(value) < sum(len(step.slots) for step in steps):
                     self._note("step of a schedule that no longer fits")
+            case CreateJob():  # It may replace the job of a slot with one that has no headers.
+                self._made.pop(value, None)
+            case Transaction():
+                for op, result in zip(command.ops, value, strict=True):
+                    self.on_command(op, (0, result), wt, term)
             case _:
                 pass
 

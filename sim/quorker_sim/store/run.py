@@ -38,6 +38,7 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 CLIENTS: Final = "c1"  # the row of all clients in a diagram
+GLANCES_PPM: Final = 150_000
 
 
 class StoreRun:
@@ -67,6 +68,7 @@ class StoreRun:
         self._general = GeneralChecks(self.store, case.seed, self._note, keeps_history=not case.store.model)
         self._model = ReferenceModel(self._note) if case.store.model else None
         self._schedules = ScheduleChecks(self._note)
+        self._glances = Stream(case.seed, "glances")
         self._answered: set[tuple[int, int]] = set()
         if self.trace.story is not None:
             self.trace.story.now = lambda: self.traffic.lt * MS
@@ -82,6 +84,7 @@ class StoreRun:
                 self._on_level()
             else:
                 self._apply(item)
+                self._glance()
             self.trace.record(self.store.lt, What.APPLIED, 1, int.from_bytes(self.store.chain[:7]))
 
     def _on_level(self) -> None:
@@ -132,6 +135,12 @@ class StoreRun:
             if isinstance(grant, c.JobGrant) and job and not job.spec.unique_key:
                 own = tuple(header for header in grant.headers if header[0] in c.OWN_HEADERS)
                 self._schedules.on_granted(grant._replace(headers=own))
+
+    def _glance(self) -> None:
+        """Sometimes check the queries about the job of the last command. Many states of a job last
+        too briefly for a whole survey to find them."""
+        if self._glances.chance(GLANCES_PPM) and (job := self.store.jobs.get(self.traffic.drawn.job_id)):
+            Survey(self.store, self._glances).check_job(job)
 
     def _read(self, draw: Stream) -> None:
         self._tell(CLIENTS, EventKind.READ, "asks all kinds of queries")

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from quorker_core import self_checks
@@ -27,6 +27,10 @@ class RunningJobs:
     _seen: set[int] = field(default_factory=set[int])
     _arrivals: deque[int] = field(default_factory=deque[int])  # the seen tokens, in order of arrival
     _seen_to: int = 0  # all tokens up to this one count as seen
+
+    def successor(self) -> RunningJobs:
+        """Return the state for the next worker of the session, which starts no grant again."""
+        return replace(self, running={}, stopped=False)
 
     def on_granted(self, grants: Iterable[JobGrant]) -> list[JobGrant]:
         """Return the granted jobs that should start now. A job grant that arrives twice is returned

@@ -120,7 +120,8 @@ class WorkerHandle(Protocol):
         ...
 
     async def stop(self) -> None:
-        """Take no more jobs. Returns once the store confirms; running jobs continue."""
+        """Take no more jobs. Returns once the store confirms; running jobs continue. Jobs that
+        `receive` has not returned by then go back to their queues."""
         ...
 
     async def wait_reported(self) -> None:

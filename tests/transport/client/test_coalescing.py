@@ -9,7 +9,6 @@ import trio
 import trio.testing
 
 from quorker_core.errors import NotApplied, Rejected, Unknown
-from quorker_core.jobs.commands.batch import decode_group, encode_entry
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.catalogue import (
     CompleteJob,
@@ -19,15 +18,12 @@ from quorker_core.jobs.commands.catalogue import (
     EnqueueUnique,
     KeepAlive,
     NewJob,
-    decode,
 )
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import StoreLimits
-from quorker_core.session import SessionConfig
 from quorker_transport.client import coalescing
-from quorker_transport.client.session_driver import SessionDriver
 from quorker_transport.clock import monotonic_ms
-from tests.support.lone_store import LoneStore
+from tests.support.session_line import Line
 
 pytestmark = pytest.mark.trio
 
@@ -35,52 +31,6 @@ pytestmark = pytest.mark.trio
 @pytest.fixture(autouse=True)
 def _turns_may_be_slow(monkeypatch):
     monkeypatch.setattr(coalescing, "APART_SECONDS", 1000)
-
-
-class Line:
-    """A session whose commands reach a store when the test says so. One command is always
-    unanswered."""
-
-    def __init__(self, limits=None, level=NEWEST, believed=NEWEST):
-        self.lone = LoneStore(limits, level=level)
-        self.driver = SessionDriver(
-            SessionConfig("s", replaces=False), lambda: None, 60, self.nobody, lambda: believed
-        )
-        self.driver.open()
-        self.driver.session.take_group()
-        self.driver.on_opened(self.lone.open())
-        self.driver.submit_nowait(KeepAlive(), lambda *_: None)
-        self.driver.session.take_group()
-        self.sent = []
-        self.answers = {}
-
-    async def nobody(self):
-        return ""
-
-    async def call(self, number, job, timeout=None):
-        try:
-            (self.answers[number],) = await self.driver.submit(EnqueueJobs((job,)), timeout)
-        except Exception as error:  # noqa: BLE001
-            self.answers[number] = error
-
-    async def call_all(self, nursery, jobs):
-        for number, job in enumerate(jobs):
-            nursery.start_soon(self.call, number, job)
-        await trio.testing.wait_all_tasks_blocked()
-
-    def deliver(self):
-        self.driver.flush_coalesced()
-        while group := self.driver.session.take_group():
-            self.sent += [decode(wire) for _, wire in decode_group(group).commands]
-            for _, seq, reply in self.lone.apply(encode_entry(0, 0, [group])).replies:
-                self.driver.on_reply(seq, reply)
-            self.driver.on_grants(self.lone.take_grants())
-
-    async def enqueue(self, jobs):
-        async with trio.open_nursery() as nursery:
-            await self.call_all(nursery, jobs)
-            self.deliver()
-        return [self.answers[number] for number in range(len(jobs))]
 
 
 def some_jobs(count, size=1):

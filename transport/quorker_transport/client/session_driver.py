@@ -108,6 +108,7 @@ class SessionDriver:
     ) -> None:
         self.session = ClientSession(config, this_machine().random.getrandbits(NONCE_BITS), monotonic_ms())
         self.worker: JobReceiver | None = None
+        self._last_worker: JobReceiver | None = None  # stays after its end, to return late jobs
         self.locks = LockWaits()
         self.default_timeout = default_timeout
         self.sent = SendCounts()
@@ -281,14 +282,14 @@ class SessionDriver:
     def on_grants(self, grants: Iterable[JobGrant]) -> None:
         """Pass jobs to the worker. After the local deadline or the end of the session, return them
         instead, because another worker may run them already (guarantee T3)."""
-        if self.worker is None:
+        if self._last_worker is None:
             return
         session, now_ms = self.session, monotonic_ms()
         is_held = now_ms < session.lease_deadline_ms or now_ms < self.extended_deadline_ms()
         if session.state is _OPEN and is_held:
-            self.worker.on_grants(grants)
+            self._last_worker.on_grants(grants)
         else:
-            self.worker.on_late_grants(grants)
+            self._last_worker.on_late_grants(grants)
 
     def on_cancel(self, token: int, reason: str) -> None:
         if self.worker is not None:
@@ -331,12 +332,16 @@ class SessionDriver:
             raise ConfigurationError(
                 "this connection already works on queues: open another one for a second worker"
             )
-        self.worker = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks), durable)
+        worker = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks), durable)
+        if self._last_worker is not None:
+            worker.follow(self._last_worker)
+        self.worker = self._last_worker = worker
         try:
-            self.worker.subscribe()
-            yield self.worker
+            worker.subscribe()
+            yield worker
         finally:
             self.worker = None
+            worker.close()
 
 
 @contextmanager
@@ -391,6 +396,7 @@ class JobReceiver:
         self._unreported = 0
         self._will_prefetch = False
         self._subscribed = False
+        self._is_unsubscribed = False  # True once the store has confirmed that the worker stopped
         self._changed = trio.Event()
 
     @property
@@ -399,6 +405,17 @@ class JobReceiver:
         return self._subscribed and not self._worker.stopped
 
     # called by the driver
+
+    def follow(self, previous: JobReceiver) -> None:
+        """Ignore the grants that the previous worker of this session has received. A member sends
+        them again when the session reconnects."""
+        self._worker = previous._worker.successor()
+
+    def close(self) -> None:
+        """End the subscription. Jobs that `receive` has not returned go back to their queues."""
+        self._worker.stopped = True
+        self._notify()
+        self._driver.submit_nowait(Subscribe((), 0), self._on_unsubscribed)
 
     def subscribe(self) -> None:
         self._subscribed = False
@@ -451,11 +468,22 @@ class JobReceiver:
         if isinstance(error, Rejected) and error.reason != "session_expired":
             log.error("the cluster refused this worker, so it gets no jobs: %s", error)
 
+    def _on_unsubscribed(self, _: object = None, error: QuorkerError | None = None) -> None:
+        """Return the jobs that arrived while the worker stopped. If that happened earlier, the
+        store could grant them to this worker again."""
+        if error is None:
+            self._is_unsubscribed = True
+            while self._arrived:
+                self.release_nowait(self._arrived.pop())
+
     def on_grants(self, grants: Iterable[JobGrant]) -> None:
+        if self._is_unsubscribed:
+            self.on_late_grants(grants)
+            return
         started = self._worker.on_granted(grants)
         if self.redeclare_at_ms and any(grant.task in self._durable for grant in started):
             self.redeclare()
-        if started and self.on_arrival is not None:
+        if started and self.on_arrival is not None and not self._worker.stopped:
             self.on_arrival(started)
         elif started:
             is_first = not self._arrived  # otherwise `receive` has been woken already
@@ -541,6 +569,7 @@ class JobReceiver:
         self._worker.stopped = True
         self._notify()
         await self._driver.submit(Subscribe(self._queues, 0))
+        self._on_unsubscribed()
 
     async def wait_reported(self) -> None:
         while self._unreported:

@@ -24,7 +24,6 @@ from quorker_core.jobs.commands.catalogue import (
     KeepAlive,
     OpenSession,
     SlotAllocation,
-    Subscribe,
     encode,
 )
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant, Notice, Reply
@@ -177,6 +176,7 @@ class MemoryConnection:
         self._renewed_lt = memory.lt
         self._seq = 0
         self._receiver: JobReceiver | None = None
+        self._last_receiver: JobReceiver | None = None  # stays after its end, to return late jobs
         self._healed: trio.Event | None = None  # set when a simulated disconnection ends
         self._held_back: list[tuple[Command, Resolve]] = []
         self._undelivered: list[Notice] = []
@@ -287,17 +287,18 @@ class MemoryConnection:
         tasks: Sequence[str] = (),
         durable: Sequence[tuple[str, int]] = (),
     ) -> AsyncGenerator[JobReceiver]:
-        """Subscribe to queues during the block. Afterwards, the session still holds unfinished
-        jobs."""
+        """Subscribe to queues during the block. Afterwards, the session still holds the jobs that
+        the worker has received and not reported."""
         if self._receiver is not None:
             raise ConfigurationError("this connection already works on queues: connect another one")
-        self._receiver = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks), durable)
+        receiver = JobReceiver(self, tuple(queues), slots, on_cancel, division, tuple(tasks), durable)
+        self._receiver = self._last_receiver = receiver
         try:
-            self._receiver.subscribe()
-            yield self._receiver
+            receiver.subscribe()
+            yield receiver
         finally:
-            self.submit_nowait(Subscribe((), 0), lambda value, error: None)
             self._receiver = None
+            receiver.close()
 
     # ------------------------------------------------------------------ the end of a session
 
@@ -310,7 +311,7 @@ class MemoryConnection:
     def vanish(self) -> None:
         """Stop without closing the session: it holds jobs and locks until it expires."""
         self._memory.forget(self._session_id)
-        self._receiver = None
+        self._receiver = self._last_receiver = None
 
     def cut(self) -> None:
         """Hold back all commands and notices until `heal`. The session expires if that takes too
@@ -372,11 +373,11 @@ class MemoryConnection:
             return
         if isinstance(notice.payload, LockGrant):
             self.locks.on_granted(notice.payload.resource, notice.payload.ticket)
+        if isinstance(notice.payload, JobGrant) and self._last_receiver is not None:
+            self._last_receiver.on_grants([notice.payload])
         if self._receiver is None:
             return
-        if isinstance(notice.payload, JobGrant):
-            self._receiver.on_grants([notice.payload])
-        elif isinstance(notice.payload, Cancellation):
+        if isinstance(notice.payload, Cancellation):
             self._receiver.on_cancel_notice(notice.payload.token, notice.payload.reason)
         elif notice.kind == "session_closed":
             self._receiver.on_lost(str(notice.payload))

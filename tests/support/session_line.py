@@ -54,6 +54,13 @@ class Line:
                 self.driver.on_reply(seq, reply)
             self.driver.on_grants(self.lone.take_grants())
 
+    def deliver_in_reverse(self):
+        """Deliver the waiting commands as if the leader had refused each and got it again later."""
+        session = self.driver.session
+        for seq, _ in decode_group(session.take_group()).commands:
+            session.on_refused([seq], 0)
+        self.deliver()
+
     async def enqueue(self, jobs):
         async with trio.open_nursery() as nursery:
             await self.call_all(nursery, jobs)

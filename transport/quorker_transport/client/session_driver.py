@@ -36,6 +36,7 @@ from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
 from quorker_transport.client.coalescing import Completions, Enqueues, OnAnswer, SendCounts, Sender
+from quorker_transport.client.subscriptions import Subscriptions
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import LENT_MAX, OnRefused
 from quorker_transport.lock_waits import LockWaits
@@ -121,6 +122,7 @@ class SessionDriver:
         self._out_of_reach = out_of_reach
         self._level = level
         self._enqueues = Enqueues(self, self.sent)
+        self._subscriptions = Subscriptions(self.submit_nowait)
         self._opened = trio.Event()
         self._closing = self._was_alone = False
         self._end_reason = ""
@@ -179,7 +181,8 @@ class SessionDriver:
         if type(command) is CloseSession:
             self._closing = True
         resolve = self.counted(command, on_answer)
-        if self.on_alone is None or is_busy or not may_pump or session.state is not _OPEN:
+        needs_queue = is_busy or command.OP == Subscribe.OP  # `submit_nowait` watches subscriptions
+        if self.on_alone is None or needs_queue or not may_pump or session.state is not _OPEN:
             self.submit_nowait(command, resolve, int(seconds * 1000))
         else:
             now = monotonic_ms()
@@ -226,6 +229,8 @@ class SessionDriver:
             self.flush_coalesced()
         if self.session.state is _CLOSED and not self._closing:
             self.open()
+        if command.OP == Subscribe.OP:
+            resolve = self._subscriptions.watch(command, resolve)
         now = monotonic_ms()
         return self.session.submit(command, now, now + timeout_ms, resolve)
 

@@ -200,7 +200,8 @@ def _troubled(draw: st.DrawFn, case: Case) -> Case:
 def member_ops(chaos_ms: int, nodes: int, spares: int) -> st.SearchStrategy[Op]:
     """Return a strategy for operations on bare members. Membership changes need spare nodes."""
     plain = _draw_ops(MEMBER_OP_KINDS, chaos_ms, st.integers(0, nodes))
-    return plain | _draw_ops(CHANGES, chaos_ms, st.integers(1, nodes)) if spares else plain
+    changes = _draw_ops((*CHANGES, OpKind.RECONFIGURE), chaos_ms, st.integers(1, nodes))
+    return plain | changes if spares else plain
 
 
 @cache

@@ -108,6 +108,7 @@ class FaultKind(StrEnum):
     FILE_MISDIRECTED = "file-misdirected"  # a durable sector was written to the place of another
     FILE_ERROR = "file-error"  # the next write fails
     FILE_FULL = "file-full"  # the disk has space for `amount` more bytes
+    DISK_LOW = "disk-low"  # the disk reports that it is nearly full, but every write succeeds
 
 
 class Target(StrEnum):
@@ -175,8 +176,9 @@ class Trap:
 
 
 class OpKind(StrEnum):
-    """The kind of an operation. `propose` and `read` need members without a job store, and
-    membership changes work with any members. All other kinds need the clients of `[jobs]`."""
+    """The kind of an operation. `propose`, `read` and `reconfigure` need members without a job
+    store, and the other membership changes work with any members. All other kinds need the clients
+    of `[jobs]`."""
 
     PROPOSE = "propose"  # propose one or more entries
     READ = "read"  # a linearizable read through `node`
@@ -232,6 +234,7 @@ class OpKind(StrEnum):
     COMMAND = "command"  # send a few random commands about one job
     MIX_UP = "mix-up"  # report a pushed job as if the storage API had fetched it, and the reverse
     USE = "use"  # use the App of the case, as `action` says; needs `application`
+    RECONFIGURE = "reconfigure"  # propose a random membership change, which may be joint or impossible
 
 
 @dataclass(frozen=True, slots=True)
@@ -399,6 +402,12 @@ class SizeKnobs:
     ended_sessions: int = within(0, 0, MANY)  # ended sessions whose routes a leader remembers
     log_marks: int = within(0, 0, MANY)  # log kept for a follower, in quarters of machine.keep_bytes; min 4
     entry_work: int = within(0, 0, MANY)  # jobs that the commands of one log entry change; a command counts 2
+    caught_up_entries: int = within(0, 0, MANY)  # entries that a learner may lack when it gets its vote
+    slow_write_ms: int = within(0, 0, MANY)  # a write that takes this long is slow
+    slow_disk_ms: int = within(0, 0, MANY)  # a leader with this much time in slow writes hands over
+    slow_window_ms: int = within(0, 0, MANY)  # how long a slow write counts
+    reclaim_after_ms: int = within(0, 0, MANY)  # a leader with a full disk waits this long to free space
+    reclaim_bytes: int = within(0, 0, MANY)  # the least space that is worth freeing
 
 
 @dataclass(frozen=True, slots=True)

@@ -43,8 +43,10 @@ from quorker_sim.cases.expansion_faults import (
     draw_fault,
     on_files,
     with_damage,
+    with_low_disks,
     with_network_faults,
     with_operators,
+    with_reconfigurations,
     with_restarts,
     with_upgrades,
     with_wrong_hosts,
@@ -72,6 +74,7 @@ class Profile:
     jobs: bool = False
     damage_max: int = 0  # how often disks lose synced data, at most
     files_ppm: int = 30_000  # share of runs in which the real storage runs on simulated files
+    low_disks_ppm: int = 200_000  # share of runs with a job store in which disks are nearly full
     # The share of eligible runs that end with a check of leader stability and failover.
     steady_ppm: int = 100_000
     slower: int = 1  # multiplies the heartbeat interval and the election timeout
@@ -242,13 +245,16 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     case = expand_plain(seed, profile)
     if profile.drawn_ops_max:
         case = after_warm_up(with_drawn_operations(case, profile.drawn_ops_max, profile.durable_ppm))
-    return case if case.real else with_settings(case, may_fill_store=profile.bursts)
+    if case.real:
+        return case
+    case = with_low_disks(with_reconfigurations(case), profile.low_disks_ppm)
+    return with_settings(case, may_fill_store=profile.bursts)
 
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case:
-    """Return the case of this seed before random job options, commands and settings are added.
-    Planted bugs and tests that need one particular run start from here, so that a new option does
-    not change the run."""
+    """Return the case of this seed before random job options, commands, membership changes, low
+    disks and settings are added. Planted bugs and tests that need one particular run start from
+    here, so that a new option does not change the run."""
     draw = Stream(seed, "case", profile.drawn_as or profile.name)
     voters = draw.choice(profile.sizes)
     churns = draw.chance(profile.churn_ppm)

@@ -8,8 +8,20 @@ from typing import Final
 
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Target, at_level, by_time
-from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.case import (
+    DRAW_MAX,
+    Case,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    Op,
+    OpKind,
+    Target,
+    at_level,
+    by_time,
+    with_ops,
+)
+from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
@@ -19,6 +31,7 @@ OF_NETWORKS: Final = (
 )  # fmt: skip
 OF_HOSTS: Final = (K.WALL_STEP, K.WALL_STROBE, K.WALL_SLEW, K.WALL_FREEZE, K.SLOW_NODE)
 OF_CLIENTS: Final = (K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP)
+DURING_CHANGES: Final = (K.TRANSFER, K.TRANSFER, K.CAMPAIGN, K.SNAPSHOT, K.PAUSE, K.ISOLATE, K.CRASH)
 OF_FILES: Final = (K.FILE_ERROR, K.FILE_FULL, K.FSYNC_ERROR, K.CRASH, K.POWER_CUT)
 DAMAGE_OF_FILES: Final = (K.FILE_ROT, K.FILE_STALE, K.FILE_MISDIRECTED, K.ROLL_BACK, K.WIPE)
 DAMAGE_OF_LOGS: Final = (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT, K.WIPE, K.ROLL_BACK)
@@ -93,6 +106,47 @@ def with_operators(case: Case) -> Case:
             for _ in range(draw.between(4, 12))
         ],
     )
+
+
+def with_reconfigurations(case: Case) -> Case:
+    """Return the case, for half of the seeds with spare nodes and no job store, with random
+    membership changes. Faults follow some changes at once, because a change takes only a few
+    messages."""
+    draw = Stream(case.seed, "reconfigurations")
+    if case.jobs is not None or not case.spares or draw.below(2):
+        return case
+    ops = [
+        Op(draw.below(case.chaos_ns), OpKind.RECONFIGURE, draw.choice((0, node)), draw=draw.below(DRAW_MAX))
+        for node in draw.between(1, 4) * [*case.nodes]
+    ]
+    faults = [
+        replace(
+            draw_fault(draw, case, DURING_CHANGES),
+            at_ns=min(case.chaos_ns, op.at_ns + draw.below(4 * case.network.median_ns)),
+            for_ns=draw.log_uniform(MS, 2 * case.raft.election_ms * MS),
+        )
+        for op in draw.sample(ops, draw.below(len(ops)))
+    ]
+    return without_idle_faults(with_plan(with_ops(case, ops), faults))
+
+
+def with_low_disks(case: Case, share_ppm: int) -> Case:
+    """Return the case, for a share of the seeds with several disks that are nearly full at about
+    the same time, as disks that hold the same log are. Meanwhile, clients delete jobs."""
+    draw = Stream(case.seed, "low disks")
+    if case.jobs is None or not draw.chance(share_ppm):
+        return case
+    begin_ns, length_ns = draw.between(case.chaos_ns // 3, 2 * case.chaos_ns // 3), case.chaos_ns // 3
+    faults = [
+        Fault(begin_ns + draw.below(length_ns // 4), K.DISK_LOW, draw.between(MS, 2 * length_ns), node=node)
+        for node in case.nodes
+        if draw.below(4)
+    ]
+    ops = [
+        Op(begin_ns + draw.below(length_ns), OpKind.DELETE, client, job=draw.below(1 << 16))
+        for client in 2 * [*range(1, case.jobs.clients + 1)]
+    ]
+    return with_plan(with_ops(case, ops), faults)
 
 
 def with_restarts(case: Case) -> Case:

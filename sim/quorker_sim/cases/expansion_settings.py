@@ -27,7 +27,7 @@ SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
     MachineKnobs: {
         "snapshot_bytes": (1_000, 16_000),
         "batch_bytes": (20, 1_000),
-        "pending_bytes": (1_000, 8_000),
+        "pending_bytes": (125, 8_000),
     },
     SizeKnobs: {
         "unpacked_jobs": (1, 15),
@@ -50,6 +50,12 @@ SMALL: Final[dict[type, dict[str, tuple[int, int]]]] = {
         "ended_sessions": (1, 3),
         "log_marks": (4, 15),
         "entry_work": (4, 63),
+        "caught_up_entries": (1, 7),
+        "slow_write_ms": (1, 7),
+        "slow_disk_ms": (16, 255),
+        "slow_window_ms": (250, 999),
+        "reclaim_after_ms": (10, 159),
+        "reclaim_bytes": (1, 2_000),
     },
 }
 """Lists the limits that a seed may lower, each with the range from which its new value is drawn."""

@@ -60,6 +60,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.SLOW_PAIR: FaultRule((100, 300_000), MICROSECONDS, members=2),
     K.CONNECTION_RESET: FaultRule(members=2),
     K.DISK_SLOW: FaultRule((2, 100)),
+    K.DISK_LOW: FaultRule(of="clients"),
     K.CLOCK_RATE: FaultRule((-90_000, 90_000), FRACTION),
     K.WALL_JUMP: FaultRule((-HOUR_MS, HOUR_MS), MILLISECONDS, of="wall clocks"),
     K.WALL_STEP: FaultRule((-5_000, 5_000), MILLISECONDS, of="wall clocks"),

@@ -34,6 +34,7 @@ WORDS: Final[dict[FaultKind, tuple[str, str]]] = {
     K.CONNECTION_RESET: ("the connections of {who} break, and lose the messages in flight", ""),
     K.DISK_STALL: ("the disk of {who} finishes no write for {time}", "the disk of {who} works again"),
     K.DISK_SLOW: ("the disk of {who} is {amount} times slower for {time}", "the disk of {who} is fast again"),
+    K.DISK_LOW: ("the disk of {who} is nearly full for {time}", "the disk of {who} has space again"),
     K.FSYNC_ERROR: ("the next fsync of {who} will fail", ""),
     K.WALL_JUMP: ("the wall clock of {who} jumps {way} by {ms}", ""),
     K.CLOCK_RATE: ("the monotonic clock of {who} runs {rate} from now on", ""),

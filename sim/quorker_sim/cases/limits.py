@@ -36,7 +36,7 @@ from quorker_sim.world.kernel import MS
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up
 # A generated case may enqueue a duplicate job up to this long after the chaos phase.
 AFTER_CHAOS_NS: Final = 50 * MS
-OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ})
+OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ, OpKind.RECONFIGURE})
 OF_CLUSTERS: Final = ("plan", "traps", "ops", "clocks", "jobs", "real", "simulation", "spares", "steady")
 
 
@@ -258,7 +258,8 @@ def obstacle(case: Case) -> str:
     Return "" if it can."""
     if case.real:
         return "needs the simulated drivers; leave real out"
-    if case.voters < VOTERS_MIN or case.spares or any(op.kind in OF_MEMBERSHIP for op in case.ops):
+    has_changes = any(op.kind in OF_MEMBERSHIP or op.kind is OpKind.RECONFIGURE for op in case.ops)
+    if case.voters < VOTERS_MIN or case.spares or has_changes:
         return f"needs {VOTERS_MIN} voters or more that stay the same"
     if case.dead_in_calm:
         return "needs all members; leave dead_in_calm out"

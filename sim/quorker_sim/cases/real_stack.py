@@ -50,6 +50,7 @@ OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.RE
 OF_APPLICATIONS: Final = (K.USE, K.CLOSE)
 REASONS: Final[dict[str, str]] = {
     F.FILTER: "TCP cannot lose one kind of message",
+    F.DISK_LOW: "its members measure their free space, which file-full lowers",
     **dict.fromkeys((F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),
     **dict.fromkeys(DAMAGE, "it has no operator who repairs a damaged disk"),
     **dict.fromkeys(OPS, "the clients of an application only use their App"),

@@ -11,10 +11,11 @@ from typing import Final
 
 from simpy.events import ProcessGenerator
 
+from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Op, OpKind, by_time
 from quorker_sim.members.host import leader_of
-from quorker_sim.members.membership import CHANGES
+from quorker_sim.members.membership import CHANGES, drawn_change
 from quorker_sim.members.node import SimNode
 from quorker_sim.members.world import SimWorld
 from quorker_sim.stories.story import EventKind
@@ -77,19 +78,16 @@ class RaftWorkload:
             self.propose(node, op.count)
         elif op.kind is OpKind.READ:
             self.read(node)
-        else:
-            self._change(op)
+        elif op.kind is OpKind.RECONFIGURE:
+            self._change(op, node, drawn_change(Stream(op.draw, "change"), self._world.case.nodes))
+        elif (leader := leader_of(self._nodes)) is not None:  # `op.node` is the subject of the change
+            self._change(op, leader, CHANGES[op.kind](op))
 
-    def _change(self, op: Op) -> None:
-        """Propose a membership change at the leader, because other members would drop it."""
-        leader = leader_of(self._nodes)
-        if leader is None:
-            return
+    def _change(self, op: Op, node: SimNode, change: ConfigChange) -> None:
         self._contexts += 1
         self._note(op.kind, op.node, op.replaces)
-        change = CHANGES[op.kind](op)
-        self._narrate(leader.id, f"is asked to {change_words(change)}")
-        leader.propose_config(change, self._contexts)
+        self._narrate(node.id, f"is asked to {change_words(change)}")
+        node.propose_config(change, self._contexts)
 
     def _payload(self) -> bytes:
         self._payloads += 1

@@ -29,7 +29,13 @@ from quorker_sim.world.kernel import SECOND
 CALM_NS: Final = 15 * SECOND
 RESTART_MS: Final = 100
 PROFILE: Final = replace(
-    JOBS, name="state machine", chaos_ms=(1_500, 3_000), faults_max=12, steady_ppm=0, bursts=False
+    JOBS,
+    name="state machine",
+    chaos_ms=(1_500, 3_000),
+    faults_max=12,
+    steady_ppm=0,
+    bursts=False,
+    low_disks_ppm=0,
 )
 
 

@@ -16,9 +16,8 @@ from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.store import JobStore
-from quorker_core.member import entry_work
+from quorker_core.member import disk_trouble, entry_work
 from quorker_core.member.changes import ClusterView, awaiting_vote, table_in
-from quorker_core.member.disk_trouble import SLOW_WRITE_MS
 from quorker_core.member.divergence import Contradicted, Diverged
 from quorker_core.member.effects import EntryApplied, Forward, LoadSnapshot, Refused, SaveSnapshot
 from quorker_core.member.member import Member, Notices, RefuseForwarded, Replies, SendToClient, WaitOver
@@ -136,7 +135,7 @@ class MemberNode(MemberHost):
     def _flushed(self, seq: int) -> None:
         now = self.world.kernel.now
         took_ms = (now - self.disk.flush_began_ns) // MS
-        if took_ms >= SLOW_WRITE_MS and not self.paused:
+        if took_ms >= disk_trouble.SLOW_WRITE_MS and not self.paused:
             self.member.on_slow_write(took_ms, self.clock.monotonic_ms(now))
         super()._flushed(seq)
 

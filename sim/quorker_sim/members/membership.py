@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from quorker_core.errors import Rejected
@@ -17,10 +17,11 @@ from quorker_core.member.changes import (
     table_in,
 )
 from quorker_core.member.replica import Replica
-from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange
-from quorker_core.raft.messages import NodeId
+from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Transition
+from quorker_core.raft.messages import EntryKind, NodeId
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.randomness import Stream
 
 
 def _one(kind: ChangeKind) -> Callable[[Op], ConfigChange]:
@@ -41,6 +42,20 @@ CHANGES: Final[dict[OpKind, Callable[[Op], ConfigChange]]] = {
     OpKind.SWAP: _swap,
 }
 """Maps each kind of operation to the membership change that it requests from the leader."""
+
+
+def drawn_change(draw: Stream, nodes: Sequence[NodeId]) -> ConfigChange:
+    """Return any change that can be proposed, whether or not the configuration allows it. A step
+    for node 0 does nothing."""
+    context = draw.choice((b"", b"context"))
+    if not draw.below(4):
+        return ConfigChange(context=context)  # leaves a joint configuration
+    steps = tuple(
+        ChangeStep(draw.choice(tuple(ChangeKind)), draw.choice((0, *nodes))) for _ in range(draw.below(4))
+    )
+    if steps and not draw.below(4):
+        return ConfigChange(steps[:1], context=context, entry_kind=EntryKind.CONFIG)
+    return ConfigChange(steps, draw.choice(tuple(Transition)), context)
 
 
 def address_of(node: NodeId) -> str:

@@ -100,7 +100,12 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
             FaultKind.LINE_RESET: self._line_reset,
             FaultKind.LINE_STALL: self._line_stall,
             FaultKind.WALL_JUMP: self._wall_jump,
+            FaultKind.DISK_LOW: self._disk_low,
         }
+
+    def _disk_low(self, node: MemberHost, _: Fault) -> End:
+        node.disk.full = True
+        return lambda: setattr(node.disk, "full", False)
 
     def _wall_jump(self, node: MemberHost, fault: Fault) -> None:
         self._jump(node.clock, fault.amount)

@@ -38,6 +38,7 @@ def test_campaign_reaches_all_required_rare_situations() -> None:
     seen = run_seeds(SHORT, range(1000, 1120))
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
         FaultKind.CLOCK_WRONG_FOR_GOOD,
+        FaultKind.DISK_LOW,
         FaultKind.STOP,
         FaultKind.UPGRADE,
         FaultKind.DOWNGRADE,

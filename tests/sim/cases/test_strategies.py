@@ -171,10 +171,11 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
 
 @pytest.mark.sim_self_test
 def test_hypothesis_generates_every_kind_of_operation() -> None:
-    assert {*MEMBER_OP_KINDS, *CHANGES, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # USE needs an App
+    of_members = (*MEMBER_OP_KINDS, *CHANGES, OpKind.RECONFIGURE)
+    assert {*of_members, *CLIENT_OP_KINDS} == {*OpKind} - {OpKind.USE}  # USE needs an App
     for asked, kinds in (
         (member_ops(500, 4, 0), MEMBER_OP_KINDS),
-        (member_ops(500, 4, 1), (*MEMBER_OP_KINDS, *CHANGES)),
+        (member_ops(500, 4, 1), of_members),
         (client_ops(500, 2, 4, 0), CLIENT_OP_KINDS),
         (client_ops(500, 2, 4, 1), (*CLIENT_OP_KINDS, *CHANGES)),
     ):

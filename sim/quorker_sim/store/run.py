@@ -12,6 +12,7 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL, BadCommand
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
+from quorker_core.member.job_counts import JobCounts
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import DRAW_MAX, Case
 from quorker_sim.cases.sizes import resized
@@ -28,6 +29,7 @@ from quorker_sim.oracles.schedules import ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
 from quorker_sim.store.caps import OF_RULES, lowered
 from quorker_sim.store.commands import DrawnCommands
+from quorker_sim.store.health import check_findings
 from quorker_sim.store.mistakes import check_spoiled_entries, check_spoiled_snapshot
 from quorker_sim.store.reads import check_drawn_queries
 from quorker_sim.store.traffic import LogItem, Raise, Traffic
@@ -69,6 +71,7 @@ class StoreRun:
         self._model = ReferenceModel(self._note) if case.store.model else None
         self._schedules = ScheduleChecks(self._note)
         self._glances = Stream(case.seed, "glances")
+        self._counts = JobCounts()  # An exception in this code would stop a leader.
         self._answered: set[tuple[int, int]] = set()
         if self.trace.story is not None:
             self.trace.story.now = lambda: self.traffic.lt * MS
@@ -112,6 +115,7 @@ class StoreRun:
             raise Violation(
                 "entries make sense", f"index {store.applied_index}: {record_words(outcome.faults)}"
             )
+        self._counts.on_applied(store)
         due = store.due(store.lt, store.wt)
         if self._model is not None:
             self._model.on_entry(store.applied_index, batch, outcome)
@@ -150,6 +154,7 @@ class StoreRun:
         content = b"".join(self.store.snapshot().chunks())
         loaded = JobStore.restore([content])
         copy_miscounts(self.store, loaded)
+        check_findings(self.store, loaded, Stream(self.case.seed, "health", self.store.applied_index))
         # These draws must not change the later moves, which the released versions replay too.
         drawn = DrawnCommands(loaded, draw.below(DRAW_MAX), has_model=False)
         drawn.wt, drawn.disk = self.traffic.drawn.wt, self.traffic.drawn.disk

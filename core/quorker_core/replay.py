@@ -96,7 +96,7 @@ class Matcher:
     got the record of another call.
     """
 
-    def __init__(self, places: Iterable[str], digests: Mapping[str, bytes] | None = None) -> None:
+    def __init__(self, places: Iterable[str], digests: Mapping[str, bytes]) -> None:
         self.reached: set[str] = set()
         # The ids that `reach` has returned in this run, in order.
         self._in_order: list[str] = []
@@ -112,7 +112,7 @@ class Matcher:
         self._used: set[tuple[str, bytes]] = set()
         self._branches: dict[str, int] = {}  # how many branches each gather needs
         for place in filter(_has_order, places):
-            self._add(place, digests.get(place, b"") if digests else b"")
+            self._add(place, digests[place])
 
     def _add(self, place: str, digest: bytes) -> None:
         for branch, call in _calls_in(place):

@@ -7,6 +7,7 @@ import pytest
 from quorker_core.history import archive as archives
 from quorker_core.history import reads
 from quorker_core.history.archive import Archive
+from quorker_core.history.database import RecordScan
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.table import RetentionRule
 from quorker_core.jobs.records.limits import StoreLimits
@@ -181,3 +182,54 @@ def test_changed_byte_in_the_file_becomes_a_gap(tmp_path):
         path.write_bytes(path.read_bytes().replace(b"arg000", b"arg999"))
         assert lone.query("job", job_id=lone.ids[0]) is None
         assert lone.gaps == ((1, 2),)
+
+
+def numbers_in(database):
+    return [hit.number for hit in database.scan(RecordScan("number", 1000))]
+
+
+def test_deleted_records_go_even_if_later_ones_are_stored_and_a_restart_keeps_the_later_ones(database):
+    """A member can copy records from one that has applied more of the log."""
+    lone = Stored(database)
+    records = lone.archive.perform(lambda archive: archive.copy(((1, 123),)))
+    lone.archive.perform(lambda _: None, deleted=100)
+    assert (numbers_in(database), lone.gaps) == ([], ((101, 123),))
+    lone.archive.store(records)
+    Archive(database).perform(lambda _: None, deleted=100)
+    assert numbers_in(database) == [*range(101, 123)]
+
+
+def test_records_that_a_full_disk_keeps_in_the_queue_are_found_unless_they_were_deleted(database):
+    lone = Stored(database)
+    lone.archive.has_space = False
+    found = lone.archive.perform(lambda archive: archive.find(lone.ids), deleted=100)
+    assert ([record.number for record in found.records], numbers_in(database)) == ([*range(101, 123)], [])
+
+
+@pytest.fixture
+def damaged(database):
+    """Return a store whose oldest record differs from its checksum."""
+    lone = Stored(database)
+    lone.archive.perform(Archive.sync)
+    database._rows("UPDATE records SET data = x'c0' WHERE number = 1")
+    return lone
+
+
+def test_page_leaves_out_a_damaged_record(damaged):
+    page = damaged.query("jobs_by_state", state="Deleted", count=3, newest_first=False)
+    assert ([row["id"] for row in page["rows"]], damaged.gaps) == ([*damaged.ids[7:15:7]], ((1, 2),))
+
+
+def test_copy_does_not_end_at_a_part_whose_records_are_all_damaged(damaged, monkeypatch):
+    monkeypatch.setattr(archives, "COPY_RECORDS", 1)
+    assert damaged.archive.copy(((1, 123),)).covered == ((2, 3),)
+
+
+def test_archive_is_behind_while_it_cannot_write_or_much_is_queued(database, monkeypatch):
+    archive = Stored(database).archive
+    monkeypatch.setattr(archives, "UNWRITTEN_BYTES_MAX", 3000)
+    assert archive.is_behind
+    monkeypatch.undo()
+    for archive.has_space in (False, True):
+        archive.perform(lambda _: None)
+        assert archive.is_behind != archive.has_space

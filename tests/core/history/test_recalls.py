@@ -6,9 +6,10 @@ from functools import partial
 import pytest
 
 from quorker_core.history import archive as archives
-from quorker_core.history import reads, recalls
+from quorker_core.history import backups, reads, recalls
 from quorker_core.history.archive import Archive
 from quorker_core.history.backups import HistoryCopy
+from quorker_core.history.database import size_of
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history.recall import CHECKED_FIRST, CHECKED_IF_REFUSED, RECALLED_MS
 from quorker_core.jobs.records.jobs import job_id_of
@@ -281,3 +282,71 @@ def test_history_that_is_deleted_during_a_backup_is_a_gap_in_that_backup(was_off
     part = archive.perform(copy.next_part, deleted=history.unwanted)
     assert not part.records
     assert part.covered == (((1, last + 1),) if was_off else ())
+
+
+def test_backup_keeps_the_records_of_returning_jobs_in_parts_and_within_its_memory(monkeypatch):
+    member = Member()
+    copy = HistoryCopy(member.store.history.last)
+    member.archive.watchers += (copy.watch,)
+    first = member.archive.perform(partial(Archive.find, job_ids=member.ids[:1])).records[0]
+    monkeypatch.setattr(backups, "UNWRITTEN_BYTES_MAX", size_of(first) + 1)
+    monkeypatch.setattr(backups, "COPY_BYTES", 1)
+    for job_id in member.ids:
+        member.call(c.RequeueJob(job_id))
+    assert [member.archive.perform(copy.next_part).covered for _ in range(3)] == [((1, 2),), ((2, 3),), ()]
+
+
+def test_record_is_foreign_if_it_contradicts_the_store():
+    member = Member()
+    returned, own, _ = member.archive.perform(partial(Archive.find, job_ids=member.ids)).records
+    member.call(c.RequeueJob(returned.job_id))
+    store, is_foreign = member.store, backups.foreign_test(member.store)
+    future = own._replace(job_id=job_id_of(store.first_future_token))
+    assert not any(map(is_foreign, [returned, own, future._replace(number=store.history.last + 1)]))
+    assert all(
+        map(is_foreign, [returned._replace(created_wt=1), own._replace(changed=store.order + 1), future])
+    )
+
+
+def test_outdated_record_is_not_used_while_its_tombstone_cannot_be_written():
+    member = Member()
+    job_id, find = member.ids[0], partial(Archive.find, job_ids=member.ids[:1])
+    outdated = member.archive.perform(find)
+    recall = member.defer(c.RequeueJob(job_id))
+    member.archive.has_space = False
+    member.entry((0, recall))
+    assert not member.archive.perform(find).records
+
+    member.call(c.DeleteJob(job_id))
+    member.move_all()
+    member.entry((member.session, c.RequeueJob(job_id)))
+    command = recalls.Recall(member.store, *member.outcome.deferred).command([outdated])
+    assert (command.numbers, command.missing) == ((), (job_id,))
+
+
+def test_expired_record_is_not_read_or_recalled_before_it_is_removed(monkeypatch):
+    monkeypatch.setattr(archives, "COPY_BYTES", 1)
+    member = Member()
+    member.advance(StoreLimits().succeeded_ttl_ms)
+    member.session = member.open()
+    assert "removing expired jobs" in member.call(c.DeleteJobs(member.ids))[2]
+    assert member.query("job", job_id=member.ids[0]) is None
+
+
+def test_recall_has_only_as_many_records_as_fit_into_one_message(monkeypatch):
+    monkeypatch.setattr(recalls, "RECALL_BYTES_MAX", 1)
+    member = Member()
+    assert member.defer(c.DeleteJobs(member.ids)).numbers == (1,)
+
+
+def test_batch_shows_a_callback_without_a_state_if_its_record_is_missing():
+    member = Member()
+    batch_id, ids, callbacks = member.do(
+        c.EnqueueBatch(name="batch", jobs=(JOB,), callbacks=(JOB._replace(on="any"),))
+    )
+    member.do(c.DeleteJobs(ids))
+    member.do(c.DeleteJobs(callbacks))
+    member.move_all()
+    assert member.query("batch", batch_id=batch_id)["callbacks"][0]["state"] == "Deleted"
+    member.archive.uncover([*range(1, member.store.history.last + 1)])
+    assert not member.query("batch", batch_id=batch_id)["callbacks"][0]["state"]

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from quorker_core.counts import LABELS_MAX, OTHER, Histogram, Labels
+from quorker_core.counts import LABELS_MAX, OTHER, Histogram, Histograms, Labels
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, FailJob, NewJob, Subscribe
 
 
@@ -73,3 +73,10 @@ def test_histogram_counts_a_value_equal_to_a_bound_in_that_bounds_bucket() -> No
     for value in (0.5, 1.0, 1.5, 9.0):
         histogram.add(value)
     assert (histogram.counts, histogram.total) == ([2, 1, 1], 12.0)
+
+
+def test_histograms_beyond_the_limit_of_labels_are_merged_into_one() -> None:
+    histograms = Histograms((1.0,))
+    for number in range(LABELS_MAX + 50):
+        histograms[f"queue{number}"].add(0.5)
+    assert (len(histograms), histograms[OTHER].counts) == (LABELS_MAX + 1, [50, 0])

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from copy import copy
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -21,6 +22,7 @@ from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.disk.storage import LogStorage, StorageSettings
 from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError, CorruptionError, StorageError, StorageFailed
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import DataLoss, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
@@ -119,8 +121,10 @@ class FileDisk(SimDisk):
         self.happened: list[str] = []  # the rare situations that this disk has reached
         self.facts: Facts | None = None  # records torn writes, if the run has a story
         self.tell: Callable[[str], object] = ignore  # adds an event to the run's story
+        # After each recovery without damage, this gets a copy of the disk as it was before.
+        self.on_recovered: Callable[[FileDisk], None] = ignore
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
-        self._name = f"n{node_id}"
+        self.name = f"n{node_id}"
         self._file_key = key(seed, "disk files", node_id)
         self._file_draws = 0
         self._empty = durable.state
@@ -175,10 +179,13 @@ class FileDisk(SimDisk):
             self.fs.kill()
             self.trouble.calls_left = None
             raise
+        crashed = self._copy(before)
         self._believe(storage)
         if self._found_damaged is not None:
             self._check_kept(self._found_damaged)
             self._found_damaged = None
+        if not self.damaged:
+            self.on_recovered(crashed)
         return True
 
     def _recover(self) -> LogStorage:
@@ -293,13 +300,13 @@ class FileDisk(SimDisk):
         if storage.notes and not self.damaged:
             raise Violation(
                 "intact disks are read",
-                f"{self._name} reports {'; '.join(storage.notes)}{self._last_crash()}",
+                f"{self.name} reports {'; '.join(storage.notes)}{self._last_crash()}",
             )
         found, promised = held_by(storage), storage.hard_state
         ledger = next((ledger for ledger in self._candidates() if self._explains(ledger, found)), None)
         if ledger is None and self._begins_anew(found, promised.forgotten):
             if self._has_substitute():
-                raise Violation(REDUNDANT, f"{self._name} discards its data after {self.damaged}")
+                raise Violation(REDUNDANT, f"{self.name} discards its data after {self.damaged}")
             ledger = StorageLedger(promised)
             self.durable.put_back(DurableLog(promised, NO_SNAPSHOT, self._empty))
             self.happened.append("began anew")
@@ -339,14 +346,14 @@ class FileDisk(SimDisk):
         self._opened = (identity.dir_uuid, identity.incarnation)
         if identity.incarnation <= incarnation and (identity.dir_uuid == directory or not self.damaged):
             raise Violation(
-                "incarnations grow", f"{self._name} starts twice as incarnation {identity.incarnation}"
+                "incarnations grow", f"{self.name} starts twice as incarnation {identity.incarnation}"
             )
         marks = [self._acknowledged.hard_state.forgotten]
         marks += [
             record.hard_state.forgotten for record, _ in self._doubtful if record.hard_state is not None
         ]
         if forgotten < min(marks):
-            raise Violation("the mark survives", f"{self._name} forgot that it may have forgotten promises")
+            raise Violation("the mark survives", f"{self.name} forgot that it may have forgotten promises")
 
     def _candidates(self) -> Iterator[StorageLedger]:
         """Yield the states that a recovery may find: what was acknowledged, and then that state
@@ -379,14 +386,14 @@ class FileDisk(SimDisk):
         known = list(self._candidates())
         for entry in found.entries:
             if all(ledger.entries.get(entry.index) != entry for ledger in known):
-                return Violation(SERVED, f"{self._name} reads an entry {entry.index} that was never written")
+                return Violation(SERVED, f"{self.name} reads an entry {entry.index} that was never written")
         states = [ledger.snapshots.get(found.snapshot) for ledger in known]
         if found.snapshot != NO_SNAPSHOT and found.state not in states:
-            return Violation(SERVED, f"{self._name} reads a snapshot that was never written")
+            return Violation(SERVED, f"{self.name} reads a snapshot that was never written")
         last, acknowledged = found.snapshot.index + len(found.entries), self._acknowledged
         return Violation(
             "acknowledged writes survive",
-            f"{self._name} comes back in term {found.term} with vote {found.voted_for} and a log to {last}, but had "
+            f"{self.name} comes back in term {found.term} with vote {found.voted_for} and a log to {last}, but had "
             f"acknowledged {record_words(acknowledged.hard_state)}, a log to entry {acknowledged.last_index} "
             f"and a snapshot to {acknowledged.newest.index}{self._last_crash()}",
         )
@@ -404,14 +411,13 @@ class FileDisk(SimDisk):
         self.fs.kill()
         self.trouble.calls_left = None
         if not self.damaged:
-            raise Violation(
-                "intact disks are read", f"{self._name} does not start: {why}{self._last_crash()}"
-            )
-        can_rejoin = self.trust.others_help and self.damaged_files and IDENT not in self.damaged_files
+            raise Violation("intact disks are read", f"{self.name} does not start: {why}{self._last_crash()}")
+        is_nameless = IDENT in self.damaged_files or self.damaged_files.issuperset(SLOT_NAMES)
+        can_rejoin = self.trust.others_help and self.damaged_files and not is_nameless
         if can_rejoin or self._has_substitute():
-            raise Violation(REDUNDANT, f"{self._name} does not start after {self.damaged}: {why}")
+            raise Violation(REDUNDANT, f"{self.name} does not start after {self.damaged}: {why}")
         if self.fs.image() != before:
-            raise Violation("damage is left as it is", f"{self._name} changed files that it refused to read")
+            raise Violation("damage is left as it is", f"{self.name} changed files that it refused to read")
         self.happened.append("recovery refused")
         self.trust = replace(self.trust, rejoin=True)
 
@@ -421,7 +427,7 @@ class FileDisk(SimDisk):
         for path, content in before.items():
             kept = [data for name, data in after.items() if name.startswith(path)]
             if path.endswith((".wal", ".snap")) and content not in kept:
-                raise Violation("damage is left as it is", f"{self._name} lost {path} as it started")
+                raise Violation("damage is left as it is", f"{self.name} lost {path} as it started")
 
     def keep(self) -> DiskCopy:
         """Return a backup of the directory as it is now."""
@@ -433,6 +439,15 @@ class FileDisk(SimDisk):
             tuple(self._doubtful),
             self._doubtful_snapshot,
         )
+
+    def _copy(self, image: Image) -> FileDisk:
+        """Return a separate disk that has these files, and has acknowledged the same writes."""
+        twin = copy(self)
+        twin.fs, twin.happened, twin.facts, twin.tell = ForgetfulFileSystem(image), [], None, ignore
+        twin.fs.before = twin.trouble = Trouble(twin.fs, twin.happened)
+        twin.durable, twin._acknowledged = self.durable.image(), self._acknowledged.copy()
+        twin.failing, twin.supports = False, NEWEST
+        return twin
 
     def nothing(self) -> DiskCopy:
         return DiskCopy({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), StorageLedger())
@@ -526,11 +541,11 @@ class FileDisk(SimDisk):
             data = b"".join(storage.open_snapshot(meta))
         except CorruptionError as error:
             if not self.damaged:
-                raise Violation("intact disks are read", f"{self._name} sends no snapshot: {error}") from None
+                raise Violation("intact disks are read", f"{self.name} sends no snapshot: {error}") from None
             self.on_broken()
             return None
         if data != self._acknowledged.snapshots[meta]:
-            raise Violation(SERVED, f"{self._name} sends a snapshot that was never written")
+            raise Violation(SERVED, f"{self.name} sends a snapshot that was never written")
         return self._decode(data)
 
     def compact(self, keep_from: int) -> None:
@@ -547,10 +562,10 @@ class FileDisk(SimDisk):
         """Check that the last two snapshots are kept, and that the storage leaks no open files."""
         missing = sorted({*map(snapshot_path, self._acknowledged.last_two)} - self.fs.image().keys())
         if missing and not self.damaged:
-            raise Violation(REDUNDANT, f"{self._name} has removed {record_words(missing)}")
+            raise Violation(REDUNDANT, f"{self.name} has removed {record_words(missing)}")
         if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
             raise Violation(
-                "bounded memory [L6]", f"{self._name} keeps {record_words(self.fs.open_paths)} open"
+                "bounded memory [L6]", f"{self.name} keeps {record_words(self.fs.open_paths)} open"
             )
 
     def _attempt(self, act: Callable[[], object]) -> bool:
@@ -576,7 +591,7 @@ class FileDisk(SimDisk):
         except (DiskFull, StorageFailed, CorruptionError):
             raise
         except StorageError as error:
-            raise Violation("disk lane", f"{self._name}: {error}") from error
+            raise Violation("disk lane", f"{self.name}: {error}") from error
         finally:
             self.failing, self.trouble.failing_sync = self.trouble.failing_sync, False
 

@@ -9,6 +9,7 @@ because damage to later bytes may look like a torn write (docs/decisions/0004).
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Final, Protocol
 
 from quorker_core.disk.filesystem import SECTOR_BYTES
@@ -19,12 +20,13 @@ from quorker_sim.cases.case import Fault
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
+from quorker_sim.faults.damaged_copies import check_damaged_copy
 from quorker_sim.faults.network import End, Faults, missed
 from quorker_sim.members.host import MemberHost
 from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
 from quorker_sim.stories.story import EventKind
-from quorker_sim.world.randomness import mix
+from quorker_sim.world.randomness import Stream, mix
 
 UNNOTICED: Final = 1  # the `amount` of a roll-back fault that the member does not notice
 LOG: Final = "wal/"
@@ -107,6 +109,9 @@ class FileFaults(Faults):
         super().__init__(world, nodes)
         self._budget = 0 if world.case.spares else (world.case.voters - 1) // 2
         self.damaged: list[NodeId] = []
+        disks, draw = [*map(_files_of, nodes.values())], Stream(world.case.seed, "damaged copies")
+        for disk in disks:
+            disk.on_recovered = partial(check_damaged_copy, disks, draw)
 
     def file_error(self, node: MemberHost, _: Fault) -> None:
         _files_of(node).trouble.failing_write = True

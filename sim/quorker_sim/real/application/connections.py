@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
 import trio
@@ -10,14 +11,23 @@ import trio
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import RequeueJob
 from quorker_core.jobs.records.lifecycle import DELETED, SUCCEEDED
+from quorker_core.wire.handshake import PROTO_MAX, Hello, PeerIdentity, Reason, cluster_id_of
+from quorker_core.wire.requests import DiallerRole
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_SENT, RIGHT, require
 from quorker_sim.real.deployment import address_of
 from quorker_sim.real.devices import SECRET
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import open_client
+from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_dialled
+from quorker_transport.network.peers import dialled
+from quorker_transport.network.sockets import dial_tcp
+from quorker_transport.network.stream import ConnectionLost
 
 PATIENCE_SECONDS: Final = 0.5
+STRANGER: Final = 99  # the id of no member
+FAR_AHEAD: Final = 1 << 30  # higher than any level or log index
 
 
 def _address(program: Program, draw: Stream) -> str:
@@ -62,7 +72,7 @@ async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
 
 async def misconnect(program: Program, name: str, draw: Stream) -> None:
     """Check that a client with a wrong secret or the name of another cluster reads nothing. The
-    secrets are in a file, as they usually are."""
+    secrets are in a file, as they usually are. Then do the same for members with wrong settings."""
     secret, cluster = draw.choice(((SECRET[::-1], "default"), (SECRET, "other"), (SECRET, "default")))
     file, status = program.process.site.scratch / f"secret-{name}", None
     file.write_bytes(secret)
@@ -80,3 +90,62 @@ async def misconnect(program: Program, name: str, draw: Stream) -> None:
     is_right = (secret, cluster) == (SECRET, "default")
     require(is_right or status is None, RIGHT, f"a client of {cluster} with the secret {secret!r} is served")
     require(status or not is_right or not program.ledger.intents.is_quiet, RIGHT, "a valid client is refused")
+    with suppress(OSError, ConnectionLost, ConnectionRefused):
+        await _dial_as_wrong_members(_address(program, draw), draw)
+
+
+async def _dial_as_wrong_members(address: str, draw: Stream) -> None:
+    """Check that a member refuses the processes that must not share its log, and says why."""
+    asking = Hello(DiallerRole.OBSERVER, PeerIdentity())
+    member = await _dial(address, asking)
+    if member.restore_epoch is None:  # A member without data does not know the other members yet.
+        return
+    mistakes = _mistakes(member)
+    draw.shuffle(mistakes)
+    for hello, expected in mistakes:
+        reason = None
+        try:
+            await _dial(address, hello, has_secret=expected is not Reason.BAD_PROOF)
+        except ConnectionRefused as error:
+            reason = error.refusal.reason
+        if reason is not expected:
+            has_changed = await _dial(address, asking) != member
+            require(has_changed, RIGHT, f"{member} answers {reason}, and not {expected}, to {hello}")
+            return
+
+
+def _mistakes(member: PeerIdentity) -> list[tuple[Hello, Reason]]:
+    """Return greetings of processes that an operator has set up wrongly, each with the reason for
+    which `member` must refuse it. None has the id of another member, which it could displace."""
+    party, unknown = replace(member, node_id=STRANGER, rejoins=False), Reason.UNKNOWN_MEMBER
+    hello = Hello(DiallerRole.PEER, party)
+    parties = (
+        (party, unknown),
+        (replace(party, cluster_id=cluster_id_of("other")), Reason.WRONG_CLUSTER),
+        (
+            replace(party, cluster_identity="other"),
+            Reason.WRONG_CLUSTER if party.cluster_identity else unknown,
+        ),
+        (replace(party, restore_epoch=(party.restore_epoch or 0) + 1), Reason.WRONG_CLUSTER),
+        (
+            replace(party, first_index=party.first_index + 1),
+            Reason.WRONG_CLUSTER if party.first_index else unknown,
+        ),
+        (replace(party, supports=0), Reason.STATE_MACHINE if party.state_machine else unknown),
+    )
+    ahead = replace(hello, member_since=FAR_AHEAD)
+    return [
+        *((replace(hello, party=each), reason) for each, reason in parties),
+        (replace(ahead, party=member), Reason.DUPLICATE_NODE),
+        (replace(ahead, party=replace(party, state_machine=FAR_AHEAD)), Reason.STATE_MACHINE),
+        (replace(hello, to=STRANGER + 1), Reason.WRONG_NODE),
+        (replace(hello, proto_min=PROTO_MAX + 1, proto_max=PROTO_MAX + 1), Reason.VERSION),
+        (hello, Reason.BAD_PROOF),
+    ]
+
+
+async def _dial(address: str, hello: Hello, *, has_secret: bool = True) -> PeerIdentity:
+    """Return the identity of the member that accepts this greeting."""
+    async with dialled(dial_tcp(parse_endpoint(address))) as stream:
+        framed = await handshake_dialled(stream, Credentials((SECRET,) if has_secret else ()), hello)
+        return framed.established.remote

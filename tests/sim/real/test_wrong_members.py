@@ -1,0 +1,13 @@
+"""Runs with an App dial members as processes that were set up wrongly."""
+
+import pytest
+
+from quorker_core.wire import handshake
+from quorker_sim.runs.cluster import run_case
+from tests.sim.real.test_application import using
+
+
+@pytest.mark.slow
+def test_member_that_overlooks_another_restore_is_a_violation(monkeypatch):
+    monkeypatch.setattr(handshake, "_compare_restores", lambda remote, local: None)
+    assert "and not Reason.WRONG_CLUSTER" in run_case(using("misconnect")).violation.detail

@@ -1,8 +1,8 @@
 """Damages copies of a crashed member's files, and lets the real recovery read them.
 
 A run can afford to damage only a minority of its disks, once each. A copy has no effect on the run,
-so it can be damaged at any restart, in a cluster of any size, and in ways that cost whole files. The
-recovery of a copy is judged like that of the disk itself (`quorker_sim.disks.file_disk`).
+so it can be damaged at any restart, in a cluster of any size, and in ways that cost whole files.
+The recovery of a copy is judged like that of the disk itself (`quorker_sim.disks.file_disk`).
 
 Each kind of damage can be told from a torn write, so no copy may lose data without reporting it.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import AsyncIterator
 from dataclasses import replace
 from pathlib import Path
@@ -195,3 +196,16 @@ async def test_members_cannot_be_changed_without_a_majority(lone: LocalCluster) 
     await lone.stop(2)
     with pytest.raises(NotApplied, match="majority"):
         await lone[1].change_member(MemberChange(Action.ADD, 3, "127.0.0.1:1"), timeout=1)
+
+
+async def test_change_fails_cleanly_at_a_follower_that_finds_the_leader_after_the_timeout(
+    lone: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def freeze() -> None:
+        time.sleep(0.02)  # noqa: ASYNC251  # The whole process stands still.
+
+    await grow(lone, 2)
+    follower = next(node for node in lone.nodes if not node.is_leader)
+    monkeypatch.setattr(follower.membership, "_wait_leader", freeze)
+    with pytest.raises(NotApplied):
+        await follower.change_member(MemberChange(Action.ADD, 3, "127.0.0.1:1"), timeout=0.01)

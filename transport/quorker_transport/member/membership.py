@@ -208,7 +208,7 @@ class Membership:
             if self._driver.replica.is_leader and self._is_own_removal(asked):
                 await self._hand_over()
             if not self._driver.replica.is_leader:
-                await self._pass_on(asked, scope.deadline - trio.current_time(), proposed)
+                await self._pass_on(asked, max(0.0, scope.deadline - trio.current_time()), proposed)
             elif asked.action is Action.LEAD:
                 await self._make_leader(asked.node_id, proposed)
             else:

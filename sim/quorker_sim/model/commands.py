@@ -65,6 +65,8 @@ TOKENS: Final = "tokens grow [C6]"
 CROWD: Final = 3
 MANY_QUEUES: Final = 256
 FENCED_REPORTS: Final = (c.CompleteJob, c.FailJob, c.ReleaseJob)
+HISTORY_PAUSES: Final = (c.ConfigureHistory(paused=True), c.ConfigureHistory(paused=False))
+"""A real leader submits these when its disk is nearly full. The model has no history to pause."""
 
 
 class ModelCommands:
@@ -163,6 +165,8 @@ class ModelCommands:
         handler = self._handlers.get(command.__class__)
         if handler is not None:
             return handler(command)
+        if command in HISTORY_PAUSES:
+            return (0, None)
         if self._lacks_capacity_for((command,), (command,)):
             return (*FULL, "")
         return (0, self._operate(command, None if self.actual[0] else self.actual[1]))

@@ -34,6 +34,9 @@ from quorker_transport.member.start import open_node
 
 DATA_DIR: Final = Path("simulated")
 CALL_SECONDS: Final = 4.0
+# With most seeds, a member notices that a `file-full` fault leaves it less than this, and
+# refuses new work. With the others, it learns of a full disk only from a failed write.
+LOW_BYTES: Final = 8_192
 RECORD_EVERY: Final = 4  # One in this many seeds records the inputs of a member.
 RAISE_AFTER_MS: Final = 200
 RESTART_SECONDS: Final = 0.05
@@ -196,7 +199,7 @@ class Deployment:
             default_timeout=CALL_SECONDS,
             segment_bytes=case.disk.segment_bytes,
             reserve_bytes=case.disk.reserve_bytes,
-            low_bytes=0,
+            low_bytes=LOW_BYTES if case.seed % 3 else 0,
             snapshot_after_entries=case.machine.snapshot_every or SNAPSHOT_ENTRIES,
             keep_entries=case.machine.keep_entries,
             supports=computer.supports,

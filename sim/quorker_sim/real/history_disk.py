@@ -13,7 +13,7 @@ from pathlib import Path
 
 import trio
 
-from quorker_core.history.archive import ranges_of
+from quorker_core.history.archive import UNWRITTEN_BYTES_MAX, Archive, ranges_of
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.ranges import Ranges, without
 from quorker_core.jobs.records.finished import Record
@@ -65,6 +65,13 @@ class HistoryDisk(SqliteDatabase):
         self._is_failing = self._was_damaged = True
         await trio.sleep(seconds)
         self._is_failing = False
+
+    async def fill_queue_for(self, seconds: float, archive: Archive) -> None:
+        """Make the queue of unwritten records count as full, as it would behind a stalled disk."""
+        self._was_damaged = True
+        archive._added_bytes += UNWRITTEN_BYTES_MAX + 1  # pyright: ignore[reportPrivateUsage]
+        await trio.sleep(seconds)
+        archive._added_bytes -= UNWRITTEN_BYTES_MAX + 1  # pyright: ignore[reportPrivateUsage]
 
     def cut_power(self, *, keeps_unsynced: bool) -> Ranges:
         """Leave the files as a crash would, and return the ranges of lost records that this member

@@ -281,7 +281,7 @@ class Actions:
         connection, draw = self._program.connection, self._draw
         if draw.below(2):  # This rule lasts longer than the run, so it must not remove any job.
             await run(connection, history.set_retention(ACTOR, "queue", "default", keep_ms=HOUR_MS))
-        match draw.below(5):
+        match draw.below(8 if self._program.timeline.on_disk else 5):
             case 0:
                 self._intents.brief.add("other")
                 await run(connection, history.set_retention(ACTOR, "queue", "other", keep_ms=400))
@@ -294,7 +294,7 @@ class Actions:
                 await trio.sleep(draw.between(100, 1_200) / 1000)
                 await read_findings(connection)
                 await run(connection, changes.set_store_limits(ACTOR, STORE_LIMITS))
-            case 2:
+            case 2 | 5 | 6 | 7:
                 await run(connection, history.set_limits(ACTOR, max_bytes=draw.choice((0, 8_000))))
                 await trio.sleep(draw.between(100, 800) / 1000)
                 await run(connection, history.set_limits(ACTOR, max_bytes=UNLIMITED_BYTES))

@@ -7,19 +7,24 @@ oldest records, and no more than it needs to.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from functools import partial
+from itertools import pairwise
 from typing import Final
+from unittest.mock import patch
 
 import trio
 
 from quorker.admin import history
 from quorker.admin.reads import run
+from quorker_core.errors import Rejected
 from quorker_core.history import reads
 from quorker_core.history.archive import Archive
 from quorker_core.history.database import RecordScan, size_of
+from quorker_core.jobs.commands.catalogue import JobInState, Transaction
 from quorker_core.jobs.history.moving import load_record
 from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, SUCCEEDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
@@ -33,6 +38,7 @@ from quorker_transport.member.node import Node
 APPLY_SECONDS: Final = 0.1  # A member that takes longer to apply a new size limit is not checked.
 TRIM_SECONDS: Final = 1.5  # A member enforces a size limit within this time.
 QUERIES_MAX: Final = 30
+RECALLED_MAX: Final = 30  # jobs in one command
 Ask = Callable[[str, dict[str, object]], Decoded]
 
 
@@ -41,11 +47,17 @@ def _records(node: Node) -> list[Record]:
     return [*database.read([hit.number for hit in database.scan(RecordScan("number", 1 << 20))])]
 
 
+def settle(node: Node) -> None:
+    """Write the queued records. Then open the history as a restart would, which must keep it."""
+    state, archive = node.replica.store.history, node.job_history.archive
+    for opened in (archive, Archive(archive.database)):
+        opened.perform(lambda _: None, state.last, state.unwanted)
+
+
 def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
     """Check that a member's history has exactly the records that must be kept. The history must
-    have no gap, and the member must have applied every move of jobs to disk."""
+    be settled and have no gap, and the member must have applied every move of jobs to disk."""
     store, archive = node.replica.store, node.job_history.archive
-    archive.perform(lambda _: None, store.history.last, store.history.unwanted)
     stored = {each.number: each for each in _records(node) if each.job_id}
     for number, record in stored.items():
         is_current = timeline.on_disk.get(record.job_id) == record and number not in timeline.purged
@@ -70,8 +82,11 @@ def _compare_answers(store: JobStore, archive: Archive, records: Sequence[Record
         return whole.query(name, args)
 
     for name, args in draw.sample([*_queries(whole, records, draw)], QUERIES_MAX):
-        ask = partial(_all_pages if name == "search_jobs" else _one_page, name=name, args=args)
-        answer, expected = ask(from_both), ask(from_memory)
+        ask = partial(PAGED.get(name, _one_page), name=name, args=args)
+        # A limit of bytes ends a page early, but must not change what all pages have together.
+        most = len(records) * draw.between(60, 300) if name in PAGED and draw.below(2) else 1 << 30
+        with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
+            answer, expected = ask(from_both), ask(from_memory)
         require(
             answer == expected, SAME_ANSWERS, f"{name} {args} gets {answer!r:.600}, not {expected!r:.600}"
         )
@@ -88,6 +103,23 @@ def _all_pages(ask: Ask, name: str, args: dict[str, object]) -> list[Decoded]:
         rows += page["rows"]
         if (after := page["next"]) is None:
             return sorted(rows, key=lambda row: row["id"])
+
+
+def _all_results(ask: Ask, name: str, args: dict[str, Decoded]) -> list[Decoded]:
+    rows = list[Decoded]()
+    while rest := args["job_ids"][len(rows) :]:
+        rows += ask(name, {"job_ids": rest})
+    return rows
+
+
+PAGED: Final = {"search_jobs": _all_pages, "job_results": _all_results}
+
+
+def _times_only_rise(jobs: Collection[Job]) -> bool:
+    """Return whether the times at which these jobs were created and changed follow their order."""
+    created = sorted((job.created, job.created_wt) for job in jobs)
+    changed = sorted((job.order, job.current.at_wt) for job in jobs if job.current)
+    return all(one[1] <= other[1] for times in (created, changed) for one, other in pairwise(times))
 
 
 def _queries(
@@ -121,9 +153,11 @@ def _queries(
         "tag": draw.choice(TAGS),
         "created_until": some[2].created_wt,
     }
+    # A search by times assumes that no clock went back.
     if all(job.current and job.created_wt <= job.current.at_wt for job in whole.jobs.values()):
-        # A search of the history on disk assumes that no clock went back.
         criteria["changed_until"] = some[1].created_wt + 100
+    if "changed_until" in criteria and _times_only_rise([*whole.jobs.values()]):
+        criteria |= dict.fromkeys(("created_from", "changed_from"), some[0].created_wt)
     scale = 1 + len(records) // 200 * 4  # A full history would need too many small pages.
     for _ in range(6):
         args = {name: criteria[name] for name in draw.sample([*criteria], draw.below(3))}
@@ -135,6 +169,21 @@ def _queries(
                 "examine": draw.choice((min(1000, 15 * scale), 1000)),
             },
         )
+
+
+async def recall_many(program: Program, draw: Stream) -> None:
+    """Check the states of many jobs on disk in one transaction, which must load them all."""
+    timeline = program.timeline
+    jobs = [timeline.jobs[each] for each in draw.sample(timeline.calls_on_disk(), RECALLED_MAX)]
+    try:
+        await program.connection.submit(
+            Transaction(tuple(JobInState(job.id, (job.state,)) for job in jobs), ())
+        )
+    except Rejected as error:
+        if error.reason == "precondition_failed" and program.ledger.is_history_whole:
+            job = jobs[int(error.detail.partition(":")[0])]
+            is_kept = timeline.jobs[job.id] is job and timeline.must_exist(job.id)
+            require(not is_kept, KEPT, f"a transaction does not find {job.id} as {job.state}")
 
 
 async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream) -> None:

@@ -6,7 +6,7 @@ second version of their code for `quorker job check`. They have no call, so the 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
@@ -102,9 +102,9 @@ def sync_failure(_: str) -> float:
     return divide(0)
 
 
-def sync_reminder(_: str) -> int:
-    divide(1)
-    divide(2)
+def sync_reminder(_: str, numbers: Sequence[int] = (1, 1, 2)) -> int:
+    for number in numbers:
+        divide(number)
     current_job.sleep(2 * WAIT_SECONDS)
     return double(3)
 
@@ -190,7 +190,7 @@ async def cancels_a_wait(_: str) -> None:
         await current_job.asleep(365 * 86_400)  # longer than any error of a wall clock
 
 
-# ---------------------------------------------------------------------- harmful deploys
+# ---------------------------------------------------------------------- deploys
 
 
 def _divide_to_text(number: int) -> str:
@@ -218,12 +218,23 @@ def with_an_early_end(_: str) -> None:
     divide(1)
 
 
-CHANGED_REMINDERS: Final[tuple[UserFunction, ...]] = (
+def _dividing(*numbers: int) -> UserFunction:
+    def changed(_: str) -> int:
+        return sync_reminder(_, numbers)
+
+    changed.__name__ = f"dividing {numbers}"
+    return changed
+
+
+HARMFUL_CHANGES: Final[tuple[UserFunction, ...]] = (
     reordered,
     with_another_type,
     with_a_new_parameter,
     with_an_early_end,
+    _dividing(1, 2),  # Either of the equal calls may be gone.
+    _dividing(1, 1, 3),
 )
+HARMLESS_CHANGES: Final = _dividing(2, 1, 1), _dividing(1, 1)
 
 
 class Recipe(NamedTuple):
@@ -293,13 +304,14 @@ class RecipeJobs:
 
 
 async def _check_code(program: Program) -> None:
-    """Check that `quorker job check` accepts the running code, and refuses harmful changes."""
+    """Check that `quorker job check` accepts the running code, and refuses only harmful changes."""
     for job in unpack_jobs(pack_jobs(await run_async(program.app, read_unfinished(program.app)))):
         if job.grant.task == "sync_reminder":
             problem = (await run_in_thread(partial(check_job, program.app, job))).problem
             require(not problem, MATCHED, f"unchanged code cannot continue {job.grant.job_id}: {problem}")
-        if job.grant.task == "sync_reminder" and [each.state for each in job.records][2:] == ["waiting"]:
-            for harmful in CHANGED_REMINDERS:
-                changed = add_recipes(App("default"), {"sync_reminder": harmful})
+        if job.grant.task == "sync_reminder" and [each.state for each in job.records][3:] == ["waiting"]:
+            for body in (*HARMFUL_CHANGES, *HARMLESS_CHANGES):
+                changed = add_recipes(App("default"), {"sync_reminder": body})
                 problem = (await run_in_thread(partial(check_job, changed, job))).problem
-                require(problem, MATCHED, f"{harmful.__name__} is accepted for {job.grant.job_id}")
+                is_right = bool(problem) == (body in HARMFUL_CHANGES)
+                require(is_right, MATCHED, f"{body.__name__} gets {problem!r} for {job.grant.job_id}")

@@ -1,5 +1,6 @@
-"""Lowers the sizes at which the App and the transport split their work into pages or commands. A
-run has too few jobs to reach the real sizes. None of them may change what a caller is told."""
+"""Lowers the sizes at which the App, the transport and the history split their work into pages,
+parts or commands. A run has too few jobs to reach the real sizes. None of them may change what a
+caller is told."""
 
 from __future__ import annotations
 
@@ -21,6 +22,12 @@ SMALL: Final = {
     "quorker_transport.client.coalescing.PARTS_MAX": (2, 3),
     "quorker_transport.client.job_waits.JOBS_PER_COMMAND_MAX": (1, 3),
     "quorker_transport.member.recalls.JOBS_AT_ONCE": (1, 2),
+    "quorker_core.history.archive.WRITE_BYTES": (1, 8_000),
+    "quorker_core.history.archive.COPY_RECORDS": (10, 24),
+    "quorker_core.history.archive.COPY_BYTES": (8_000, 32_000),
+    "quorker_core.history.backups.COPY_BYTES": (1, 600),
+    # Each single record must fit, or its command would wait until the client repeats it.
+    "quorker_core.history.recalls.RECALL_BYTES_MAX": (8_000, 12_000),
 }
 """Maps each constant to the range of its small values."""
 

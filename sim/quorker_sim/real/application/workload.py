@@ -20,6 +20,7 @@ from quorker.admin.reads import run
 from quorker.client.gateway import LoopGateway, LoopRequest
 from quorker.client.operations import run_async
 from quorker.worker.large_values import sweep
+from quorker_core.errors import OperationError
 from quorker_core.history.ranges import Ranges, contains, without
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
@@ -174,6 +175,8 @@ class AppWorkload(RealWorkload):
         elif op.action in ("recall", "back-up"):  # Jobs should also return to memory during a backup.
             for number in self._clients:
                 self._act(number, "recall", op.draw)
+            if not op.draw % 5:
+                self._act(op.node, "recall-many", op.draw)
         if op.kind is OpKind.CLOSE:
             if client := self._clients.get(op.node):
                 client.program.process.stop(RESTART_SECONDS)
@@ -187,6 +190,7 @@ class AppWorkload(RealWorkload):
         program, draw = client.program, Stream(self._site.case.seed, "action", choice)
         others: dict[str, Work] = {
             "recipe": partial(self._recipes.enqueue, program, draw),
+            "recall-many": partial(histories.recall_many, program, draw),
             "broadcast": partial(broadcast, program, name, draw),
             "misconnect": partial(misconnect, program, name, draw),
         }
@@ -222,30 +226,42 @@ class AppWorkload(RealWorkload):
         if name not in self._deployment.processes:  # It was added, but has not started yet.
             return
         disk = self._deployment.processes[name].history
-        match draw.below(6):
+        match draw.below(8):
             case 0 | 1:
                 self._site.nursery.start_soon(disk.fill_for, seconds)
             case 2:
                 self._site.nursery.start_soon(disk.fail_for, seconds)
             case 3 | 4:
                 disk.damage_record(draw.below(1 << 16))
+            case 5 | 6 if node := self._deployment.nodes.get(name):
+                self._site.nursery.start_soon(disk.fill_queue_for, seconds, node.job_history.archive)
             case _:
                 disk.damage_file()
-        self._operator.plan(partial(self._read_at_damaged, name, draw))
+        self._operator.plan(partial(self._read_at_damaged, name, seconds, draw))
 
-    async def _read_at_damaged(self, name: str, draw: Stream) -> None:
+    async def _read_at_damaged(self, name: str, seconds: float, draw: Stream) -> None:
         """Read jobs that were moved to the history through the member `name`, whose history is
-        damaged. If nothing else has failed, a second read must find each job, because the other
-        members supply it."""
-        ledger = self._ledger
+        damaged for some `seconds`: any jobs at first, and later the newest ones."""
         with suppress(QuorkerError):
             async with self._operator.connect(name) as client:
-                for job_id in draw.sample(ledger.timeline.calls_on_disk(), 4):
-                    ask = partial(client.query, "job", {"job_id": job_id}, consistency="linearizable")
-                    is_found = (await ask()).value or (await ask()).value
-                    is_alone = ledger.intents.is_quiet and self._damages == 1 < len(self._deployment.members)
-                    may_be_gone = not is_alone or not ledger.timeline.must_exist(job_id)
-                    require(is_found or may_be_gone, KEPT, f"the damaged {name} does not find {job_id}")
+                if draw.below(2):
+                    await client.query("search_jobs", {"count": 500})
+                await self._find_at_damaged(client, draw.sample(self._ledger.timeline.calls_on_disk(), 4))
+                await trio.sleep(seconds / 2)
+                newest = self._ledger.timeline.calls_on_disk()[-3:]
+                await trio.sleep(histories.APPLY_SECONDS)
+                await self._find_at_damaged(client, newest)
+
+    async def _find_at_damaged(self, client: Client, job_ids: Sequence[str]) -> None:
+        """If nothing else has failed, a second read must find each job, because the other members
+        supply it."""
+        ledger = self._ledger
+        for job_id in job_ids:
+            ask = partial(client.query, "job", {"job_id": job_id}, consistency="linearizable")
+            is_found = (await ask()).value or (await ask()).value
+            is_alone = ledger.intents.is_quiet and self._damages == 1 < len(self._deployment.members)
+            may_be_gone = not is_alone or not ledger.timeline.must_exist(job_id)
+            require(is_found or may_be_gone, KEPT, f"the damaged member does not find {job_id}")
 
     # ------------------------------------------------------------------ the log and backups
 
@@ -463,12 +479,10 @@ class AppWorkload(RealWorkload):
         await self._audit_histories(reader)
 
     async def _audit_histories(self, reader: str) -> None:
-        """Check the history database of each up-to-date member. The last audit of a run also sets a
-        size limit and checks its effect."""
-        ledger, site, running = self._ledger, self._site, self._deployment.nodes
-        nodes = [running[name] for name in self._deployment.members if name in running]
-        nodes = [each for each in nodes if each.replica.store.history.last == ledger.timeline.last_record]
-        if not ledger.timeline.on_disk or not nodes or any(self._gaps()):
+        """Check the history database of each up-to-date member. The last audit of a run also brings
+        many jobs back into memory, and then sets a size limit and checks its effect."""
+        ledger, site = self._ledger, self._site
+        if not (nodes := self._settled_nodes()):
             return
         for node in nodes:
             histories.check_history(node, ledger.timeline, self._draw)
@@ -477,7 +491,22 @@ class AppWorkload(RealWorkload):
                 self._connect_for_audit(reader, writes=True) as client,
                 open_program(self._operator.process, client, ledger) as program,
             ):
-                await histories.check_size_limit(program, nodes, self._draw)
+                with suppress(OperationError):
+                    await histories.recall_many(program, self._draw)
+                await trio.sleep(2 * histories.APPLY_SECONDS)
+                if nodes := self._settled_nodes():
+                    await histories.check_size_limit(program, nodes, self._draw)
+
+    def _settled_nodes(self) -> list[Node]:
+        """Return the members that have written all records, or none if any history has a gap."""
+        timeline, running = self._ledger.timeline, self._deployment.nodes
+        if not timeline.on_disk or any(self._gaps()):
+            return []
+        nodes = [running[name] for name in self._deployment.members if name in running]
+        nodes = [each for each in nodes if each.replica.store.history.last == timeline.last_record]
+        for node in nodes:
+            histories.settle(node)
+        return nodes
 
     async def _uncover_damage(self) -> None:
         """Read each history, because damage is noticed only then, and wait for its repair."""
@@ -491,9 +520,11 @@ class AppWorkload(RealWorkload):
     async def _read_history(self, name: str) -> None:
         async with self._connect_for_audit(name) as client:
             with suppress(QuorkerError):
-                await client.query("history_copy", {"ranges": [(1, 1 << 30)]})
-                for start, stop in self._deployment.nodes[name].job_history.archive.covered[1:]:
-                    await client.query("history_copy", {"ranges": [(start, stop)]})
+                covered = [(0, 1)]
+                while covered:
+                    _, covered = (
+                        await client.query("history_copy", {"ranges": [(covered[-1][1], 1 << 30)]})
+                    ).value
 
     def _excuse_gaps(self) -> None:
         """Stop expecting the jobs in the reported gaps of the history, which no member has any

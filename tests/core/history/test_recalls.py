@@ -350,3 +350,20 @@ def test_batch_shows_a_callback_without_a_state_if_its_record_is_missing():
     assert member.query("batch", batch_id=batch_id)["callbacks"][0]["state"] == "Deleted"
     member.archive.uncover([*range(1, member.store.history.last + 1)])
     assert not member.query("batch", batch_id=batch_id)["callbacks"][0]["state"]
+
+
+def test_recall_that_arrives_after_the_history_was_deleted_loads_no_job():
+    member = Member(careful=True)
+    recall = member.defer(c.RestoreJob(member.ids[0]))
+    member.do(c.ConfigureHistory(max_bytes=0))
+    member.entry((0, recall))
+    assert member.ids[0] not in member.store.jobs
+
+
+def test_recall_does_not_replace_a_job_that_got_its_id_meanwhile():
+    member = Member(careful=True)
+    job_id = member.ids[0]
+    recall = member.defer(c.SetJobParameter(job_id, "name", "value"))
+    member.do(c.CreateJob(job_id, "other", b"", "default", (), 60_000))
+    member.entry((0, recall))
+    assert member.job(job_id).spec.task == "other"

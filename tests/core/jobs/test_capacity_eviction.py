@@ -94,3 +94,21 @@ def test_deleting_frees_a_store_that_is_full_of_protected_jobs(report):
     lone.do(c.DeleteJob(unwanted))
     lone.do(ONE_MORE)
     assert lone.outcome.evicted == [unwanted]
+
+
+def test_deleted_job_behind_too_many_recent_jobs_is_evicted_unless_it_is_fetched(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.capacity.PASSED_OVER_MAX", 2)
+    monkeypatch.setattr("quorker_core.jobs.capacity.SURPLUS_MAX", 0)
+    lone = LoneStore(StoreLimits(max_jobs=7))
+    lone.do(c.SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(HOUR_MS)),)))
+    lone.pass_time(1)
+    (early,) = lone.enqueue(c.NewJob("t", retention_ms=HOUR_MS))
+    lone.do(c.DeleteJob(early))
+    recent = lone.enqueue(*[c.NewJob("t")] * 4)
+    lone.do(c.FetchJobs(("default",), 4), lone.open())
+    lone.entry(*[(0, c.CompleteJob(each, lone.job(each).token)) for each in recent])
+    fetched, behind = lone.enqueue(c.NewJob("t"), c.NewJob("t"))
+    lone.do(c.FetchNext(("default",)))
+    lone.do(c.DeleteJobs((fetched, behind)))
+    lone.do(c.EnqueueJobs((c.NewJob("t"), c.NewJob("t"))))
+    assert kept(lone, (early, fetched, behind, *recent)) == [False, True, False, *[True] * 4]

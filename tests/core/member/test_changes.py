@@ -219,3 +219,13 @@ def test_overfull_store_refuses_a_membership_change_at_format_level_5(asked: Mem
     view = replace(THREE, refuses_rows=refuses_rows(overfull_store(5).store))
     with pytest.raises(Rejected, match="raise the limit"):
         plan(view, asked)
+
+
+def test_overfull_store_lets_a_session_add_only_so_much_to_a_hash_of_the_cluster(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr("quorker_core.jobs.storage_api.handlers.CLUSTER_HASH_BYTES_MAX", 1000)
+    lone = overfull_store(6)
+    session = lone.open()
+    commands = [SetRangeInHash(MEMBERS_KEY, ((str(size), "x" * size),)) for size in (1, 1000, 2)]
+    assert [lone.reply(command, session)[0] for command in commands] == [0, 0, 1]

@@ -32,7 +32,7 @@ def test_lost_job_log_line_is_rejected(pair):
     session = pair.worker(1)
     (one,) = pair.jobs(1)
     pair.do(c.WriteJournal(one, pair.token(one), None, ("a",)), session=session)
-    pair.store.job_logs.discard(one)
+    pair.store.job_logs.remove(one)
     rejects(lambda: pair.model.compare(pair.store), f"lines of {one}")
 
 

@@ -79,9 +79,8 @@ class JobLogTable(dict[str, Journal], Table):
         self._bytes += log.size - (self[job_id].size if job_id in self else 0)
         self[job_id] = log
 
-    def discard(self, job_id: str) -> None:
-        if job_id in self:
-            self._bytes -= self.pop(job_id).size
+    def remove(self, job_id: str) -> None:
+        self._bytes -= self.pop(job_id).size
 
     def freeze(self) -> FrozenRows:
         logs = self.copy()

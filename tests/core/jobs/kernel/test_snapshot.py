@@ -287,3 +287,10 @@ def test_unresolved_continuations_keep_their_order_after_a_restore() -> None:
     restored = JobStore.restore(lone.store.snapshot().chunks())
     assert list(restored.unresolved) == list(lone.store.unresolved)
     assert len(restored.unresolved) == 3
+
+
+def test_plain_job_that_never_ran_survives_a_snapshot_of_level_4() -> None:
+    lone = LoneStore(level=4)
+    (job_id,) = lone.enqueue()
+    lone.do(DeleteJob(job_id))
+    assert JobStore.restore([whole(lone.store)]).jobs[job_id] == lone.job(job_id)

@@ -232,3 +232,11 @@ def test_continuation_set_to_awaiting_again_is_resolved_again(lone: LoneStore) -
     succeed(lone, parent)
     lone.do(SetJobState(children["success"], "Awaiting", "", ()))
     assert lone.state(children["success"]) == "Enqueued"
+
+
+def test_expired_continuation_that_is_deleted_with_its_parent_gets_a_new_retention(lone: LoneStore) -> None:
+    lone.do(CreateJob("parent", "task", b"", "default", (), 10))
+    (child,) = lone.enqueue(NewJob("child", parent_id="parent"))
+    lone.do(ExpireJob(child, 20))
+    lone.pass_time(20)
+    assert ("parent" in lone.store.jobs, lone.state(child)) == (False, "Deleted")

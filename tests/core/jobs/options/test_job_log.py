@@ -124,3 +124,10 @@ def test_full_store_refuses_job_log_lines(lone: LoneStore) -> None:
     with pytest.raises(Rejected, match="store_full"):
         full.do(WriteJournal(job_id, token, None, ("x",)), worker)
     full.do(CompleteJob(job_id, token), worker)
+
+
+@pytest.mark.parametrize("amount", [2**63, float("inf"), float("nan")])
+def test_progress_that_is_too_large_or_no_number_is_refused(lone: LoneStore, amount: float) -> None:
+    worker, job_id, token = running(lone)
+    with pytest.raises(Rejected, match="must be a finite number"):
+        lone.do(WriteJournal(job_id, token, (amount, None, "")), worker)

@@ -6,6 +6,7 @@ import pytest
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import BlockerRow
+from quorker_core.jobs.records.limits import StoreLimits
 from quorker_sim.store.values import DURABLE, QUEUES
 from tests.support.drawn_logs import continued, drawn_store
 from tests.support.lone_store import FIRST_WT, LoneStore
@@ -202,3 +203,17 @@ def test_job_starts_once_its_blockers_are_removed():
         if seed >= 40 and seen >= CODES:
             break
     assert not CODES - seen
+
+
+def test_job_that_the_next_entry_will_grant_has_no_blocker():
+    lone = LoneStore(StoreLimits(piece=1))
+    *_, last = lone.enqueue(*[c.NewJob("task")] * 3)
+    lone.worker(slots=5)
+    assert (lone.state(last), codes(lone, last)) == ("Enqueued", [])
+
+
+def test_job_that_is_made_to_wait_for_an_evicted_batch_names_that_batch(lone):
+    batch_id, _, (callback,) = lone.do(c.EnqueueBatch("empty", (), (c.NewJob("task"),), 1))
+    lone.pass_time(10)
+    lone.do(c.SetJobState(callback, "Awaiting", "", ()))
+    assert [(each.code, each.subject) for each in blockers(lone, callback)] == [("batch", batch_id)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from quorker_core.jobs.commands.catalogue import CloseSession, EnqueueJobs, OpenSession, Subscribe
+from quorker_core.jobs.commands.catalogue import CloseSession, EnqueueJobs, FetchJobs, OpenSession, Subscribe
 from quorker_core.jobs.commands.new_job import JobGrant, NewJob
 from quorker_core.jobs.commands.outcome import ApplyResult, Notice
 from quorker_core.jobs.kernel.sessions import missed_by
@@ -58,3 +58,10 @@ def test_session_from_before_a_restored_backup_is_reported_as_closed(lone: LoneS
     session = opened(lone, 1)
     restored = JobStore.restore([backup], epoch=1)
     assert missed_by(restored, session).notices == [Notice(session, "session_closed", ENDED)]
+
+
+def test_jobs_that_a_session_has_fetched_itself_are_not_granted_again(lone: LoneStore) -> None:
+    session = opened(lone, 1)
+    lone.enqueue()
+    assert lone.do(FetchJobs(("default",), 1), session)
+    assert missed_by(lone.store, session).notices == []

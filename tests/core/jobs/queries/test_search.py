@@ -13,6 +13,7 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import (
     Command,
     CompleteJob,
+    CreateJob,
     DeleteJob,
     EnqueueJobs,
     FailJob,
@@ -336,3 +337,9 @@ def test_statistics_of_an_unknown_task_are_empty(store: Store) -> None:
     figures = store.query("task_figures", task="nobody")
     assert figures["total"] == 0
     assert figures["latency_ms"] is None
+
+
+def test_search_by_task_and_state_leaves_out_a_job_without_a_state(store: Store) -> None:
+    store.apply(CreateJob("bare", "rare", b"", "default", (), 60_000))
+    wanted, *_ = store.enqueue(NewJob("rare"), *[NewJob("common")] * 3)
+    assert store.found(task="rare", states=["Enqueued"]) == [wanted]

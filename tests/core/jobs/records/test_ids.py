@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorker_core.jobs.commands.bounds import job_id
-from quorker_core.jobs.records.jobs import ALPHABET, ID_CHARS, job_id_of
+from quorker_core.jobs.records.jobs import ALPHABET, ID_CHARS, index_of, job_id_of
 
 tokens = st.integers(0, 2**63 - 1)
 
@@ -30,3 +30,7 @@ def test_ids_sort_like_tokens(one: int, other: int) -> None:
     assert (job_id_of(one) < job_id_of(other)) == (one < other)
     assert len(job_id_of(one)) == ID_CHARS
     assert job_id(job_id_of(one)) == job_id_of(one)
+
+
+def test_token_names_its_log_index_whether_it_was_made_before_or_after_the_offset_was_set() -> None:
+    assert [index_of(position << 16, 1000) for position in (2, 1005)] == [2, 5]

@@ -265,3 +265,9 @@ def test_any_text_has_slots_or_is_refused(expression: str, zone: str, after_wt: 
         return
     assert after_wt < slot <= INSTANT_MAX
     assert datetime.fromtimestamp(slot / 1000, UTC).tzinfo is UTC
+
+
+@pytest.mark.parametrize("zone", ["UTC", "Europe/Berlin"])
+def test_expression_whose_day_never_comes_has_no_next_slot(zone: str) -> None:
+    with pytest.raises(BadSchedule, match="never happens"):
+        cron.next_slot("* * */31 2 1#5", zone, at(2026, 1, 1))

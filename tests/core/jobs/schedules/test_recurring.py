@@ -12,6 +12,7 @@ from quorker_core.jobs.commands.catalogue import (
     NewJob,
     PauseRecurring,
     RemoveRecurring,
+    ScheduleStep,
     SetRecurring,
     TriggerRecurring,
     decode,
@@ -373,3 +374,12 @@ def test_leader_without_disk_space_fires_no_schedules(lone: LoneStore) -> None:
     assert lone.store.next_due(has_space=False) == (None, None)
     assert lone.store.next_due() == (None, FIRST_WT + SECOND)
     assert len(lone.store.due(lone.lt, lone.wt)) == 1
+
+
+def test_schedule_with_an_error_is_planned_anew_if_only_its_job_changes(lone: LoneStore) -> None:
+    declare(lone, every())
+    entry = lone.store.recurring["r"]
+    lone.do(AdvanceRecurring((ScheduleStep("r", entry.revision, entry.next_wt, (), 0, "unknown zone"),)))
+    declare(lone, every(job=NewJob("other")))
+    lone.pass_time(SECOND)
+    assert slots(lone) == [SECOND]

@@ -4,7 +4,9 @@ import msgpack
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.new_job import STEPS_HEADER, steps_in
 from quorker_core.jobs.history import moving as history
+from quorker_core.jobs.kernel.sessions import missed_by
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.steps import commands as steps
 from quorker_core.jobs.store import JobStore
@@ -433,3 +435,60 @@ def test_format_level_5_keeps_miscounting_tenant_quotas_until_the_level_is_raise
     assert accepted_after_sleeps(flow, 3) == 5
     flow.raise_level(6)
     assert not flow.store.queues.tenants.miscounts
+
+
+def test_step_record_without_a_place_is_refused():
+    assert Flow().write("") == "bad_command"
+
+
+@pytest.mark.parametrize("value", ["", "1,2,", "1,2,x,"])
+def test_malformed_header_of_a_durable_job_is_ignored(value):
+    assert steps_in(((STEPS_HEADER, value),)) is None
+
+
+def test_grant_that_is_sent_again_after_a_cancel_still_describes_an_ordinary_run():
+    flow = Flow()
+    flow.write("a#1", has_undo=True)
+    flow.do(c.CancelJob(flow.id))
+    (notice,) = missed_by(flow.store, flow.session).notices
+    assert notice.payload.steps.closing == ""
+
+
+def test_restore_brings_back_only_the_children_that_were_deleted_with_the_job_and_still_can():
+    flow = Flow()
+    child = c.NewJob("child", queue="children")
+    by_hand, replaced, restorable = flow.spawn(child, child._replace(unique_key="key"), child)
+    flow.do(c.DeleteJob(by_hand))
+    flow.do(c.DeleteJob(flow.id))
+    flow.enqueue(child._replace(unique_key="key"))
+    flow.do(c.RestoreJob(flow.id))
+    assert [*map(flow.state, (by_hand, replaced, restorable))] == ["Deleted", "Deleted", "Enqueued"]
+
+
+def test_job_whose_child_is_gone_can_be_deleted():
+    flow = Flow()
+    (child,) = flow.spawn(CHILD)
+    flow.do(c.DeleteJob(flow.id))
+    flow.do(c.ExpireJob(child, 0))
+    flow.pass_time(10)
+    assert child not in flow.store.jobs
+    flow.do(c.RestoreJob(flow.id))
+    assert flow.do(c.DeleteJob(flow.id))
+
+
+def test_wait_for_a_batch_that_is_gone_is_over():
+    flow = Flow()
+    assert flow.write("all#1", "all", jobs=(c.BATCH_REFERENCE + "gone",)).state == "done"
+
+
+def test_child_is_not_lent_to_a_worker_with_an_older_task_version():
+    limited = c.StartOptions("key", 1)
+    flow = Flow(start=limited)
+    flow.write("a#1")
+    (lender,) = flow.enqueue(c.NewJob("task", priority=1, start=limited))
+    flow.do(c.ReleaseJob(*flow.lease))
+    lend = c.LendPlace(lender, flow.job(lender).token, flow.id)
+    flow.deploy(1)
+    assert flow.do(lend) is None
+    flow.deploy(2)
+    assert flow.do(lend) == flow.job(flow.id).token

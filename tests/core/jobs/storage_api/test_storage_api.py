@@ -437,3 +437,23 @@ def test_dispatched_job_cannot_be_acknowledged_by_the_storage_api(lone: LoneStor
 
 def test_every_storage_api_call_has_a_handler() -> None:
     assert sorted(HANDLERS) == [*range(1, 34)]  # Number 34, `Maintain`, is handled by the kernel.
+
+
+def test_job_that_was_fetched_outside_a_session_shows_no_worker(lone: LoneStore) -> None:
+    queued(lone, "a")
+    fetch(lone)
+    ((_, row),) = lone.store.query("fetched_jobs", {"queue": "default"})
+    assert row["lease"]["worker"] == ""
+
+
+@pytest.mark.parametrize("ttl_ms", [MINUTE, 60 * MINUTE])
+def test_job_that_loses_two_leases_at_once_is_quarantined_once(ttl_ms: int) -> None:
+    """Either the session expires first, or its leases do."""
+    lone = LoneStore(StoreLimits(max_lost_deliveries=1))
+    session = lone.open(ttl_ms=ttl_ms)
+    queued(lone, "a")
+    lone.do(AddToQueue("default", "a"))
+    assert [fetch(lone, session=session)[0] for _ in range(2)] == ["a", "a"]
+    lone.pass_time(min(ttl_ms, DEFAULT_LIMITS.invisibility_ms))
+    assert [each.name for each in lone.job("a").states] == ["Quarantined"]
+    assert not lone.store.leases

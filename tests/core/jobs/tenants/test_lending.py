@@ -112,3 +112,34 @@ def test_level_5_tells_the_worker_that_slots_cannot_be_lent():
     parent = Parent(level=5)
     args = {"job_id": parent.id, "token": parent.token(parent.id), "awaited_id": "any"}
     assert parent.store.query("borrower", args) == {"can_lend": False, "job_id": None}
+
+
+def test_parent_has_its_place_back_if_only_older_jobs_exceed_a_lowered_limit():
+    parent = Parent()
+    parent.do(c.SetRule("tenant", "*", concurrency=2))
+    parent.worker(1)
+    _, child = parent.jobs(2, start=OF_TENANT)
+    assert parent.lend(child)
+    parent.do(c.SetRule("tenant", "*", concurrency=1))
+    parent.complete(child)
+    assert not parent.is_lent
+
+
+def test_worker_gets_no_borrower_from_another_queue_or_beyond_its_limit_of_leases():
+    parent = Parent()
+    assert not parent.lend(*parent.jobs(1, start=OF_TENANT, queue="other"))
+    parent.set_limits(max_session_leases=1)
+    assert parent.borrower(*parent.jobs(1, start=OF_TENANT)) is None
+
+
+def test_job_that_is_fetched_or_suspected_of_killing_workers_cannot_borrow():
+    parent = Parent(OF_KEY)
+    parent.set_limits(max_lost_deliveries=2)
+    parent.do(c.SetRule("limit", "k", concurrency=2))
+    other = parent.do(c.OpenSession("other", 60_000))
+    (child,) = parent.jobs(1, start=OF_KEY)
+    assert parent.do(c.FetchNext(("default",)), session=other)
+    parent.do(c.AddToQueue("default", child), c.SetRule("limit", "k", concurrency=1))
+    assert not parent.lend(child)
+    parent.do(c.ReplaceSessions(), session=parent.do(c.OpenSession("other", 60_000)))
+    assert not parent.lend(child)

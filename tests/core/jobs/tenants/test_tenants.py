@@ -14,6 +14,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from quorker_core.jobs.kernel import dispatch
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants import handlers as run_rules
@@ -386,3 +387,43 @@ def test_snapshot_copies_only_the_limit_keys_that_change_while_it_is_open(monkey
     del view
     lone.enqueue(ordered("c"))
     assert copied == ["b"]
+
+
+def test_pause_of_many_keys_also_stops_those_that_are_not_updated_yet(lone, monkeypatch):
+    monkeypatch.setattr(run_rules, "SWEPT_MAX", 1)
+    lone.enqueue(*[job(key=f"g/{each}", limit=1) for each in "abc"])
+    lone.do(c.SetRule("limit", "g", paused=True))
+    lone.worker(slots=3)
+    assert not lone.take_grants()
+
+
+def guess_next_id(lone, new_job):
+    """Queue the id of a job through the storage API, and then enqueue that job."""
+    job_id = job_id_of(lone.store.first_future_token + 1)
+    _, reply = lone.entry((0, c.AddToQueue("default", job_id)), (0, c.EnqueueJobs((new_job,))))
+    assert reply == (0, (job_id,))
+
+
+@pytest.mark.parametrize("limited", [job("a"), ordered()])
+def test_id_queued_before_its_job_exists_obeys_the_tenant_and_the_order(lone, limited):
+    lone.do(c.SetRule("tenant", "a", concurrency=1))
+    lone.worker(slots=5)
+    (first,) = lone.enqueue(limited)
+    guess_next_id(lone, limited)
+    assert [each.job_id for each in lone.take_grants()] == [first]
+
+
+def test_ordered_job_whose_id_was_queued_before_it_existed_runs_once_in_its_turn(lone):
+    (first,) = lone.enqueue(ordered())
+    guess_next_id(lone, ordered())
+    lone.do(c.DeleteJob(first))
+    lone.worker(slots=5)
+    assert len(lone.take_grants()) == 1
+
+
+def test_job_of_a_tenant_that_is_queued_twice_can_be_deleted(lone):
+    (job_id,) = lone.enqueue(job("a"))
+    lone.do(c.AddToQueue("other", job_id))
+    lone.worker("other")
+    lone.do(c.DeleteJob(job_id))
+    assert not lone.store.queues.total_length

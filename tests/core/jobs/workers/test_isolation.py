@@ -68,3 +68,33 @@ def test_job_suspected_of_killing_workers_waits_for_another_worker_and_blocks_no
     pair.lt = 4000
     pair.do(c.ReleaseDue())
     assert pair.store.leases[pair.token(second)].session == other
+
+
+def two_suspects(**limits):
+    """Return a store whose only worker runs one suspect, and another suspect that is postponed."""
+    pair = RestartingPair()
+    pair.set_limits(max_lost_deliveries=2, **limits)
+    pair.worker(2)
+    first, second = pair.jobs(2)
+    restart_worker(pair, 2)
+    assert running(pair) == [first]
+    return pair, second
+
+
+def test_suspect_is_not_passed_to_a_worker_that_lacks_its_task():
+    pair, second = two_suspects(history_max=1)
+    pair.do(c.Subscribe(("default",), 1, tasks=("other",)), session=pair.do(c.OpenSession("other", 60_000)))
+    pair.lt += 1000
+    pair.do(c.ReleaseDue())
+    assert pair.store.jobs[second].state == "Scheduled"
+
+
+def test_suspect_that_a_session_has_fetched_itself_keeps_no_other_suspect_away():
+    pair, second = two_suspects()
+    (first,) = running(pair)
+    (session,) = pair.store.sessions
+    pair.do(c.Subscribe(("default",), 0), c.ReleaseJob(first, pair.token(first)), session=session)
+    pair.do(c.FetchJobs(("default",), 1), c.Subscribe(("default",), 1), session=session)
+    pair.lt += 1000
+    pair.do(c.ReleaseDue())
+    assert running(pair) == [first, second]

@@ -125,3 +125,12 @@ def test_restarted_member_prefetches_the_same_jobs_from_a_long_queue():
         member.do(THREE, worker)
         assert marks(member.take_grants()) == [True] * 3
     assert restarted.store.chain == lone.store.chain
+
+
+def test_job_that_is_queued_twice_is_prefetched_once(lone):
+    worker = lone.worker()
+    _, twice = lone.enqueue(JOB, JOB)
+    lone.do(c.AddToQueue("default", twice))
+    lone.do(THREE, worker)
+    lone.do(THREE, worker)
+    assert marks(lone.take_grants()) == [False, True]

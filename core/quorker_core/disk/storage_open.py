@@ -68,7 +68,7 @@ class DirectoryContents:
     @property
     def is_fresh(self) -> bool:
         """Return whether no entry, snapshot, term or vote was ever written here."""
-        return self.durable == DurableState() and not self.log.shape.snapshots
+        return self.durable == DurableState()
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ decoded message must equal the sent one. `links` decides which messages arrive.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from hashlib import sha256
 from typing import Any, Final, cast
 
@@ -28,6 +29,7 @@ from quorker_sim.world.violation import Violation
 
 LIMITS: Final = WireLimits()
 TRANSFER: Final = 1
+FLIPPED_EVERY: Final = 16  # One in this many messages is also read with a flipped bit.
 ORACLE: Final = "wire"
 
 
@@ -80,6 +82,8 @@ class Wire:
             raise Violation(ORACLE, f"{record_words(expected)} was refused: {error}") from error
         if received != expected:
             raise Violation(ORACLE, f"{record_words(expected)} was heard as {record_words(received)}")
+        if word % FLIPPED_EVERY == 0:
+            _check_flip_is_noticed(data, len(expected), word // FLIPPED_EVERY)
 
     def _received(self, data: bytes, word: int) -> list[object]:
         frames: list[Frame] = []
@@ -99,6 +103,15 @@ class Wire:
         except ProtocolError:
             return
         raise Violation(ORACLE, "a frame was completed by bytes of another connection")
+
+
+def _check_flip_is_noticed(data: bytes, frames: int, word: int) -> None:
+    """Check that a copy of the bytes, with one bit flipped, is not read as all of its frames."""
+    damaged, at = bytearray(data), (word >> 3) % len(data)
+    damaged[at] ^= 1 << (word & 7)
+    with suppress(ProtocolError):
+        if len(FrameReader(LIMITS.frame_peer_bytes).feed(bytes(damaged))) >= frames:
+            raise Violation(ORACLE, f"a flipped bit in byte {at} of {len(data)} is not noticed")
 
 
 def pieces(data: bytes, word: int) -> Iterator[bytes]:

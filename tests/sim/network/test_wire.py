@@ -15,11 +15,11 @@ from quorker_core.raft.messages import (
     InstallSnapshot,
     SnapshotMeta,
 )
-from quorker_core.wire.frames import FrameReader
+from quorker_core.wire.frames import HEADER_BYTES, FrameReader
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, Op, OpKind
 from quorker_sim.network.links import Network
-from quorker_sim.network.wire import LIMITS, Forwarded, Wire, pieces, size_of
+from quorker_sim.network.wire import FLIPPED_EVERY, LIMITS, Forwarded, Wire, pieces, size_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
@@ -42,6 +42,13 @@ def test_messages_arrive_as_they_were_sent(item: tuple[Any, Any], word: int) -> 
     wire = Wire()
     for _ in range(2):
         wire.read(wire.write(item), item, word)
+
+
+def test_oracle_rejects_a_reader_that_ignores_the_checksum(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(FrameReader, "_open", lambda _, frame: frame[HEADER_BYTES:])
+    wire, item = Wire(), SAID[1]
+    with pytest.raises(Violation, match="flipped bit in byte 12"):
+        wire.read(wire.write(item), item, FLIPPED_EVERY * (12 << 3))
 
 
 def test_message_that_differs_from_what_was_sent_is_rejected() -> None:

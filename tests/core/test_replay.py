@@ -48,3 +48,7 @@ def test_record_counts_as_skipped_only_once_its_branch_has_reached_its_newest_re
 def test_equal_call_has_moved_if_other_calls_come_before_it_even_at_the_same_position():
     matcher = replayed(["pay#1", "sleep#1", "ship#1", "sleep#2"], ["ship", "sleep", "pay", "sleep"])
     assert matcher.uncertain([]) == ["sleep#1"]
+
+
+def test_unused_record_with_the_name_of_a_new_call_is_found_behind_used_ones():
+    assert replayed(["pay#1", "pay#2"], ["pay"]).unreached_like("pay#3") == "pay#2"

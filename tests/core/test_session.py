@@ -498,3 +498,24 @@ def test_nothing_is_due_before_the_next_deadline(seed):
     (slept, ticks), (polled, _) = run(sleeps=True), run(sleeps=False)
     assert slept == polled
     assert ticks < 200
+
+
+def test_closing_a_session_that_is_not_open_queues_nothing_for_the_next_one(session: ClientSession) -> None:
+    session.on_lost("expired")
+    session.close(200)
+    assert session.unanswered == 0
+
+
+def test_late_answer_to_the_opening_does_not_revive_a_lost_session(session: ClientSession) -> None:
+    session.on_lost("expired")
+    session.on_opened(SESSION_ID)
+    assert session.state is SessionState.LOST
+
+
+def test_urgent_command_that_was_answered_meanwhile_is_not_sent_again(session: ClientSession) -> None:
+    refused, urgent = submit_one(session, COMMAND), submit_one(session, CompleteJob("j", 1))
+    session.take_group()
+    session.on_route_changed()
+    session.on_refused([refused], 1_000)
+    session.on_reply(urgent, (0, True))
+    assert session.take_group() is None

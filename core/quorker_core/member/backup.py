@@ -215,13 +215,15 @@ def _log_tail_row(row: Decoded) -> tuple[int, int, bytes]:
 
 
 def _rows(chunks: Iterable[bytes], what: str, read_row: Callable[[Decoded], T]) -> Iterator[T]:
-    unpacker, size = packing.new_unpacker(max_buffer_size=0), 0
+    unpacker, size, end = packing.new_unpacker(max_buffer_size=0), 0, 0
     try:
         for chunk in chunks:
             unpacker.feed(chunk)
             size += len(chunk)
-            yield from map(read_row, unpacker)
+            for row in unpacker:
+                end = unpacker.tell()  # Later, `tell` also counts the beginning of an incomplete row.
+                yield read_row(row)
     except (ProtocolError, ValueError, TypeError, packing.UnpackException) as error:
         raise CorruptionError(what, unpacker.tell(), str(error)) from error
-    if unpacker.tell() != size:
+    if end != size:
         raise CorruptionError(what, size, "its last entry is cut off")

@@ -13,9 +13,19 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.kernel.state import EPOCH_MAX
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_core.member.backup import MAGIC, BackupEncoder, Origin, read_backup
+from quorker_core.member.backup import (
+    MAGIC,
+    Backup,
+    BackupEncoder,
+    Origin,
+    apply_log_tail,
+    log_tail_chunks,
+    read_backup,
+)
 from quorker_core.member.restore import Position, begin_anew, first_position
+from quorker_core.raft.messages import LEVEL, Entry
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.drawn_logs import busy_store
 from tests.support.lone_store import LoneStore
@@ -133,3 +143,27 @@ def test_restored_empty_store_starts_at_log_index_3():
     store = JobStore()
     begin_anew(store, first_position(store, 0, 0))
     assert (store.applied_index, store.epoch) == (3, 32)
+
+
+def test_file_that_ends_within_its_first_bytes_is_no_backup():
+    with pytest.raises(InvalidInput, match="is not a backup"):
+        restored(MAGIC[:-1])
+
+
+def test_log_tail_is_refused_if_it_is_cut_off_or_needs_a_newer_version():
+    (tail,) = log_tail_chunks([Entry(1, 2, bytes([NEWEST + 1]), LEVEL)])
+    for size in range(1, len(tail)):
+        with pytest.raises(CorruptionError, match="cut off"):
+            apply_log_tail(JobStore(), [tail[:size]], "b")
+    with pytest.raises(ConfigurationError, match=f"needs level {NEWEST + 1}"):
+        apply_log_tail(JobStore(), [tail], "b")
+
+
+def test_backup_lacks_its_history_only_if_the_cluster_had_one_that_it_leaves_out():
+    choices = ((None, 0), (None, 5), (iter(()), 5))
+    assert [Backup(ORIGIN, JobStore(), *each).lacks_history for each in choices] == [False, True, False]
+
+
+def test_backup_of_the_last_epoch_cannot_be_restored():
+    with pytest.raises(InvalidInput, match="has reached the last epoch"):
+        first_position(JobStore(epoch=EPOCH_MAX), ORIGIN.made_wt, ORIGIN.made_wt)

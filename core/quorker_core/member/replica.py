@@ -376,8 +376,8 @@ class Replica:
 
     def _propose(self) -> bool:
         """Propose the waiting groups of commands as one entry (group commit), up to its limits.
-        Return False if this member does not lead, or too many proposals are in flight."""
-        if not self.is_leader or len(self._rounds) >= self.config.rounds_in_flight_max:
+        Only a leader calls this. Return False if too many proposals are in flight."""
+        if len(self._rounds) >= self.config.rounds_in_flight_max:
             return False
         self._propose_batch(self._take_batch() + self._claim())
         assert not self_checks.ON or self._groups_bytes == sum(len(each.bytes) for each in self._groups), (

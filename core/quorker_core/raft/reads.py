@@ -50,8 +50,8 @@ def enqueue_once(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
 
 
 def release_queued(raft: RaftState, leader: Leader) -> None:
-    """Begin to confirm the reads that waited for this term's first commit, if that has happened."""
-    if leader.queued_reads and raft.has_own_term_commit:
+    """Begin to confirm the reads that waited for this term's first commit."""
+    if leader.queued_reads:
         queued, leader.queued_reads = leader.queued_reads, []
         for read in queued:
             enqueue(raft, leader, read)

@@ -104,8 +104,8 @@ def on_durable(raft: RaftState, snapshot: SnapshotMeta) -> None:
 
 def made(raft: RaftState, snapshot: SnapshotMeta, keep_from: int) -> None:
     """Record a snapshot that the driver has saved, and drop the covered entries before
-    `keep_from`."""
-    if not raft.snapshot.index <= snapshot.index <= raft.applied_index or raft.installing is not None:
+    `keep_from`. It is ignored if a newer one from the leader has arrived meanwhile."""
+    if not raft.snapshot.index <= snapshot.index <= raft.applied_index:
         return
     raft.snapshot, raft.wants_snapshot = snapshot, False
     raft.log.compact(min(keep_from, snapshot.index + 1))

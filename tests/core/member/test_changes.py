@@ -14,11 +14,13 @@ from quorker_core.jobs.commands.catalogue import IncrementCounter, NewJob, SetLi
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import (
     CAUGHT_UP_ENTRIES,
+    MEMBER_ID_MAX,
     Action,
     ClusterView,
     MemberChange,
     MemberEntry,
     MemberTable,
+    check_successor,
     due_promotion,
     plan,
     refuses_rows,
@@ -26,7 +28,7 @@ from quorker_core.member.changes import (
 )
 from quorker_core.member.log_time import stamp_of
 from quorker_core.member.upgrade import hold
-from quorker_core.raft.confchange import Configuration
+from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, Configuration, Transition
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.messages import ConfState, NodeId, SnapshotMeta
 from quorker_core.raft.quorum import JointVoters
@@ -229,3 +231,31 @@ def test_overfull_store_lets_a_session_add_only_so_much_to_a_hash_of_the_cluster
     session = lone.open()
     commands = [SetRangeInHash(MEMBERS_KEY, ((str(size), "x" * size),)) for size in (1, 1000, 2)]
     assert [lone.reply(command, session)[0] for command in commands] == [0, 0, 1]
+
+
+def test_unreachable_member_cannot_take_over() -> None:
+    with pytest.raises(Rejected, match="cannot reach node 3"):
+        check_successor(replace(THREE, connected=(1, 2)), 3)
+
+
+def test_learner_can_be_removed_without_force_while_no_majority_is_connected() -> None:
+    made = plan(with_learner(replace(THREE, connected=(1,))), MemberChange(Action.REMOVE, 4))
+    assert made.change.changes == (ChangeStep(ChangeKind.REMOVE, 4),)
+
+
+def test_id_that_is_suggested_instead_of_a_used_one_is_valid() -> None:
+    view = replace(THREE, table=MemberTable(removed=frozenset({4, MEMBER_ID_MAX})))
+    with pytest.raises(Rejected, match="such as 5"):
+        plan(view, ADD_FOUR)
+
+
+def test_learner_is_not_promoted_during_a_transfer_or_another_change(cluster: Any) -> None:
+    leader, view = cluster.members[1], with_learner(THREE)
+    cluster.cut = {2}
+    leader.replica.transfer(2)
+    assert not leader.promote_if_due(view)
+    leader.replica.transfer(1)
+    assert leader.replica.change_members(ConfigChange(transition=Transition.EXPLICIT), b"")
+    assert not leader.promote_if_due(view)
+    cluster.advance(200)
+    assert [each.is_changing_members for each in cluster.replicas.values()] == [True, False, True]

@@ -40,3 +40,9 @@ def test_malformed_records_of_clock_differences_are_ignored():
     pairs = (("1", "2000"), ("2", ""), ("x", "1"), ("3", "much"), ("4", None), ("5", "9" * 5_000))
     lone.do(SetRangeInHash(CLOCKS_KEY, pairs))
     assert clock_differences(lone.store) == {1: 2_000}
+
+
+def test_clock_difference_in_other_digits_is_ignored():
+    lone = LoneStore()
+    lone.do(SetRangeInHash(CLOCKS_KEY, (("1", "\u0662" * 4),)))
+    assert clock_differences(lone.store) == {}

@@ -218,3 +218,11 @@ def test_single_member_sends_no_digest_claims(lone: Any) -> None:
     for each in range(8):
         lone.submit(1, IncrementCounter("c", each))
     assert not claims
+
+
+def test_member_that_has_forgotten_its_digest_raises_the_alarm_but_does_not_stop() -> None:
+    agreement = member(3, None)
+    agreement.hear(DigestClaim(5, 1, RIGHT), THREE)
+    hearing = agreement.hear(DigestClaim(5, 2, WRONG), THREE)
+    assert hearing.alarm == Contradicted(5, ((1, RIGHT), (2, WRONG)))
+    assert (hearing.report, hearing.verdict) == (None, None)

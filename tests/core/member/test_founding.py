@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.kernel.state import IDENTITY_BYTES
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.jobs import index_of, number_of
 from quorker_core.jobs.store import JobStore
@@ -99,3 +100,7 @@ def test_restore_draws_a_new_identity_and_stays_above_the_tokens_of_a_founded_cl
     assert store.identity not in ("", identity)
     assert store.first_future_token > went_on
     assert (first == clock_position(now_wt)) == (now_wt > NOW)
+
+
+def test_restored_cluster_at_the_first_level_gets_an_identity_and_keeps_counting():
+    assert len(draw_founding(JobStore(epoch=1), NEWEST, 1, NOW)) == IDENTITY_BYTES

@@ -7,21 +7,31 @@ from typing import Any
 
 import pytest
 
+from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import (
     CloseSession,
     DeleteJob,
     EnqueueJobs,
+    ExpireJob,
     IncrementCounter,
     NewJob,
+    OpenSession,
     RequeueJob,
     Subscribe,
+    encode,
 )
 from quorker_core.jobs.levels import NEWEST
-from quorker_core.member.member import SendToClient
+from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.member.disk_trouble import RECLAIM_AFTER_MS, SpaceReclaimer
+from quorker_core.member.member import DISK_SLOW, SendToClient
 from quorker_core.member.reads import UNKNOWN, Wait
-from quorker_core.member.shutdown import STOP_MS, Shutdown
+from quorker_core.member.shutdown import OPENING_MS, STOP_MS, Shutdown
+from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import Persist
+from quorker_core.session import ClientSession, SessionConfig
+from quorker_core.wire.requests import ProposeRefused
 from tests.core.member.conftest import ELECTION_MS
+from tests.support.lone_store import LoneStore
 
 
 class Caller(Wait):
@@ -344,3 +354,50 @@ def test_full_disk_does_not_remove_a_deleted_job_whose_requeue_is_not_committed_
     cluster.cut = set()
     cluster.advance(2_000)
     assert [*cluster.replicas[1].store.jobs] == [requeued]
+
+
+def test_full_disk_keeps_a_deleted_job_for_which_a_continuation_waits(monkeypatch):
+    monkeypatch.setattr("quorker_core.member.disk_trouble.RECLAIM_BYTES_MIN", 1)
+    lone = LoneStore(StoreLimits(piece=3))
+    parent, alone, expired = lone.enqueue(*3 * [NewJob("t")])
+    lone.enqueue(*9 * [NewJob("t", parent_id=parent)])  # more than one entry resolves
+    lone.entry((0, DeleteJob(alone)), (0, DeleteJob(expired)), (0, ExpireJob(expired, 1)))
+    lone.advance(10)
+    lone.do(DeleteJob(parent))
+    assert SpaceReclaimer().due(lone.store, RECLAIM_AFTER_MS) == [encode(ExpireJob(alone, 0))]
+
+
+def test_member_whose_disk_is_stalled_does_not_take_over_from_a_slow_leader(cluster):
+    cluster.cut = {3}
+    cluster.replicas[2].disk_latency(2 * ELECTION_MS)
+    cluster.members[2].on_refused(ProposeRefused(0, (), DISK_SLOW, 1, 0))
+    cluster.settle()
+    assert cluster.submit(1, IncrementCounter("c", 1)).known, "no transfer holds up the leader"
+
+
+def test_leadership_is_not_handed_to_the_leader_itself_or_to_a_member_without_a_vote(cluster):
+    assert not cluster.members[1].hand_over([1, 4])
+
+
+def test_stopping_member_waits_only_a_limited_time_for_a_session_to_open(lone):
+    lone.sessions[1] = ClientSession(SessionConfig("late"), nonce=1)
+    shutdown = Shutdown(lone.members[1], [Owner(lone, 1)], 0)
+    assert [shutdown.is_over([], now_ms) for now_ms in (OPENING_MS - 1, OPENING_MS)] == [False, True]
+
+
+def test_client_whose_opening_is_refused_owns_no_session(lone):
+    member = lone.members[1]
+    member.submit(5, encode_group(0, 0, [(1, encode(OpenSession("too brief", 1)))]))
+    (sent,) = [each for _ in range(5) for each in _performed(member) if isinstance(each, SendToClient)]
+    assert (sent.client, sent.message.replies[0][2][0], member.clients) == (5, 1, [0])
+
+
+def test_group_without_commands_is_harmless(lone):
+    assert lone.replicas[1].raise_level(NEWEST)
+    lone.settle()
+    lone.members[1].submit(0, encode_group(lone.sessions[1].session_id, 0, []))
+    assert lone.submit(1, IncrementCounter("c", 1)).known
+
+
+def test_job_store_ends_a_wait_for_the_change_of_a_state_machine_at_once(lone):
+    assert Caller(lone, 1, job_id=f"{CHANGE_MARK}99").is_over

@@ -75,3 +75,10 @@ def test_number_of_unconfirmed_reads_is_limited() -> None:
     assert freshness.age_ms(7, 100) == UNKNOWN
     freshness.on_confirmed(1, 7, reached=7)
     assert freshness.age_ms(7, 100) == 99
+
+
+def test_staleness_is_unknown_for_a_state_that_is_older_than_both_confirmed_reads() -> None:
+    freshness = proven(requested_ms=100, index=7)
+    freshness.on_asked(2, 200)
+    freshness.on_confirmed(2, 9, reached=8)
+    assert freshness.age_ms(6, 210) == UNKNOWN

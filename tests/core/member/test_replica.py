@@ -24,7 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
     Subscribe,
     encode,
 )
-from quorker_core.jobs.levels import LEVELS
+from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.member.effects import EntryApplied, Forward, Refused
 from quorker_core.member.log_time import LogClock
 from quorker_core.member.replica import Replica
@@ -378,3 +378,30 @@ def test_full_disk_triggers_exactly_two_snapshots(cluster: Any) -> None:
         cluster.submit(1, KeepAlive())
     assert len(cluster.snapshots) == 2
     assert leader.raft.first_index > first
+
+
+def test_leader_forgets_the_routes_of_ended_sessions_but_not_of_open_ones(cluster, monkeypatch):
+    monkeypatch.setattr("quorker_core.member.replica.SESSIONS_SPARE", 0)
+    leader, open_id = cluster.replicas[1], cluster.sessions[2].session_id
+    cluster.submit(2, IncrementCounter("c", 1))
+    for ended in range(1, 30):
+        leader.submit(encode_group(ended, 0, [(1, encode(IncrementCounter("c", 1)))]), 3)
+    assert len(leader.connected_through) <= 7
+    assert leader.connected_through[open_id] == 2
+
+
+def test_only_a_leader_that_is_not_handing_over_raises_the_level(cluster):
+    cluster.cut = {2}
+    cluster.replicas[1].transfer(2)
+    for replica in cluster.replicas.values():
+        assert not replica.raise_level(NEWEST)
+        assert replica.level < NEWEST, "the member can still return to its previous version"
+
+
+def test_commands_that_wait_beyond_the_limit_of_one_batch_go_into_the_next_entry(lone):
+    replica = lone.replicas[1]
+    replica.config, last = replace(replica.config, batch_bytes_max=1), replica.raft.last_index
+    for _ in range(2):
+        replica.submit(encode_group(0, 0, [(0, encode(IncrementCounter("c", 1)))]), 1)
+    lone.settle()
+    assert replica.raft.last_index == last + 2

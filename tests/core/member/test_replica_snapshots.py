@@ -230,3 +230,35 @@ def test_changes_in_a_received_snapshot_do_not_count_toward_the_next_snapshot(sm
     small.submit(1, IncrementCounter("c", 1))
     assert third.store.digest() == small.replicas[1].store.digest()
     assert third.saving is None
+
+
+def test_requested_snapshot_does_not_begin_while_one_is_saved_or_loaded(lone):
+    replica, lone.save_snapshots = lone.replicas[1], False
+    replica.request_snapshot()
+    first = replica.saving
+    lone.submit(1, IncrementCounter("c", 1))
+    replica.request_snapshot()
+    assert replica.saving == first is not None
+    replica.saving, replica.loading = None, first
+    replica.request_snapshot()
+    assert replica.saving is None
+
+
+def test_jobs_that_moved_to_the_history_cause_a_snapshot_unless_more_are_in_memory(lone, monkeypatch):
+    monkeypatch.setattr("quorker_core.member.snapshot_plan.MOVED_JOBS_MAX", 2)
+    replica = lone.replicas[1]
+    lone.submit(1, EnqueueJobs((NewJob("t"),) * 3))
+    replica.store.history.last = 2
+    assert not replica.snapshots.is_due()
+    replica.store.history.last = 3
+    assert replica.snapshots.is_due()
+
+
+def test_log_is_kept_for_a_silent_follower_to_which_a_snapshot_is_being_sent(cluster):
+    leader, cluster.cut = cluster.replicas[1], {3}
+    leader.config, sent = replace(leader.config, keep_entries=0), leader.raft.applied_index
+    leader.snapshots.on_saved(sent)
+    leader.raft.progress[3].become_snapshot(sent)
+    enqueue_many(cluster, 3)
+    leader.raft.progress[3].recent_active = False
+    assert leader.snapshots.on_saved(leader.raft.applied_index) == sent + 1

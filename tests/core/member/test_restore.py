@@ -11,6 +11,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.restore import (
     CLOCK_ORIGIN_WT,
     ENTRIES_PER_MS,
+    PLACEHOLDER_INDEX,
     RESTORE_KEY,
     START_INDEXES,
     Position,
@@ -127,3 +128,9 @@ def test_pausing_all_queues_includes_the_queue_of_a_job_in_a_custom_state():
     assert "mail" not in lone.store.queues
     pause_all(lone.store)
     assert lone.store.queues["mail"].paused
+
+
+def test_new_store_at_the_index_of_a_placeholder_is_none():
+    store = JobStore()
+    store.apply(PLACEHOLDER_INDEX, b"")
+    assert not is_placeholder(store)

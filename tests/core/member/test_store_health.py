@@ -3,20 +3,28 @@
 import pytest
 
 from quorker_core.errors import Rejected
-from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
+from quorker_core.jobs.capacity import FAILED_EVICTED_RECENTLY, LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands.catalogue import (
     CompleteJob,
     DeleteJob,
+    ExpireHash,
+    FetchNext,
+    IncrementCounter,
     NewJob,
+    PauseRecurring,
     SetLimits,
     SetQueuePaused,
     SetRangeInHash,
+    SetRecurring,
+    Subscribe,
 )
 from quorker_core.jobs.commands.new_job import StartOptions
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import store_health
+from quorker_core.member.last_backup import BACKUP_KEY
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, QueueRotation, store_findings
 from quorker_sim.store.traffic import apply_item
@@ -123,3 +131,70 @@ def test_fewer_queues_are_checked_at_a_time_if_they_have_many_tenants(monkeypatc
         lone.enqueue(*(NewJob("t", queue=queue, start=StartOptions(tenant=f"t{n}")) for n in range(10)))
     turns = ["".join(queue.name for queue in rotation.take(lone.store)) for _ in range(3)]
     assert turns == ["abc", "cde", "aef"]
+
+
+def summaries(lone, later_ms=0):
+    return [each.full_summary for each in store_findings(lone.store, lone.store.wt + later_ms)]
+
+
+def test_backup_is_reported_once_it_is_older_than_its_limit():
+    lone, made = LoneStore(), {"warn_after_ms": "60000", "bytes": "9" * 5_000}
+    lone.do(SetRangeInHash(BACKUP_KEY, (("made_wt", f"{lone.wt}"), *made.items())))
+    assert [summaries(lone, minutes * 60_000) for minutes in (1, 119, 120)] == [
+        [],
+        ["the last complete backup is 119 minutes old"],
+        ["the last complete backup is 2 hours old"],
+    ]
+
+
+def test_last_finding_of_a_kind_counts_those_that_are_not_listed():
+    lone = LoneStore()
+    lone.enqueue(*(NewJob("t", queue=f"q{number}") for number in range(SUBJECTS_MAX + 2)))
+    assert summaries(lone)[-1].endswith("(at least 2 more like this are not listed)")
+
+
+def test_queue_from_which_a_program_has_fetched_a_job_needs_no_worker():
+    lone = LoneStore()
+    lone.enqueue(NewJob("t"), NewJob("t"))
+    assert keys(lone, "queue") == [("queue_without_worker", "default")]
+    lone.do(FetchNext(("default",)))
+    assert keys(lone, "queue") == []
+
+
+def test_task_is_reported_until_a_worker_has_it():
+    lone = LoneStore()
+    lone.do(Subscribe(("default",), 1, tasks=("other",)), lone.open("old"))
+    lone.enqueue(NewJob("t"))
+    lone.pass_time(30_000)
+    assert keys(lone, "task") == [("task_without_worker", "t")]
+    lone.do(Subscribe(("default",), 1, tasks=("t",)), lone.open("new"))
+    assert keys(lone, "task") == []
+
+
+def test_schedule_that_a_restore_has_paused_is_reported():
+    lone = LoneStore()
+    lone.do(SetRecurring("tick", NewJob("t"), every_ms=60_000))
+    lone.do(PauseRecurring("tick", paused=True, author=PAUSED_BY))
+    assert summaries(lone) == ["the restore has paused 0 queues and 1 schedule"]
+
+
+def test_evicted_failures_are_not_reported_once_the_store_has_room():
+    lone = LoneStore()
+    lone.do(IncrementCounter(FAILED_EVICTED_RECENTLY, 1))
+    assert summaries(lone) == []
+
+
+def test_deleted_jobs_count_at_level_3_where_a_purge_is_no_remedy():
+    lone = LoneStore(StoreLimits(max_jobs=10), level=3)
+    for job_id in lone.enqueue(*9 * [NewJob("t")]):
+        lone.do(DeleteJob(job_id))
+    (found,) = store_findings(lone.store, lone.store.wt)
+    assert (found.code, "purge" in found.remedy) == ("store_nearly_full", False)
+
+
+def test_results_under_minimum_retention_cause_a_nearly_full_warning():
+    lone = limited(max_state_bytes=100_000)
+    lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, "5000"),)))
+    lone.do(SetRangeInHash("result", (("value", "a" * 85_000), (EVICTABLE_FIELD, "60000"))))
+    lone.do(ExpireHash("result", 60_000))
+    assert keys(lone) == [("store_nearly_full", "bytes")]

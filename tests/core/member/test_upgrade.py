@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.capacity import LEVEL_KEY
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRangeInHash
 from quorker_core.member.effects import LevelNeeded
-from quorker_core.member.upgrade import RAISE_AFTER_MS, Upgrade, finish, hold
+from quorker_core.member.log_time import level_in
+from quorker_core.member.upgrade import FINISH, RAISE_AFTER_MS, Upgrade, finish, hold
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, EntryKind
 
@@ -132,3 +134,26 @@ def test_only_the_leader_can_raise_the_level(cluster: Any) -> None:
     cluster.replicas[2].raft.propose([bytes([NEW])], 99, EntryKind.LEVEL)
     cluster.advance(1_000)
     assert levels(cluster) == [OLD] * 3
+
+
+@pytest.mark.parametrize("level", [str(OLD), "9" * 5_000])
+def test_request_to_finish_an_older_or_impossible_level_does_not_end_the_wait(
+    upgraded: Any, level: str
+) -> None:
+    upgraded.submit(2, SetRangeInHash(LEVEL_KEY, ((FINISH, level),)))
+    assert upgraded.members[2].upgrade.waits_ms() == RAISE_AFTER_MS
+
+
+def test_raise_that_a_transfer_prevents_is_made_when_the_transfer_is_given_up(upgraded: Any) -> None:
+    upgraded.submit(2, EnqueueJobs((NewJob("t"),)))  # A store without jobs is raised at once.
+    upgraded.submit(2, finish(NEW))
+    upgraded.cut = {3}
+    upgraded.replicas[2].transfer(3)
+    upgraded.members[2].upgrade.check()
+    assert levels(upgraded) == [OLD] * 3
+    upgraded.advance(2_500)
+    assert levels(upgraded) == [NEW, NEW, OLD]
+
+
+def test_entry_of_a_level_without_data_names_no_level() -> None:
+    assert level_in(Entry(1, 2, b"", LEVEL)) == 0

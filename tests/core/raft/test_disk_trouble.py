@@ -13,6 +13,7 @@ from quorker_core.raft.messages import (
     AppendEntries,
     ConfState,
     Heartbeat,
+    RejoinRequest,
     RequestVote,
     SnapshotMeta,
     TimeoutNow,
@@ -194,3 +195,20 @@ def test_stalled_follower_still_answers_heartbeats() -> None:
     raft.disk_latency(TIMEOUT + 1)
     beat(raft)
     assert len(messages(list(raft.drain()))) == 1
+
+
+def test_stalled_leader_does_not_hand_over_to_a_member_that_rejoins() -> None:
+    raft = settled_leader()
+    raft.step(RejoinRequest(2, 1, 0, rejoin=7, last_index=0))
+    raft.progress[2].match_index = raft.last_index
+    raft.disk_latency(2 * TIMEOUT)
+    assert [each.to for each in heard(raft, TimeoutNow)] == [3]
+
+
+def test_leader_that_has_stopped_sets_no_timer_and_keeps_its_log() -> None:
+    raft = settled_leader()
+    raft.fatal("an invariant", "is broken")
+    raft.drain()
+    raft.disk_latency(2 * TIMEOUT)
+    raft.trim(raft.applied_index + 1)
+    assert (raft.next_deadline(), raft.drain(), raft.first_index) == (None, (), 2)

@@ -369,3 +369,14 @@ def test_votes_of_a_removed_member_do_not_count() -> None:
     flush(raft)
     raft.step(VoteResponse(3, 1, raft.term, granted=True))
     assert raft.role is Role.CANDIDATE
+
+
+def test_append_that_was_due_for_a_removed_member_is_not_sent() -> None:
+    raft = settled_leader()
+    raft.propose_config(ConfigChange((ChangeStep(ChangeKind.REMOVE, 3),)), 1)
+    flush(raft)
+    accept(raft, 2, raft.last_index)
+    raft.drain()
+    raft.propose([b"x"], 2)
+    raft.applied(raft.commit_index)
+    assert {each.to for each in heard(raft, AppendEntries)} == {2}

@@ -366,3 +366,11 @@ def test_append_response_names_the_last_durable_entry() -> None:
     raft = member(term=3)
     assert append(raft, (1, 1), entries_of(3, 2, 2)).index == 3
     assert raft.stable_index == 3
+
+
+def test_unsent_rejection_is_kept_when_the_log_is_truncated() -> None:
+    raft = member((2, 2), term=3)
+    raft.step(AppendEntries(2, 1, 3, 5, 3, (), 1))
+    raft.step(AppendEntries(2, 1, 3, 1, 1, entries_of(3, 2, 1), 1))
+    answers = [send.message for send in only_persist(raft.drain()).then]
+    assert [(each.index, each.rejected) for each in answers] == [(5, True), (2, False)]

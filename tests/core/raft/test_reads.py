@@ -286,3 +286,14 @@ def test_removed_leader_needs_a_majority_for_reads() -> None:
     assert (raft.role, raft.conf_state.voters, ready(raft)) == (Role.LEADER, (2,), [])
     beat_back(raft, 2, read_round=1)
     assert len(ready(raft)) == 1
+
+
+def test_answer_to_a_read_is_ignored_once_the_follower_campaigns() -> None:
+    raft = member(pre_vote=True)
+    beat(raft)
+    raft.read(7)
+    (asked,) = heard(raft, ForwardRead)
+    raft.campaign()
+    raft.step(ReadResponse(2, 1, raft.term, asked.context, 1))
+    effects = flush(raft)
+    assert ([each.context for each in of_kind(effects, ReadFailed)], of_kind(effects, ReadReady)) == ([7], [])

@@ -448,3 +448,9 @@ def test_healthy_members_send_no_rejoin_messages() -> None:
     cluster.tick(30)
     assert not [message for message in sent if isinstance(message, (RejoinRequest, RejoinResponse))]
     assert not any(member.all(RejoinChanged) for member in cluster.members.values())
+
+
+def test_leader_tells_a_rejoining_stranger_its_term_but_no_commit_index() -> None:
+    raft = settled_leader(conf_state=ConfState((1,)))
+    raft.step(RejoinRequest(9, 1, 0, rejoin=7, last_index=0))
+    assert heard(raft, RejoinResponse) == [RejoinResponse(1, 9, raft.term, 7)]

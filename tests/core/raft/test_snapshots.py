@@ -383,3 +383,12 @@ def test_entries_replaced_by_a_snapshot_do_not_count_against_the_byte_limit_for_
     following = (Entry(2, 10, b"x"),)
     raft.step(AppendEntries(2, 1, 2, 9, 2, following, 10))
     assert of_kind(persisted(), Apply) == [Apply(following)]
+
+
+def test_own_snapshot_is_ignored_while_the_leaders_is_being_installed() -> None:
+    raft = member()
+    append(raft, (1, 1), entries_of(1, 2, 2), commit=3)
+    own, received = raft.applied_meta, SnapshotMeta(9, 1, ConfState((1, 2, 3)))
+    raft.step(InstallSnapshot(2, 1, 1, received))
+    raft.snapshot_made(own, 4)
+    assert (raft.snapshot, raft.first_index) == (received, 10)

@@ -60,8 +60,8 @@ def _granted(state: ModelState) -> list[str]:
 
 
 def running_of(state: ModelState, tenant: str) -> int:
-    held = [*_granted(state), *(lent.job_id for lent in state.fetched.values())]
-    return sum(state.own_options_of(job_id).tenant == tenant for job_id in held)
+    fetched = sum(lent.tenant == tenant for lent in state.fetched.values())
+    return fetched + sum(state.own_options_of(job_id).tenant == tenant for job_id in _granted(state))
 
 
 def has_capacity(state: ModelState, options: StartOptions) -> bool:

@@ -327,6 +327,7 @@ class ReferenceModel(ModelCommands):
         queued = [position[2] for positions in state.queues.values() for position in positions]
         waiting = Counter(state.own_options_of(job_id).key for job_id in queued)
         keys = {state.own_options_of(job_id).key for job_id in state.jobs} | set(state.wakes)
+        keys |= {lent.limit_key for lent in state.fetched.values()}
         expected = [
             (key, holders_of(state, key), waiting[key], state.wakes[key] if key in state.shut else 0)
             for key in sorted(keys - {""})

@@ -110,13 +110,15 @@ class ModelLock:
 
 @dataclass
 class Fetched:
-    """Holds a job that `FetchNext` returned. `session` is 0 for a caller without a session."""
+    """Holds a job that `FetchNext` returned. `session` is 0 for a caller without a session. The
+    limit key and the tenant stay in use even if `CreateJob` replaces the job."""
 
     job_id: str
     queue: str
     session: int
     renewed: int
     limit_key: str
+    tenant: str
 
 
 def counted(state: str) -> str:

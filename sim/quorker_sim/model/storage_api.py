@@ -116,7 +116,8 @@ def _lend(state: ModelState, job: ModelJob, queue: str) -> int:
     if token in state.fetched:
         return 0
     state.foreign[job.id] = None
-    state.fetched[token] = Fetched(job.id, queue, state.caller, state.lt, state.start_options_of(job.id).key)
+    options = state.own_options_of(job.id)
+    state.fetched[token] = Fetched(job.id, queue, state.caller, state.lt, options.key, options.tenant)
     count_start(state, job)
     if state.caller:
         state.sessions[state.caller].held.append(token)

@@ -57,10 +57,11 @@ class MeteredStore(JobStore):
         return outcome
 
     def handle(self, command: c.Command, wire: Decoded) -> Reply:
+        if not isinstance(command, IN_PIECES):
+            return super().handle(command, wire)
         self._begin_count()
         reply = super().handle(command, wire)
-        if isinstance(command, IN_PIECES):
-            self._end_count(type(command).__name__, PIECE_OPERATIONS * self.limits.piece)
+        self._end_count(type(command).__name__, PIECE_OPERATIONS * self.limits.piece)
         return reply
 
     def before_dispatch(self) -> None:
@@ -74,13 +75,16 @@ class MeteredStore(JobStore):
         super().after_dispatch(former_order)
 
     def _begin_count(self) -> None:
-        self._mark = self.order, len(self.jobs), self.queues.total_length
+        self._mark = self.order, len(self.jobs), self._entries()
+
+    def _entries(self) -> int:
+        """Count the queue entries, without the repeats that the storage API has added for a job.
+        They all go at once when their job is postponed or ends."""
+        return self.queues.total_length - sum(len(each) - 1 for each in self.queues.tracked.values())
 
     def _end_count(self, what: str, most: int) -> None:
         order, jobs, entries = self._mark
-        count = (
-            self.order - order + max(0, jobs - len(self.jobs)) + max(0, entries - self.queues.total_length)
-        )
+        count = self.order - order + max(0, jobs - len(self.jobs)) + max(0, entries - self._entries())
         if count > most and self.level >= 6:
             self._excess = f"{what} makes {count} operations, and at most {most} are allowed"
 

@@ -279,3 +279,14 @@ def test_changed_schedule_must_keep_its_interval_from_level_7_on(log, misfire):
     log.fire(150, at=150)
     with pytest.raises(Violation, match="only slots of its schedule"):
         log.fire(220, at=220)
+
+
+def test_job_that_replaced_the_job_of_a_slot_needs_no_headers() -> None:
+    log, grant = Log(), JobGrant("J1", 1, "default", "t", b"", 1, 0, 0, 1)
+    log.declare()
+    log.fire(150, at=150)
+    with pytest.raises(Violation):
+        log.schedules.on_granted(grant)
+    replacing = c.Transaction((), (c.CreateJob("J1", "t", b"", "default", (), 1000),))
+    log.schedules.on_command(replacing, (0, ("J1",)), 150, log.term)
+    log.schedules.on_granted(grant)

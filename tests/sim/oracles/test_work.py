@@ -9,6 +9,7 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.checks import Violation
+from tests.support.lone_store import LoneStore
 
 
 def grant_ten_jobs(*, bounds_dispatch):
@@ -30,3 +31,13 @@ def test_entry_that_grants_too_many_jobs_is_rejected():
     with pytest.raises(Violation, match="dispatch makes 29 operations") as raised:
         grant_ten_jobs(bounds_dispatch=False)
     assert raised.value.oracle == "bounded work per entry"
+
+
+def test_postponed_job_that_the_storage_api_has_queued_many_times_counts_once():
+    lone = LoneStore(careful=False)
+    lone.store = MeteredStore(level=NEWEST)
+    lone.do(c.SetLimits(replace(lone.store.limits, piece=1).values()))
+    (job_id,) = lone.enqueue()
+    lone.entry(*[(0, c.AddToQueue("default", job_id))] * 9)
+    lone.do(c.Subscribe(("default",), 1, tasks=("other",)), lone.open())
+    assert (lone.state(job_id), lone.store.queues.total_length) == ("Scheduled", 0)

@@ -298,7 +298,7 @@ class CustomStep:
 @dataclass(frozen=True, slots=True)
 class Move:
     """One move of a run with `[store]`. Its `name` is that of a command, such as `EnqueueJobs`, or
-    `wait`, `deadline`, `set-clock`, `repeat`, `raise-level` or `read`."""
+    one of `OTHER_MOVES` in `store_moves.py`, such as `wait`."""
 
     name: str
     draw: int = within(0, 0, DRAW_MAX)  # its fields are drawn from this number and the store's state

@@ -23,8 +23,19 @@ from quorker_sim.world.randomness import MILLION, Stream
 COMMANDS: Final = {kind.__name__: kind for _, kind in sorted(c.COMMANDS.items())}
 OTHER_MOVES: Final = {
     "wait": 12, "deadline": 10, "work": 6, "follow": 4, "read": 1, "repeat": 2, "set-clock": 1, "raise-level": 1,
+    "nest": 1, "crash": 1, "deploy": 1,
 }  # fmt: skip
 """Maps the moves that are not commands to their weights."""
+MOVES_OF: Final = {
+    "batches": ("SetLimits",),
+    "collections": ("SetLimits",),
+    "commands": ("crash",),
+    "history": ("work",),
+    "schedules": ("set-clock", "wait", "SetLimits"),
+    "storage_api": ("deploy",),
+    "tenants": ("nest", "deploy"),
+}
+"""Lists the moves from outside a feature that it needs often if it is the focus."""
 NEVER_OFF: Final = (
     "EnqueueJobs",
     "CompleteJob",
@@ -53,7 +64,8 @@ def _feature_of(kind: type[c.Command]) -> str:
 
 FEATURE_OF: Final = {name: _feature_of(kind) for name, kind in COMMANDS.items()}
 FEATURES: Final = sorted({*FEATURE_OF.values()})
-FOCI: Final = (*FEATURES, "steps", "steps", "tenants", "tenants", "storage_api")  # These have most rules.
+FOCI: Final = (*FEATURES, "steps", "steps", "tenants", "tenants", "storage_api", "schedules")
+"""Has the features with most rules more than once."""
 
 
 def partner_of(seed: int, focus: str) -> str:
@@ -70,7 +82,7 @@ def store_case(seed: int, moves_max: int, focus: str = "") -> Case:
     needed = min((COMMANDS[name].LEVEL for name in COMMANDS if FEATURE_OF[name] == focus), default=0)
     level = draw.choice((NEWEST, draw.choice([each for each in LEVELS if each >= needed])))
     has_model = draw.chance(750_000) and {focus, partner_of(seed, focus)}.isdisjoint(WITHOUT_MODEL)
-    knobs = StoreKnobs(level, has_model, not has_model and draw.chance(400_000), focus)
+    knobs = StoreKnobs(level, has_model, not has_model and draw.chance(600_000), focus)
     placed = sorted(each for name in (*COMMANDS, *OTHER_MOVES) for each in _placed(seed, name, focus))
     moves = tuple(Move(name, number) for _, name, number in placed[:moves_max])
     return Case(seed, voters=1, sizes=small_sizes(seed), store=knobs, moves=moves)
@@ -88,6 +100,8 @@ def _placed(seed: int, name: str, focus: str) -> Iterator[tuple[int, str, int]]:
     if FEATURE_OF.get(name) == focus:
         total = sum(weight_of(each) for each in COMMANDS if FEATURE_OF[each] == focus)
         is_on, weight = True, max(weight, feature.choice(FOCUS_WEIGHTS) * weight_of(name) // total)
+    if name in MOVES_OF.get(focus, ()):
+        is_on, weight = True, MOVES_PER_WEIGHT + weight
     if name in NEVER_OFF or (is_on and (name in WEIGHTS or draw.chance(850_000))):
         for _ in range(draw.between(1, 2 * weight)):
             yield draw.below(MILLION), name, draw.below(DRAW_MAX)

@@ -138,7 +138,8 @@ class DrawnCommands(StateValues):
         level = NEWEST if self.is_rare() and self.is_rare() else self.store.level
         options = [name for name in _options(record_type, level) if self._is_chosen(record_type, name)]
         outer, self.length = self.length, self.draw.choice((1, 1, 2, 2, 3))
-        record = build(record_type, completed(options), partial(self._field, record_type))
+        chosen = options if self.is_unusual and self.is_rare() else completed(options)
+        record = build(record_type, chosen, partial(self._field, record_type))
         self.length = outer
         return record
 
@@ -240,10 +241,12 @@ class DrawnCommands(StateValues):
     def _schedule_step(self, step: c.ScheduleStep) -> c.ScheduleStep:
         """Return a step that is meant for the current plan of a schedule, as a leader with another
         clock or other time zones could send it."""
-        plan = self.draw.choice([*self.store.recurring.values()])
+        draw, plan = self.draw, self.draw.choice([*self.store.recurring.values()])
         first_wt = max(0, plan.next_wt)
-        slots = tuple(first_wt + self.draw.choice((0, 0, *DURATIONS_MS)) for _ in step.slots[1:])
-        return c.ScheduleStep(plan.id, plan.revision, first_wt, slots, self.draw.choice((0, step.next_wt)))
+        instants = [first_wt, plan.last_slot_wt, first_wt + draw.choice(DURATIONS_MS)]
+        slots = tuple(draw.choice(instants) for _ in step.slots[draw.below(2) :])
+        next_wt = draw.choice((0, step.next_wt, first_wt + max(DURATIONS_MS)))
+        return c.ScheduleStep(plan.id, plan.revision, first_wt, slots, next_wt, step.error)
 
     def _step(self, command: c.WriteStep) -> c.WriteStep:
         """Return the command with a record that a worker could write next, or rarely with any

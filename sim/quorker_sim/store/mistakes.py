@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -31,7 +32,7 @@ def spoiled(value: Decoded, draw: Stream) -> Decoded:
     if not is_list(value) or not value or draw.chance(50_000):
         # A value of the right type gets past the first check of the decoder.
         alike = [each for each in STRANGE if type(each) is type(value)]
-        return draw.choice(draw.choice((STRANGE, alike or STRANGE)))
+        return draw.choice(draw.choice((STRANGE, alike or STRANGE, _near(value) or STRANGE)))
     # Later parts are more often nested, and so have more to spoil.
     at, way = max(draw.below(len(value)), draw.below(len(value))), draw.below(12)
     if way == 0:
@@ -41,11 +42,18 @@ def spoiled(value: Decoded, draw: Stream) -> Decoded:
     return [*value[:at], spoiled(value[at], draw), *value[at + 1 :]]
 
 
+def _near(value: Decoded) -> Sequence[object]:
+    """Return values that differ only a little from a text or number."""
+    if type(value) is str:
+        return value[:-1] + "-", value[:-1] + "ä", value * 100, ""
+    return (value - 1, value // 2, -(value // 2), 0) if type(value) is int and value > 0 else ()
+
+
 def check_spoiled_entries(drawn: DrawnCommands) -> None:
     """Apply any commands from any sender, most of them spoiled, and then entries whose frame is
     spoiled. No rule may raise an exception. That is the only check, so it can afford many commands,
     but the store of `drawn` must not be needed any more."""
-    store, draw = drawn.store, drawn.draw
+    store, draw, drawn.is_unusual = drawn.store, drawn.draw, True
     for kind in draw.sample([*COMMANDS.values()], COMMANDS_AT_ONCE):
         if command := drawn.command(kind):
             session, wire = store.sessions.get(draw.choice([0, *store.sessions])), c.encode(command)

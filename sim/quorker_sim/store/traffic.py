@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Final, NamedTuple, TypeAlias, get_type_hints
 
 from quorker_core.history.archive import Found
@@ -13,15 +14,20 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.store import WINDOW
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, ENQUEUED
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.founding import draw_founding
+from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Move
 from quorker_sim.cases.store_moves import COMMANDS, FEATURE_OF, weight_of
 from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.store.commands import OF_DURABLE_JOBS, DrawnCommands, needs_lease
+from quorker_sim.store.fitting import is_well_formed
 from quorker_sim.store.mistakes import spoiled
+from quorker_sim.store.values import QUEUES
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -42,13 +48,21 @@ FROM_MEMBERS: Final = (
 ABOUT_A_JOB: Final = [
     kind for kind in COMMANDS.values() if needs_lease(kind) or "job_id" in get_type_hints(kind)
 ]
+ABOUT_WAITING_JOBS: Final = (
+    c.AddToQueue, c.AddToQueue, c.FetchNext, c.SetJobState, c.CreateJob, c.SetRule, c.SetRule, c.SetQueuePaused,
+    c.EditJob, c.DeleteJob,
+)  # fmt: skip
 WITH_REPORTS: Final = (c.PrefetchJobs, c.PrefetchJobs, c.Transaction, c.LendPlace, c.FetchJobs)
 """In some seeds, the workers send one of these commands with most of their reports."""
 WAITS_MS: Final = (1, 5, 20, 20, 50, 100, 100, 400, 1_500)
 NEAR_MS: Final = 5_000  # Time rarely jumps to a later deadline, because nearly everything ends there.
 CLOCK_STEPS_MS: Final = (-5_000, -2_000, -500, 3_000)
-# Some runs begin two seconds before the clocks of Europe go forward or back.
-BEGINNINGS_WT: Final = (EPOCH_MS, EPOCH_MS, 1_711_846_798_000, 1_729_990_798_000)
+# Most runs begin shortly before or after the clocks of Europe go forward or back.
+CLOCK_CHANGES_WT: Final = (1_711_846_800_000, 1_729_990_800_000)
+BEGINNINGS_WT: Final = (
+    *3 * [EPOCH_MS],
+    *(change + ms for change in CLOCK_CHANGES_WT for ms in (-600_000, -2_000, 60_000)),
+)
 REVIVALS_MAX: Final = 8  # If no job starts after this many remedies, the store gets its default limits.
 REPEATED: Final = 6  # `repeat` sends one of this many newest groups of commands again.
 
@@ -76,7 +90,10 @@ class Traffic:
         self._series_ppm = draw.choice((0, 150_000, 300_000))
         self._backlog = 12 if self.drawn.is_crowded else draw.choice((1, 4))
         self._habits = draw.sample(WITH_REPORTS, draw.below(3))
+        self._late_ppm = 0 if case.store.model else draw.choice((0, 100_000, 400_000))
+        self.drawn.is_unusual = case.store.small_caps
         self._groups: list[bytes] = []  # of the next entry
+        self._late: list[bytes] = []  # the groups that members have made, but not proposed yet
         self._sent: list[bytes] = []
         self._sequences: Counter[int] = Counter()
 
@@ -88,6 +105,8 @@ class Traffic:
             yield self._raise(JobStore(), self._store.level)  # The cluster is founded at this level.
         if move.name not in COMMANDS or not draw.chance(self._joins_ppm):
             yield from self.flush()
+        if self._late and draw.below(2):
+            self._groups.append(self._late.pop(draw.below(len(self._late))))
         if move.name in COMMANDS:
             yield from self._keep_workers()
             self.drawn.draw = Stream(move.draw, "command")
@@ -96,6 +115,12 @@ class Traffic:
             yield from self._work(draw.choice((2, 4, 8)))
         elif move.name == "follow":
             yield from self._follow_job(draw.choice((4, 8, 16)))
+        elif move.name == "nest":
+            yield from self._nest(draw.choice((2, 4, 8)))
+        elif move.name == "crash":
+            yield from self._crash(draw.choice((1, 2, 6)))
+        elif move.name == "deploy":
+            yield from self._deploy(draw.choice((1, 2, 4)))
         elif move.name == "wait":
             yield from self._pass(draw.choice(WAITS_MS))
         elif move.name == "deadline":
@@ -135,7 +160,12 @@ class Traffic:
             recall = Recall(self._store, deferred)
             found = Found([disk[job_id] for job_id in recall.job_ids if job_id in disk], not self._errs())
             wire = c.encode(recall.command([found]))
-            self._groups.append(encode_group(0, 0, [(0, wire)] * self.drawn.draw.choice((1, 1, 2))))
+            self._propose([wire] * self.drawn.draw.choice((1, 1, 2)))
+
+    def _propose(self, wires: Sequence[c.Wire]) -> None:
+        """Send commands of a member. In some runs, the store may change before they arrive."""
+        is_late = self.drawn.draw.chance(self._late_ppm)
+        (self._late if is_late else self._groups).append(encode_group(0, 0, [(0, wire) for wire in wires]))
 
     # ------------------------------------------------------------------ clients
 
@@ -143,14 +173,19 @@ class Traffic:
         """Start a worker if too many sessions have ended. The first one also sends settings."""
         sessions = self._store.sessions
         if len(sessions) < min(self._workers, self._store.limits.max_sessions):
-            known, is_first = {*sessions}, not self._sequences
+            is_first = not self._sequences
             self._send(c.OpenSession)
-            yield from self.flush()
-            for session_id in [each for each in sessions if each not in known]:
-                self._send(c.Subscribe, session_id)
+            yield from self._greet(c.Subscribe)
             rules = [c.SetRule] * 3 if "tenants" in self.drawn.features else []
             for kind in (c.SetLimits, c.ConfigureHistory, *rules) if is_first else ():
                 self._send(kind)
+
+    def _greet(self, *kinds: type[c.Command]) -> Iterator[LogItem]:
+        """Yield the next entry, and send these commands in each session that it opens."""
+        known = {*self._store.sessions}
+        yield from self.flush()
+        for session_id, kind in product(sorted(self._store.sessions.keys() - known), kinds):
+            self._send(kind, session_id)
 
     def _work(self, count: int) -> Iterator[LogItem]:
         """Enqueue and finish jobs, as an app does. Only then do lines advance, tenants
@@ -178,10 +213,7 @@ class Traffic:
         store, drawn, draw = self._store, self.drawn, self.drawn.draw
         running = [lease.job_id for lease in store.leases.values()]
         job_id = drawn.pick(running if draw.below(3) else (), drawn.any_job_id())
-        # The storage API takes a job away from the other features.
-        uses_api = draw.chance(500_000 if "storage_api" in drawn.features else 50_000)
-        kinds = [kind for kind in ABOUT_A_JOB if uses_api or FEATURE_OF[kind.__name__] != "storage_api"]
-        kinds = [kind for kind in kinds if draw.below(4)]
+        kinds = self._some_kinds()
         is_patient = draw.chance(500_000)  # Operators leave the job alone until it has ended.
         for _ in range(count):
             yield from self._keep_workers()
@@ -189,13 +221,110 @@ class Traffic:
             subject = drawn.pick(drawn.relatives() if draw.chance(150_000) else (), job_id)
             if job is None and job_id not in drawn.disk:
                 return
-            fitting = [kind for kind in kinds if self._fits(kind, subject, is_patient=is_patient)]
             if job and not job.token and job.state not in ENDED and draw.below(2):
                 yield from self._work(1) if job.state == ENQUEUED else self._pass(self._until_deadline_ms())
-            elif fitting:
-                weighted = [kind for kind in fitting for _ in range(weight_of(kind.__name__))]
-                self._send(draw.choice(weighted), job_id=subject)
+            else:
+                self._send_about(subject, kinds, is_patient=is_patient)
             yield from self.flush()
+
+    def _nest(self, count: int) -> Iterator[LogItem]:
+        """Let running jobs with limits wait for a job with the same limits, which may then do so
+        too. Their workers lend their places as real ones do, and other commands get in between."""
+        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        kinds = self._some_kinds()
+        for _ in range(count):
+            yield from self._keep_workers()
+            limited = [each for each in store.leases.values() if each.tenant or each.limit_key]
+            if not limited:
+                yield from self._work(1)
+                continue
+            lease = draw.choice(draw.choice((limited, limited[-1:])))
+            if lease.lent_to not in store.leases:
+                yield from self._wait_for_child(lease, kinds)
+            elif draw.below(2):
+                self._send(draw.choice((c.CompleteJob, c.ReleaseJob)), job_id=lease.job_id)
+            else:
+                self._send_about(lease.job_id, kinds)
+            yield from self.flush()
+            for lender in [each for each in store.leases.values() if each.lent_to]:
+                self._lend(lender, drawn.reference())
+
+    def _wait_for_child(self, lease: Lease, kinds: Sequence[type[c.Command]]) -> Iterator[LogItem]:
+        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        if (parent := store.jobs.get(lease.job_id)) is None:
+            return
+        child = c.NewJob(parent.spec.task, drawn.unique_bytes(), draw.choice(QUEUES), start=parent.spec.start)
+        command = c.EnqueueJobs((child,))
+        if is_well_formed(command):
+            self._add(lease.session, c.encode(command))
+        yield from self.flush()
+        *_, child_id = parent.id, *store.index.states[ENQUEUED].values()
+        if not draw.below(3):
+            self._send_about(child_id, kinds)
+            yield from self.flush()
+        self._lend(lease, child_id)
+
+    def _lend(self, lease: Lease, awaited_id: str) -> None:
+        """Ask which job could start in the place of a job that waits, and lend it that place."""
+        if self._store.level < c.LendPlace.LEVEL:
+            return
+        about = {"job_id": lease.job_id, "token": lease.token, "awaited_id": awaited_id}
+        answer: Decoded = self._store.query("borrower", about)
+        if borrower_id := answer["job_id"]:
+            self._add(lease.session, c.encode(c.LendPlace(lease.job_id, lease.token, borrower_id)))
+
+    def _crash(self, count: int) -> Iterator[LogItem]:
+        """Restart busy workers under their names. Their jobs lose a delivery each time, and so
+        become suspects and end in quarantine."""
+        store, draw = self._store, self.drawn.draw
+        for _ in range(count):
+            if busy := [each for each in store.sessions.values() if each.leases]:
+                self._add(0, c.encode(c.OpenSession(draw.choice(busy).name, 60_000)))
+                yield from self._greet(c.ReplaceSessions, c.Subscribe)
+            else:
+                yield from self._work(1)
+            if not draw.below(3):
+                yield from self._pass(self._until_deadline_ms())
+            yield from self.flush()
+
+    def _deploy(self, count: int) -> Iterator[LogItem]:
+        """Stop all workers, send a few kinds of commands about the jobs that pile up, and start the
+        workers again. Only then does a worker get many jobs at once."""
+        store, drawn, draw = self._store, self.drawn, self.drawn.draw
+        yield from self._keep_workers()
+        for session in store.sessions.values():
+            self._add(session.id, c.encode(c.Subscribe(QUEUES, 0)))
+        kinds = draw.sample(ABOUT_WAITING_JOBS, 2)
+        for _ in range(count):
+            waiting = [*store.index.states[ENQUEUED].values()]
+            if self._is_known is None:  # A caller can also guess the id of the next job.
+                waiting.append(job_id_of(store.first_future_token + 1))
+            for kind in kinds:
+                self._send(kind, job_id=drawn.pick(waiting, drawn.job_id))
+            self._send(c.EnqueueJobs)
+            yield from self.flush()
+        for session_id in [*store.sessions]:
+            if draw.below(2):
+                self._add(session_id, c.encode(drawn.plain_subscription()))
+            else:
+                self._send(c.Subscribe, session_id)
+            for kind in draw.sample(WITH_REPORTS, 1):
+                self._send(kind, session_id)
+            yield from self.flush()
+
+    def _some_kinds(self) -> list[type[c.Command]]:
+        """Return most kinds of commands about a job. Those of the storage API are often left out,
+        because they take a job away from the other features."""
+        draw = self.drawn.draw
+        uses_api = draw.chance(500_000 if "storage_api" in self.drawn.features else 100_000)
+        allowed = [kind for kind in ABOUT_A_JOB if uses_api or FEATURE_OF[kind.__name__] != "storage_api"]
+        return [kind for kind in allowed if draw.below(4)]
+
+    def _send_about(self, job_id: str, kinds: Sequence[type[c.Command]], *, is_patient: bool = False) -> None:
+        """Send one of these kinds of commands about a job, if the store might accept any."""
+        fitting = [kind for kind in kinds if self._fits(kind, job_id, is_patient=is_patient)]
+        if weighted := [kind for kind in fitting for _ in range(weight_of(kind.__name__))]:
+            self._send(self.drawn.draw.choice(weighted), job_id=job_id)
 
     def _fits(self, kind: type[c.Command], job_id: str, *, is_patient: bool) -> bool:
         """Return whether the store might accept this kind of command about the job."""
@@ -282,7 +411,7 @@ class Traffic:
         for _ in range(draw.choice((1, 3)) if draw.chance(self._punctual_ppm) else 0):
             yield from self.flush()
             if due := self._store.due(self.lt, self.drawn.wt, has_space=not self.drawn.is_rare()):
-                self._groups.append(encode_group(0, 0, [(0, wire) for wire in due]))
+                self._propose(due)
 
 
 def applied_log(case: Case, store: JobStore) -> Iterator[LogItem]:

@@ -89,6 +89,15 @@ POOLS: Final[Mapping[str, Sequence[object]]] = {
 }
 """Maps `Record.field` or `field` to the values that the field can get. For a field that is a tuple,
 these are the values of its items."""
+WIDE_POOLS: Final[Mapping[str, Sequence[object]]] = {
+    "NewJob.start.key": ("one", *(f"two/{number}" for number in range(6))),
+    "NewJob.start.tenant": tuple("abcdef"),
+    "recurring_id": (*SCHEDULES, "tack", "tuck"),
+    "delta": (-1, 1, 1 - 2**63, 2**63 - 1),
+    "rate": (1, 3, 50),
+}
+"""Replaces some pools in runs with unusual values. Rules that work in pieces need more names than
+a piece has."""
 BY_TYPE: Final[Mapping[type, Sequence[object]]] = {
     bool: (False, True),
     int: (1, 1, 2, 3),
@@ -109,9 +118,9 @@ MODELLED_LIMITS: Final = frozenset({
 """The reference model predicts the effects of only these limits."""
 CRON_FIELDS: Final = (
     ("", "", "0", "*/20"), ("*", "0", "30", "*/15", "50-10"), ("*", "*", "*", "2", "2", "*/2", "22-3/2", "1-3", "?"),
-    ("*", "*", "*", "?", "31", "L", "15W"), ("*", "*", "*", "2", "NOV-APR"), ("*", "*", "?", "SUN", "FRI-MON"),
+    (*6 * "*", "?", "31", "L", "15W"), (*6 * "*", "2", "NOV-APR"), (*4 * "*", "?", "SUN", "FRI-MON"),
 )  # fmt: skip
-ODD_CRONS: Final = ("@hourly", "@never", "* *", "61 * * * *", "5-1/0 * * * *", "0 0 * MAY-NO *")
+ODD_CRONS: Final = ("@hourly", "@never", "* *", "61 * * * *", "5-1/0 * * * *", "0 0 * MAY-NOW *")
 ZONES: Final = ("UTC", "Europe/Berlin", "Europe/Berlin", "Europe/Berlin", "No/Where")
 SPECIAL_HASHES: Final = ((SETTINGS_KEY, LEAST_RETENTION), (CLUSTER_KEYS[0], "1"))
 NO_JOB: Final = "0NOSUCHJOB000"
@@ -124,11 +133,12 @@ class StateValues(ABC):
 
     `job_id` and `lease` are the subject of the current command. `disk` is the history, by job id.
     `wt` is the wall time of the next entry. `is_repeated` is true within a series of commands.
+    If `is_unusual` is set, some values are extreme, and some options lack those that they need.
     """
 
     def __init__(self, store: JobStore, seed: int, *, has_model: bool) -> None:
         self.store, self.draw, self.has_model = store, Stream(seed, "values"), has_model
-        self.is_repeated = False
+        self.is_repeated = self.is_unusual = False
         self._seed = seed
         self._last_names: dict[str, tuple[object, int]] = {}  # by field, with the chance to be kept
         self.wt = 0
@@ -193,6 +203,8 @@ class StateValues(ABC):
         for field in (f"{owner}.{name}", last):
             if field in self.sources:
                 return self.sources[field]()
+            if self.is_unusual and field in WIDE_POOLS:
+                return self._from_pool(last, WIDE_POOLS[field])
             if field in POOLS:
                 return self._from_pool(last, POOLS[field])
         if hint in self.sources:

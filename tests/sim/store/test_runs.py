@@ -6,7 +6,7 @@ from typing import Annotated, Literal, NamedTuple
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.commands import bounds, wire_form
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.outcome import rejected
@@ -20,12 +20,13 @@ from quorker_sim.cases.expansion import STORE, expand
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import Scenario, dump, parse
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.store.caps import OF_QUERIES, OF_RULES, modules_with
+from quorker_sim.store.caps import OF_QUERIES, OF_RULES, lowered, modules_with
 from quorker_sim.store.commands import DrawnCommands
 from quorker_sim.store.declarations import job_options, options_in
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story
+from quorker_sim.world.randomness import Stream
 from tests.support.drawn_logs import drawn_log
 
 
@@ -76,6 +77,14 @@ def test_record_that_the_fuzzer_has_never_seen_is_drawn_with_all_its_fields():
 
 def test_every_cap_that_runs_lower_exists():
     assert [name for name in (*OF_RULES, *OF_QUERIES) if not modules_with(name)] == []
+
+
+def test_cap_that_a_run_lowers_does_not_stay_in_the_decoder(monkeypatch):
+    monkeypatch.setattr(wire_form, "_shapes", {})
+    command = c.WriteJournal("job", 1, lines=("line",) * 5)
+    with lowered(["LINES_MAX"] * 20, Stream(0, "caps")):
+        c.decode(c.encode(c.WriteJournal("job", 1)))
+    assert c.decode(c.encode(command)) == command
 
 
 def test_run_is_the_same_with_and_without_a_story():

@@ -45,3 +45,10 @@ def test_expired_batch_is_kept_until_all_its_callbacks_are_released():
     lone.maintain()
     assert [*map(lone.state, callbacks)] == ["Enqueued"] * 3
     assert batch_id not in lone.store.batches
+
+
+def test_unused_queue_that_a_batch_needs_makes_no_room_for_another_queue():
+    lone = LoneStore(StoreLimits(max_queues=1))
+    lone.do(c.DeleteJob(*lone.enqueue()))
+    batch = c.EnqueueBatch("batch", (c.NewJob("task"), c.NewJob("task", queue="other")))
+    assert lone.reply(batch)[1] == "store_full"

@@ -294,3 +294,10 @@ def test_plain_job_that_never_ran_survives_a_snapshot_of_level_4() -> None:
     (job_id,) = lone.enqueue()
     lone.do(DeleteJob(job_id))
     assert JobStore.restore([whole(lone.store)]).jobs[job_id] == lone.job(job_id)
+
+
+def test_first_row_or_limit_of_the_wrong_type_is_refused() -> None:
+    with pytest.raises(BadSnapshot, match="does not begin as a snapshot"):
+        snapshot.read_head(5, LEVELS)
+    with pytest.raises(ValueError, match="max_jobs must be from 1"):
+        StoreLimits.from_values([True])

@@ -492,3 +492,15 @@ def test_child_is_not_lent_to_a_worker_with_an_older_task_version():
     assert flow.do(lend) is None
     flow.deploy(2)
     assert flow.do(lend) == flow.job(flow.id).token
+
+
+def test_ordered_job_may_wait_for_a_job_that_is_gone():
+    flow = Flow(start=c.StartOptions("line", ordered="hold"))
+    assert flow.write("result#1", "job", jobs=("gone",)).state != "waiting"
+
+
+def test_job_that_is_not_ordered_may_wait_for_a_batch_of_ordered_jobs_with_its_key():
+    flow = Flow(start=c.StartOptions("line", 5))
+    member = c.NewJob("child", queue="children", start=c.StartOptions("line", ordered="hold"))
+    batch_id, _, _ = flow.do(c.EnqueueBatch("batch", (member,)))
+    assert flow.write("all#1", "all", jobs=(c.BATCH_REFERENCE + batch_id,)).state == "waiting"

@@ -446,14 +446,12 @@ def test_job_that_was_fetched_outside_a_session_shows_no_worker(lone: LoneStore)
     assert row["lease"]["worker"] == ""
 
 
-@pytest.mark.parametrize("ttl_ms", [MINUTE, 60 * MINUTE])
-def test_job_that_loses_two_leases_at_once_is_quarantined_once(ttl_ms: int) -> None:
-    """Either the session expires first, or its leases do."""
+def test_job_that_loses_a_grant_and_a_fetch_at_once_is_quarantined_once() -> None:
     lone = LoneStore(StoreLimits(max_lost_deliveries=1))
-    session = lone.open(ttl_ms=ttl_ms)
-    queued(lone, "a")
-    lone.do(AddToQueue("default", "a"))
-    assert [fetch(lone, session=session)[0] for _ in range(2)] == ["a", "a"]
-    lone.pass_time(min(ttl_ms, DEFAULT_LIMITS.invisibility_ms))
-    assert [each.name for each in lone.job("a").states] == ["Quarantined"]
+    session = lone.worker(ttl_ms=MINUTE)
+    (job_id,) = lone.enqueue()
+    lone.do(AddToQueue("default", job_id))
+    fetch(lone, session=session)
+    lone.pass_time(MINUTE)
+    assert [each.name for each in lone.job(job_id).states] == ["Enqueued", "Processing", "Quarantined"]
     assert not lone.store.leases

@@ -125,6 +125,20 @@ def test_parent_has_its_place_back_if_only_older_jobs_exceed_a_lowered_limit():
     assert not parent.is_lent
 
 
+def test_fetched_job_counts_for_its_limits_even_after_it_was_replaced():
+    rules = c.StartOptions("k", 2, tenant="a")
+    parent = Parent(rules)
+    parent.do(c.SetRule("tenant", "*", concurrency=2))
+    child, other, waiting = parent.jobs(3, start=rules)
+    parent.do(c.SetRule("limit", "k", concurrency=1))
+    assert parent.lend(child)
+    parent.complete(child)
+    parent.do(c.SetRule("limit", "k", reset=True), c.FetchNext(("default",)))
+    parent.do(c.CreateJob(other, "task", b"", "default", (), 1000), c.SetRule("limit", "k", concurrency=9))
+    parent.worker(1)
+    assert (parent.store.jobs[waiting].state, parent.is_lent) == ("Enqueued", False)
+
+
 def test_worker_gets_no_borrower_from_another_queue_or_beyond_its_limit_of_leases():
     parent = Parent()
     assert not parent.lend(*parent.jobs(1, start=OF_TENANT, queue="other"))
@@ -143,3 +157,19 @@ def test_job_that_is_fetched_or_suspected_of_killing_workers_cannot_borrow():
     assert not parent.lend(child)
     parent.do(c.ReplaceSessions(), session=parent.do(c.OpenSession("other", 60_000)))
     assert not parent.lend(child)
+
+
+def test_stopping_worker_gets_no_borrower():
+    parent = Parent()
+    (child,) = parent.jobs(1, start=OF_TENANT)
+    parent.do(c.Subscribe(("default",), 0), session=next(iter(parent.store.sessions)))
+    assert parent.borrower(child) is None
+
+
+def test_search_for_a_borrower_visits_a_job_once_if_several_others_wait_for_it(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.tenants.lending.SEARCHED_MAX", 6)
+    parent = Parent()
+    (blocked,) = parent.jobs(1, start=OF_TENANT)
+    (between,) = parent.jobs(1, parent_id=blocked, queue="unused")
+    batch_id, _, _ = parent.do(c.EnqueueBatch("batch", (c.NewJob("t", parent_id=between),) * 3))
+    assert parent.borrower(c.BATCH_REFERENCE + batch_id) == blocked

@@ -427,3 +427,12 @@ def test_job_of_a_tenant_that_is_queued_twice_can_be_deleted(lone):
     lone.worker("other")
     lone.do(c.DeleteJob(job_id))
     assert not lone.store.queues.total_length
+
+
+def test_debounced_job_is_not_merged_into_an_evicted_holder_of_its_key_at_level_5():
+    lone = LoneStore(level=5)
+    (holder,) = lone.enqueue(c.NewJob("task", unique_key="u", unique_ms=60_000))
+    lone.do(c.ExpireJob(holder, 0))
+    lone.pass_time(10)
+    assert holder not in lone.store.jobs
+    assert lone.enqueue(debounced(1)) != (holder,)

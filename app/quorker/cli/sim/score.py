@@ -35,7 +35,7 @@ from quorker_sim.score.verdicts import MutantVerdict, Result, shares
 PROFILES_OF_SCORE: Final = (
     "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real,store"
 )
-PROFILES_OF_LINES: Final = f"product,workflows,history,{PROFILES_OF_SCORE}"
+PROFILES_OF_LINES: Final = f"product,workflows,history,api,{PROFILES_OF_SCORE}"
 
 SHOWN_MAX: Final = 10
 

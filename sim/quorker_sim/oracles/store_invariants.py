@@ -15,8 +15,8 @@ from typing import Any, Final
 from quorker_core.jobs.kernel.queue_table import PriorityLevel
 from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import LockState
-from quorker_core.jobs.records.jobs import Job, QueueEntry
-from quorker_core.jobs.records.lifecycle import ENDED, is_hopeless, is_met
+from quorker_core.jobs.records.jobs import WOKEN, Job, QueueEntry
+from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, is_hopeless, is_met
 from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows, Timers
 from quorker_core.jobs.records.retention import Retention
 from quorker_core.jobs.records.sessions import Session, Shares
@@ -259,16 +259,24 @@ def _queues(store: Tables) -> Iterator[str]:
             yield f"queue {queue.name} has both jobs and ready sessions"
 
 
+def _has_only_its_own_entry(store: Tables, job: Job) -> bool:
+    """Return whether the job's queue entry is certain to agree with its state on being woken. An
+    entry keeps that from when it was added, also if the storage API changes the state."""
+    was_woken = any(each.data == WOKEN for each in job.states if each is not job.current)
+    return job.state == ENQUEUED and len(store.queues.entries_of(job)) == 1 and not was_woken
+
+
 def _limits(store: Tables) -> Iterator[str]:
     lines = [line for limiter in store.queues.limiters.by_key.values() for line in limiter.queues.values()]
     for line, entry in [(each, entry) for each in lines for entry in each.entries.values()]:
         job = store.jobs[entry.id]
         rules, is_behind = job.spec.start, bool(store.ordered_keys.first_ahead_of(job))
+        is_woken = job.is_woken if _has_only_its_own_entry(store, job) else not entry.has_rate
         expected = rules and (
             rules.key,
             job.id,
             rules.limit,
-            rules.rate > 0 and not job.is_woken,
+            rules.rate > 0 and not is_woken,
             rules.tenant,
             is_behind,
         )

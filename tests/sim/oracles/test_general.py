@@ -18,6 +18,7 @@ from quorker_sim.mutants.mutant import around, bug, instead, planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.general.starts import Starts
+from quorker_sim.oracles.store_invariants import check_store
 
 TAKE_ONE = c.Subscribe(("default",), 1, durable=(("durable", 1),))
 
@@ -315,3 +316,28 @@ def test_oracle_of_starts_decodes_a_waiting_job_only_once():
         for _ in range(3):
             starts.on_entry([], store.outcome)
     assert unpack.call_count == 20
+
+
+def test_step_may_become_due_and_fail_its_next_try_in_one_entry():
+    log = Log()
+    first = c.StepRecord("call#1", "step", state="waiting", tries=1, delay_ms=1)
+    job_id = start_durable_job(log, first)
+    second = c.WriteStep(job_id, log.grants[-1].token, first._replace(tries=2, delay_ms=300))
+    store = log.checks.store
+    index, now = store.applied_index + 1, store.lt + 5
+    due = encode_group(0, 0, [(0, wire) for wire in store.due(now, now)])
+    written = encode_group(log.session, 0, [(index, c.encode(second))])
+    log.checks.apply(index, encode_entry(now, now, [due, written]))
+    assert log.checks.store.steps.of(job_id).records["call#1"].tries == 2
+
+
+@pytest.mark.parametrize("state", ["Enqueued", "Succeeded"])
+def test_queue_entry_of_a_woken_job_needs_no_rate_after_the_storage_api_has_set_a_state(state):
+    log = Log()
+    log.do(TAKE_ONE)
+    job_id = log.enqueue("durable", start=c.StartOptions("key", rate=1, rate_ms=1000))
+    log.do(c.Subscribe(("default",), 0))
+    log.do(c.EndRun(job_id, log.grants[0].token, "park"))
+    assert log.checks.store.jobs[job_id].is_woken
+    log.do(c.SetJobState(job_id, state, "", ()))
+    check_store(log.checks.store)

@@ -221,16 +221,21 @@ class StepRecords:
         ledger.is_out_of_order |= bool(returned and others)
         return kept
 
+    def _is_due(self, record: StepRecord) -> bool:
+        return self.store.wt >= record.due_wt or self.store.lt >= record.due_lt > 0
+
     def _on_changed(self, ledger: JobLedger, old: StepRecord | None, new: StepRecord) -> None:
         if old is not None:
             ledger.require(
                 old.state not in _DECIDED, RECORDED, f"changes {record_words(old)} to {record_words(new)}"
             )
             is_same_wait = old.state == new.state == "waiting"
-            ledger.require(not is_same_wait or old.due_wt == new.due_wt, WOKEN, f"restarts {new.place}")
+            # A step can become due and fail its next try within one entry.
+            is_next_try = old.kind == "step" and new.tries > old.tries and self._is_due(old)
+            is_kept = old.due_wt == new.due_wt
+            ledger.require(not is_same_wait or is_next_try or is_kept, WOKEN, f"restarts {new.place}")
         if new.state == "timed_out" or (new.kind, new.state) == ("sleep", "done"):
-            is_due = self.store.wt >= new.due_wt or self.store.lt >= new.due_lt > 0
-            ledger.require(is_due, WOKEN, f"ends {new.place} early")
+            ledger.require(self._is_due(new), WOKEN, f"ends {new.place} early")
         if (new.kind, new.state) == ("receive", "done"):
             ledger.received.append((new.signals[0], new.value))
         if (new.kind, new.state) == ("any", "done"):

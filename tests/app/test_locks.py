@@ -6,13 +6,14 @@ import asyncio
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 import pytest
 import trio
+import trio.testing
 
 from quorker import NO_RETRY, App, BlockingCall, JobFailed, LockLost, LockTimeout, OpenConnection
 from quorker.client.gateway import QueryRequest
@@ -183,6 +184,26 @@ async def test_lock_is_released_when_its_with_block_is_cancelled(app: App, tmp_p
         with trio.fail_after(PATIENCE_SECONDS):
             async with app.lock("a"):
                 pass
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("is_held", [False, True], ids=["free", "held"])
+async def test_request_that_is_cancelled_before_its_reply_leaves_the_lock_to_others(memory, app, is_held):
+    other, connection = App("other"), memory.connect()
+    async with (
+        attach(app, connection, WorkerSettings(0, None)),
+        attach(other, memory.connect(), WorkerSettings(0, None)),
+    ):
+        async with other.lock("a") if is_held else nullcontext():
+            connection.cut()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(fence_of_next, app)
+                await trio.testing.wait_all_tasks_blocked()
+                nursery.cancel_scope.cancel()
+            await trio.testing.wait_all_tasks_blocked()
+            connection.heal()
+            await trio.testing.wait_all_tasks_blocked()
+        assert await fence_of_next(other, timeout=0)
 
 
 @pytest.mark.trio

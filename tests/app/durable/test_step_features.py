@@ -281,6 +281,23 @@ def test_no_step_begins_after_the_deadline(app, store, calls):
     assert calls == [0, 1, 2]
 
 
+def test_job_does_not_wait_for_a_signal_if_its_deadline_passed_during_the_step_before(app, store):
+    @app.step
+    async def work():
+        await asyncio.sleep(20)
+
+    @app.task(durable=True, runs_in="asyncio", deadline=10)
+    async def flow():
+        await work()
+        await current_job.areceive("paid")
+
+    job = flow.enqueue()
+    store.run(30)
+    assert job.state() == "Failed"
+    with pytest.raises(JobFailed, match="deadline of 10 s"):
+        job.result()
+
+
 def test_step_can_be_replaced_by_a_mock_whose_result_is_recorded_for_replays(app, store, note, calls):
     @app.step
     async def rate(currency: str) -> Stage: ...

@@ -93,6 +93,17 @@ async def test_outcomes_gather_until_the_process_has_more_to_say(tmp_path, only_
     assert len(os.listdir("/dev/fd")) <= descriptors
 
 
+@pytest.mark.parametrize("change", [{"task": "other"}, {"timeout_ms": 1000}], ids=["task", "timeout"])
+async def test_run_ends_before_a_job_with_another_task_or_timeout(tmp_path, change):
+    """A process runs all jobs of a run with the function and the timeout of the first."""
+    slot = Slot(tmp_path, ["", "", "", ""])
+    different = slot.backlog.held[2]
+    different.grant = different.grant._replace(**change)
+    first = slot.backlog.held.popleft()
+    assert [grant.token for grant in slot.run.extend(first.grant, 10)] == [1]
+    assert slot.held == [2, 3]
+
+
 async def test_gathered_outcomes_do_not_wait_for_the_end_of_the_run(tmp_path, run_seconds):
     run_seconds(600)
     slot = Slot(tmp_path, ["", "", "", "wait", ""])

@@ -10,6 +10,7 @@ import trio
 
 from quorker_core.errors import NotApplied, OperationError
 from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.client.client import open_client
 from tests.support.calls import count_up, enqueue, read_counter, receive
 from tests.support.local_cluster import LocalCluster, local_cluster
 
@@ -73,6 +74,30 @@ async def test_minority_refuses_linearizable_reads(cluster: LocalCluster) -> Non
     local = await cluster[3].query("counter", {"key": "total"})
     assert (local.value, local.age_ms) == (1, -1)
     assert (await cluster[3].status()).leader == 0
+
+
+async def test_lagging_member_refuses_every_read_of_a_client_that_has_seen_more(
+    cluster: LocalCluster,
+) -> None:
+    async def read_in_vain() -> None:
+        with pytest.raises(NotApplied):
+            await read_counter(client)
+
+    await cluster.wait_equal()
+    await cluster.stop(3)
+    await count_up(cluster[1], timeout=30)
+    seen_index = cluster[1].replica.store_index
+    await cluster.stop(1, 2)
+    await cluster.start(3)
+    async with open_client([cluster[3].address], observer=True) as client:
+        assert await read_counter(client) == 0
+        client.seen_index, client.default_timeout = seen_index, 0.5  # as if it came from member 1
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(read_in_vain)
+            nursery.start_soon(read_in_vain)
+        await cluster.start(1, 2)
+        client.default_timeout = 30
+        assert await read_counter(client) == 1
 
 
 async def test_calls_to_a_member_that_started_alone_wait_until_a_majority_has_started(tmp_path: Path) -> None:

@@ -476,6 +476,18 @@ def test_job_whose_child_is_gone_can_be_deleted():
     assert flow.do(c.DeleteJob(flow.id))
 
 
+def test_wait_for_a_batch_lasts_until_its_quarantined_job_is_requeued_and_has_finished():
+    flow = Flow()
+    batch, member = flow.write("batch#1", "command", c.EnqueueBatch("b", (c.NewJob("flow"),))).jobs
+    flow.wait("wait#1", "job", jobs=(batch,))
+    flow.do(c.EndRun(member, flow.job(member).token, "quarantine"))
+    flow.maintain()
+    assert (flow.state(member), flow.now) == ("Quarantined", "Awaiting")
+    flow.do(c.RequeueJob(member))
+    flow.do(c.CompleteJob(member, flow.job(member).token))
+    assert (flow.now, flow.records["wait#1"].state) == ("Processing", "done")
+
+
 def test_wait_for_a_batch_that_is_gone_is_over():
     flow = Flow()
     assert flow.write("all#1", "all", jobs=(c.BATCH_REFERENCE + "gone",)).state == "done"

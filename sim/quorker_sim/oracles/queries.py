@@ -421,9 +421,9 @@ class Survey:
             row = self._expect("tenant", expected, name=name)
             self._agree(f"whether tenants() lacks {name}", bool(jobs) and row not in page, False)
             self._expect("rule", Having(is_used=bool(jobs), rule=expected["rule"]), kind="tenant", name=name)
-        self._expect_counted_page(
-            "tenants", [row for row in page if 0 < row["waiting_max"] <= row["waiting"]], at_quota=True
-        )
+        if ("tenant", "") not in store.run_rules.sweeps:  # This list follows a rule for all in pieces.
+            at_quota = [row for row in page if 0 < row["waiting_max"] <= row["waiting"]]
+            self._expect_counted_page("tenants", at_quota, at_quota=True)
         kind, paused = self._draw.choice(("tenant", "limit")), self._draw.chance(HALF)
         names = sorted(
             name for (of, name), rule in store.run_rules.items() if of == kind and rule.paused >= paused

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, SetRule, StartOptions
 from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.queries import Having, Survey, difference
@@ -33,3 +33,14 @@ def test_mismatch_in_a_query_result_is_reported_with_its_field():
     assert difference([{"id": 1}], [Having(id=2)]) == "[0]['id'] is 1, must be 2"
     assert difference({}, Having(id=None))
     assert difference([1, 2], [1])
+
+
+def test_list_of_tenants_at_their_quota_is_judged_when_a_new_rule_has_reached_them_all(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.tenants.handlers.SWEPT_MAX", 1)
+    lone = LoneStore(careful=False)
+    lone.enqueue(*(NewJob("task", start=StartOptions(tenant=name)) for name in "abcdef"))
+    lone.do(SetRule("tenant", "*", waiting_max=1))
+    assert lone.store.query("tenants", {"at_quota": True})["total"] < 6
+    Survey(lone.store, Stream(1)).check(None)
+    lone.maintain()
+    assert lone.store.query("tenants", {"at_quota": True})["total"] == 6

@@ -33,7 +33,8 @@ from quorker_core.jobs.tenants.rule_table import GROUP_END
 
 
 def tenants(tables: Tables, start: Start = 0, count: Count = 20, at_quota: Flag = False) -> CountedPage:
-    """Return a page of the tenants with unfinished jobs or a rule, by name."""
+    """Return a page of the tenants with unfinished jobs or a rule, by name. After a change of the
+    rule for all tenants, the list of those `at_quota` is complete only when its sweep has ended."""
     names = tables.queues.tenants.at_quota if at_quota else tables.queues.tenants.names
     page = names.page(start, page_end(start, count))
     return CountedPage(rows=[tenant(tables, name) for (name,) in page], total=len(names))

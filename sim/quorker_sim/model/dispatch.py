@@ -26,7 +26,8 @@ def dispatch(state: ModelState) -> Iterator[tuple[ModelSession, ModelJob]]:
     each grant before it is applied."""
     resolve(state, state.chunk_size)
     allow_takes(state)
-    while state.takes_left and (offer := next_offer(state)) is not None:
+    offers = _offers(state)
+    while state.takes_left and (offer := next(offers, None)) is not None:
         session, queue = offer
         job = take_next(state, queue)
         if job is None:
@@ -167,18 +168,29 @@ def _isolate(state: ModelState, job: ModelJob) -> None:
     job.isolated_at.add(state.index)
 
 
-def next_offer(state: ModelState) -> tuple[ModelSession, str] | None:
-    for session in [state.sessions[session_id] for session_id in state.turns]:
-        queues = [
-            queue
-            for queue in session.queues
-            if queue not in state.paused
-            and first_startable(state, queue) is not None
-            and has_slot_for(state, session, queue)
-        ]
-        if queues:
-            return session, choose_queue(state, session, queues)
-    return None
+def _offers(state: ModelState) -> Iterator[tuple[ModelSession, str]]:
+    """Yield the session whose turn it is, with the queue that it takes from. A queue without a
+    rival is served to its end, even if that unblocks a job in another queue."""
+    while choices := _choices(state):
+        session, queues = choices[0]
+        if len({queue for _, each in choices for queue in each}) > 1:
+            yield session, choose_queue(state, session, queues)
+            continue
+        (queue,) = queues
+        while first_startable(state, queue) is not None and (takers := _with_free_slot(state, queue)):
+            yield takers[0], queue
+
+
+def _choices(state: ModelState) -> list[tuple[ModelSession, list[str]]]:
+    """Return the sessions that could get a job, in turn, each with the queues that have one."""
+    sessions = [state.sessions[session_id] for session_id in state.turns]
+    served = {queue for session in sessions for queue in session.queues if queue not in state.paused}
+    able = {queue for queue in served if first_startable(state, queue) is not None}
+    choices = [
+        (each, [queue for queue in each.queues if queue in able and has_slot_for(state, each, queue)])
+        for each in sessions
+    ]
+    return [(session, queues) for session, queues in choices if queues]
 
 
 def _with_free_slot(state: ModelState, queue: str) -> list[ModelSession]:

@@ -31,6 +31,7 @@ def set_rule(state: ModelState, command: c.SetRule) -> Reply:
 def needs_level_5(command: object) -> bool:
     jobs = command.jobs if isinstance(command, c.EnqueueJobs | c.EnqueueBatch) else ()
     jobs += command.callbacks if isinstance(command, c.EnqueueBatch) else ()
+    jobs += (command.job,) if isinstance(command, c.SetRecurring) else ()
     return any(job.start and (job.start.tenant or job.start.ordered or job.start.debounce) for job in jobs)
 
 

@@ -63,3 +63,19 @@ def test_jobs_with_one_unique_key_count_once_against_a_quota():
     pair.do(c.SetRule("tenant", "a", waiting_max=1))
     first, second = pair.jobs(2, unique_key="key", start=c.StartOptions(tenant="a"))
     assert first == second
+
+
+def test_schedule_with_an_ordered_key_is_refused_below_level_5():
+    job = c.NewJob("task", start=c.StartOptions("key", limit=1, ordered="hold"))
+    assert Pair(4).do(c.SetRecurring("tick", job, every_ms=1000)) == "bad_command"
+
+
+def test_queue_without_a_rival_is_served_to_its_end_although_that_unblocks_another_queue():
+    pair, line = Pair(), c.StartOptions("key", limit=1, ordered="continue")
+    pair.do(c.SetQueuePaused("default", True))
+    late, behind = c.NewJob("t", start=line._replace(by_wt=5)), c.NewJob("t", queue="other", start=line)
+    _, *job_ids = pair.do(c.EnqueueJobs((late, behind, c.NewJob("t"), c.NewJob("t"))))
+    pair.do(c.Subscribe(("other", "default"), 2), session=pair.do(c.OpenSession("worker", 60_000)))
+    pair.lt = 10
+    pair.do(c.SetQueuePaused("default", False))
+    assert [pair.store.jobs[each].state for each in job_ids] == ["Enqueued", "Processing", "Processing"]

@@ -341,3 +341,12 @@ def test_queue_entry_of_a_woken_job_needs_no_rate_after_the_storage_api_has_set_
     assert log.checks.store.jobs[job_id].is_woken
     log.do(c.SetJobState(job_id, state, "", ()))
     check_store(log.checks.store)
+
+
+def test_level_5_may_miss_a_parent_on_disk_when_the_storage_api_lets_its_child_wait_again():
+    log = Log(JobStore(level=5))
+    parent = log.enqueue()
+    child = log.enqueue(parent_id=parent, on="deleted")
+    log.complete_all()
+    log.do(c.SetJobState(child, "Awaiting", "", ()))
+    assert log.checks.store.jobs[child].state == "Deleted"

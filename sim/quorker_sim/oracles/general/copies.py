@@ -102,6 +102,7 @@ SAME_ANSWERS: Final = "jobs on disk get the same answers"
 RECALLS_MAX: Final = 10  # One command may load jobs from disk this often, as one job can need another.
 _PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
 _DEPEND_ON_MEMORY: Final = (c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP)
+_REVIVING: Final = (c.SetJobState, c.RequeueJob, c.RescheduleJob)
 
 
 class MovingStore(JobStore):
@@ -145,7 +146,14 @@ class MovingStore(JobStore):
             self.is_comparable = False
         if self.session is None and jobs_on_disk(self, command):  # Only sessions can wait for recalls.
             self.is_comparable = False
+        if not self.at_level.recalls_parents and self._revives_child_of_moved_job(command):
+            self.is_comparable = False  # a known fault of format level 5, which can never change
         return super().handle(command, wire)
+
+    def _revives_child_of_moved_job(self, command: c.Command) -> bool:
+        calls = command.ops if isinstance(command, c.Transaction) else (command,)
+        jobs = [self.jobs.get(each.job_id) for each in calls if isinstance(each, _REVIVING)]
+        return any(job and job.spec.parent_id in self.disk.keys() - self.jobs.keys() for job in jobs)
 
     def _recall(self) -> Reply:
         """Recall from disk the jobs that the last deferred command needs, as a member does, and

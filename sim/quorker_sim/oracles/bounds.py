@@ -174,7 +174,9 @@ class ByteLimitedStore(MeteredStore):
         store = f"at {self.applied_index}, a store with {size} of {limits.max_state_bytes} bytes"
         if is_full and len(self.jobs) > count and not evicted:
             raise Violation(MEMORY, f"{store} takes a new job")
-        has_room = not is_full and len(self.jobs) + len(evicted) <= limits.max_jobs
+        # The jobs of a batch can fill the store, which then makes room for the batch's callbacks.
+        may_have_filled = wire[0] == c.EnqueueBatch.OP and not reply[0] and reply[1][2]
+        has_room = not (is_full or may_have_filled) and len(self.jobs) + len(evicted) <= limits.max_jobs
         if evicted and (has_room or not ended.issuperset(evicted)):
             raise Violation(ENDED_JOBS_GO, f"{store} evicts {evicted}; ended are {sorted(ended)}")
         return reply

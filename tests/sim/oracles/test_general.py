@@ -16,9 +16,11 @@ from quorker_core.jobs.tenants.limiters import Limiters
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import around, bug, instead, planted
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.general.changes import WatchedStore
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.general.starts import Starts
 from quorker_sim.oracles.store_invariants import check_store
+from tests.support.lone_store import LoneStore
 
 TAKE_ONE = c.Subscribe(("default",), 1, durable=(("durable", 1),))
 
@@ -350,3 +352,13 @@ def test_level_5_may_miss_a_parent_on_disk_when_the_storage_api_lets_its_child_w
     log.complete_all()
     log.do(c.SetJobState(child, "Awaiting", "", ()))
     assert log.checks.store.jobs[child].state == "Deleted"
+
+
+def test_refused_request_for_a_lock_may_pass_on_that_lock_if_it_has_expired(monkeypatch):
+    monkeypatch.setattr("quorker_sim.oracles.general.changes.WATCHED_EVERY", 1)
+    lone = LoneStore(careful=False)
+    lone.store = WatchedStore(level=NEWEST)
+    lone.do(c.AcquireLock("door", ttl_ms=10), lone.open("holder"))
+    lone.do(c.AcquireLock("door", wait=True), lone.open("waiter"))
+    lone.advance(20)
+    assert lone.reply(c.AcquireLock("door", ttl_ms=10))[1] == "lock_held"

@@ -7,7 +7,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.oracles.bounds import MeteredStore
+from quorker_sim.oracles.bounds import ByteLimitedStore, MeteredStore
 from quorker_sim.oracles.checks import Violation
 from tests.support.lone_store import LoneStore
 
@@ -41,3 +41,15 @@ def test_postponed_job_that_the_storage_api_has_queued_many_times_counts_once():
     lone.entry(*[(0, c.AddToQueue("default", job_id))] * 9)
     lone.do(c.Subscribe(("default",), 1, tasks=("other",)), lone.open())
     assert (lone.state(job_id), lone.store.queues.total_length) == ("Scheduled", 0)
+
+
+def test_batch_that_fills_the_store_may_evict_an_ended_job_for_its_callback():
+    lone = LoneStore(careful=False)
+    lone.store = ByteLimitedStore()
+    lone.store.raise_level(1, NEWEST)
+    (ended,) = lone.enqueue(c.NewJob("task", bytes(5_000)))
+    lone.do(c.DeleteJob(ended))
+    limits = replace(lone.store.limits, max_state_bytes=lone.store.state_bytes + 1_000)
+    lone.do(c.SetLimits(limits.values()))
+    lone.do(c.EnqueueBatch("batch", (c.NewJob("task", bytes(500)),), (c.NewJob("callback"),)))
+    assert ended not in lone.store.jobs

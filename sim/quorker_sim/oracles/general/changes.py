@@ -27,9 +27,15 @@ class WatchedStore(MeteredStore):
             raise self._wrong
         return outcome
 
+    def _names_expired_lock(self, wire: Decoded) -> bool:
+        expired = [name for name, lock in self.locks.items() if 0 < lock.expires_lt <= self.lt]
+        return is_list(wire) and any(name in wire[1:2] for name in expired)
+
     def perform(self, seq: int, wire: Decoded) -> Reply:
         # A refused recall stores that refusal as the reply to the command that waited for it.
         is_watched = not seq % WATCHED_EVERY and not (is_list(wire) and wire[:1] == [RecallJobs.OP])
+        # A command about a lock that has expired passes it on first, even if it is then refused.
+        is_watched = is_watched and not self._names_expired_lock(wire)
         before = self.snapshot() if is_watched else None
         reply = super().perform(seq, wire)
         if before and reply[0] and (change := first_difference(self.snapshot().rows(), before.rows())):

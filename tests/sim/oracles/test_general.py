@@ -362,3 +362,14 @@ def test_refused_request_for_a_lock_may_pass_on_that_lock_if_it_has_expired(monk
     lone.do(c.AcquireLock("door", wait=True), lone.open("waiter"))
     lone.advance(20)
     assert lone.reply(c.AcquireLock("door", ttl_ms=10))[1] == "lock_held"
+
+
+def test_job_that_succeeds_and_is_deleted_in_one_entry_leaves_its_children():
+    log = Log()
+    job_id = start_durable_job(log)
+    token, child = log.grants[-1].token, c.EnqueueJobs((c.NewJob("task", delay_ms=1000),))
+    log.do(c.WriteStep(job_id, token, c.StepRecord("enqueue#1", "command"), child))
+    index = log.checks.store.applied_index + 1
+    both = enumerate(map(c.encode, (c.CompleteJob(job_id, token), c.DeleteJob(job_id))), index)
+    log.checks.apply(index, encode_entry(index, index, [encode_group(log.session, 0, [*both])]))
+    assert sorted(job.state for job in log.checks.store.jobs.values()) == ["Deleted", "Scheduled"]

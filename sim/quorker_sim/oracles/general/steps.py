@@ -322,7 +322,8 @@ class StepRecords:
             children: list[str] = []
             for record in (each for each in ledger.records.values() if not each.place.startswith(UNDO)):
                 children = [] if record.kind == "commit" else [*children, *record.children]
-            is_certain = not ledger.ended_by and self._level >= 6 and KEEPS_CHILDREN not in ledger.records
+            has_ended_before = ledger.ended_by or self.store.outcome.finished.count(job.id) > 1
+            is_certain = not has_ended_before and self._level >= 6 and KEEPS_CHILDREN not in ledger.records
             self._orphans[job.id] = children if is_certain else []
 
     def _check_orphans(self, job_id: str, children: list[str]) -> None:

@@ -21,6 +21,7 @@ from typing import Final
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import snapshot_plan
 from quorker_core.member.config import ReplicaConfig
@@ -162,8 +163,14 @@ class ByteLimitedStore(MeteredStore):
     def __init__(self) -> None:
         super().__init__()
         self.history.assume_empty()  # like the stores of simulated members
+        self._was_full_at_removal = False
+
+    def remove_job(self, job: Job) -> int:
+        self._was_full_at_removal |= self.state_bytes >= self.limits.max_state_bytes
+        return super().remove_job(job)
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
+        self._was_full_at_removal = False
         size, count, limits = self.state_bytes, len(self.jobs), self.limits
         ended = {job.id for job in self.jobs.values() if job.state in ENDED}
         evicted_before = len(self.outcome.evicted)
@@ -175,8 +182,8 @@ class ByteLimitedStore(MeteredStore):
         if is_full and len(self.jobs) > count and not evicted:
             raise Violation(MEMORY, f"{store} takes a new job")
         # The jobs of a batch can fill the store, which then makes room for the batch's callbacks.
-        may_have_filled = wire[0] == c.EnqueueBatch.OP and not reply[0] and reply[1][2]
-        has_room = not (is_full or may_have_filled) and len(self.jobs) + len(evicted) <= limits.max_jobs
+        has_filled = wire[0] == c.EnqueueBatch.OP and self._was_full_at_removal
+        has_room = not (is_full or has_filled) and len(self.jobs) + len(evicted) <= limits.max_jobs
         if evicted and (has_room or not ended.issuperset(evicted)):
             raise Violation(ENDED_JOBS_GO, f"{store} evicts {evicted}; ended are {sorted(ended)}")
         return reply

@@ -53,3 +53,14 @@ def test_batch_that_fills_the_store_may_evict_an_ended_job_for_its_callback():
     lone.do(c.SetLimits(limits.values()))
     lone.do(c.EnqueueBatch("batch", (c.NewJob("task", bytes(500)),), (c.NewJob("callback"),)))
     assert ended not in lone.store.jobs
+
+
+def test_batch_with_a_callback_may_not_evict_from_a_store_that_has_room(monkeypatch):
+    lone = LoneStore(careful=False)
+    lone.store = ByteLimitedStore()
+    lone.store.raise_level(1, NEWEST)
+    (ended,) = lone.enqueue()
+    lone.do(c.DeleteJob(ended))
+    monkeypatch.setattr("quorker_core.jobs.capacity.has_capacity", lambda *_: False)
+    with pytest.raises(Violation, match="evicts"):
+        lone.store.perform(1, c.encode(c.EnqueueBatch("batch", (c.NewJob("task"),), (c.NewJob("callback"),))))

@@ -170,3 +170,9 @@ def test_malformed_input_corpus_gives_frames_or_a_protocol_error() -> None:
         except ProtocolError:
             refused += 1
     assert refused > 100
+
+
+def test_frames_have_no_tags_after_a_handshake_without_a_key() -> None:
+    reader = FrameReader(10)
+    reader.secure(100, None)
+    assert reader.feed(FrameWriter(100).frame(1, bytes(50))) == [(1, bytes(50))]

@@ -587,3 +587,18 @@ def test_malformed_input_corpus_never_authenticates() -> None:
                 machine.receive(kind, stream)
                 machine.receive(kind, payload)
             assert machine.established is None
+
+
+def test_greeting_without_the_optional_fields_is_accepted() -> None:
+    acceptor = accepting()
+    acceptor.receive(HELLO, pack(hello_fields()[:12]))
+    acceptor.receive(PROOF, pack([]))
+    assert acceptor.established.remote == ONE
+
+
+@pytest.mark.parametrize("other", [{"restore_epoch": 1}, {"first_index": 9}])
+def test_dialling_member_refuses_a_member_of_another_restore(other) -> None:
+    one, two = replace(ONE, first_index=5), replace(TWO, **other)
+    careless = Careless(two, (), b"a" * 32, 42, let_in)
+    assert refused(Dialler(replace(HELLO_OF_ONE, party=one)), careless).reason is Reason.WRONG_CLUSTER
+    assert not one.can_share_log(two)

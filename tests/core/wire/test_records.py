@@ -12,7 +12,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorker_core.errors import InvalidInput, ProtocolError
-from quorker_core.wire.records import DEPTH_MAX, ELEMENTS_MAX, list_of, pack, unpack, unpack_flat
+from quorker_core.wire.records import (
+    DEPTH_MAX,
+    ELEMENTS_MAX,
+    group_names,
+    list_of,
+    pack,
+    session_of,
+    unpack,
+    unpack_flat,
+)
 from tests.support.wire_corpus import BOMBS
 
 MSGPACK: Any = msgpack
@@ -133,3 +142,17 @@ def test_list_of_wrong_length_or_type_raises_a_protocol_error() -> None:
         list_of([1, 2], 3)
     with pytest.raises(ProtocolError, match="expected a list, got str"):
         list_of("no")
+
+
+@pytest.mark.parametrize(
+    ("group", "session"),
+    [(pack([300, 0, []]), 300), (b"\xdc\0\3\5\0\x90", 5)],
+    ids=["small id", "long array"],
+)
+def test_session_is_read_from_any_encoding(group, session) -> None:
+    assert session_of(group) == group_names(group)[0] == session
+
+
+def test_group_that_ends_before_a_number_is_refused() -> None:
+    with pytest.raises(ProtocolError, match="not a number"):
+        group_names(b"\x93")

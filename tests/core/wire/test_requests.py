@@ -10,9 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorker_core.errors import Busy, NotApplied, ProtocolError, Rejected, Unknown
+from quorker_core.errors import Busy, InvalidInput, NotApplied, ProtocolError, Rejected, Unknown
 from quorker_core.raft.messages import ConfState, Heartbeat, InstallSnapshot, Message, SnapshotMeta
 from quorker_core.wire import requests
+from quorker_core.wire.frames import WireLimits
 from quorker_core.wire.records import INT_MAX, list_of, pack, unpack
 from quorker_core.wire.requests import (
     ACCEPTED_FROM,
@@ -55,6 +56,8 @@ from quorker_core.wire.requests import (
     WireRecord,
     decode,
     encode,
+    pack_arguments,
+    unpack_replies,
 )
 from tests.support.wire_corpus import BOMBS
 
@@ -237,3 +240,13 @@ def test_replies_are_read_back() -> None:
 def test_malformed_replies_are_refused(replies: object) -> None:
     with pytest.raises(ProtocolError):
         requests.unpack_replies(pack(replies))
+
+
+def test_reply_with_an_unknown_outcome_is_refused() -> None:
+    with pytest.raises(ProtocolError, match="wrong shape"):
+        unpack_replies(pack([[1, 1, [2, "no", "because"]]]))
+
+
+def test_arguments_that_do_not_fit_a_frame_are_refused() -> None:
+    with pytest.raises(InvalidInput, match="ask for less at once"):
+        pack_arguments("job", {"id": "x" * WireLimits().frame_client_bytes})

@@ -239,3 +239,23 @@ def test_removed_member_with_an_old_version_is_refused_as_removed(roster: Roster
     refusal = roster.admit_member(replace(TWO, state_machine=1))
     assert refusal is not None
     assert refusal.reason is Reason.REMOVED_MEMBER
+
+
+def test_member_of_a_second_cluster_cannot_announce_its_address() -> None:
+    roster, changes = Roster(replace(LOCAL, cluster_identity="a"), [1, 2]), []
+    roster.on_change = lambda *change: changes.append(change)
+    hello = Hello(DiallerRole.PEER, replace(TWO, cluster_identity="b"), member_since=9)
+    assert (roster.admit(hello).reason, changes) == (Reason.WRONG_CLUSTER, [])
+
+
+def test_rejoined_member_that_the_log_does_not_name_is_admitted() -> None:
+    roster = Roster(LOCAL, [1, 2])
+    roster.rejoined[2] = replace(TWO, rejoins=True)
+    assert roster.admit_member(TWO) is None
+
+
+def test_later_incarnation_from_the_log_replaces_an_earlier_one() -> None:
+    roster = Roster(LOCAL, [1, 2])
+    for incarnation in (1, 3, 2):
+        roster.remember(replace(TWO, incarnation=incarnation))
+    assert roster.admit_member(replace(TWO, incarnation=2)).reason is Reason.ROLLED_BACK

@@ -1,4 +1,4 @@
-"""Files that simulated runs do not produce: wrong contents with a right checksum, rare losses."""
+"""Files whose contents are wrong although their checksums are right, and leftovers of crashes."""
 
 from __future__ import annotations
 

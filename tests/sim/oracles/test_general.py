@@ -1,6 +1,7 @@
 """The general checks accept a correct store, and reject one with a planted bug."""
 
 from dataclasses import replace
+from itertools import count
 from unittest.mock import patch
 
 import pytest
@@ -30,12 +31,16 @@ class Log:
 
     def __init__(self, store=None, **options):
         self.checks = GeneralChecks(store or JobStore(level=NEWEST), 0, reload_every=1, **options)
-        self.session, self.grants = 0, []
+        self.session, self.grants, self._seqs = 0, [], count(self.checks.store.applied_index + 1)
         self.session = self.do(c.OpenSession("client", 60_000))
 
     def do(self, command):
+        return self.do_together(command)
+
+    def do_together(self, *commands):
+        """Apply several commands in one entry, and return the value of the first."""
         index = self.checks.store.applied_index + 1
-        group = encode_group(self.session, 0, [(index, c.encode(command))])
+        group = encode_group(self.session, 0, [(next(self._seqs), c.encode(each)) for each in commands])
         outcome = self.checks.apply(index, encode_entry(index, index, [group]))
         self.grants += [notice.payload for notice in outcome.notices if notice.kind == "job"]
         return outcome.replies[0][2][1] if outcome.replies else None
@@ -333,9 +338,11 @@ def test_step_may_become_due_and_fail_its_next_try_in_one_entry():
     assert log.checks.store.steps.of(job_id).records["call#1"].tries == 2
 
 
+@pytest.mark.parametrize("kept_states", [1, 50])
 @pytest.mark.parametrize("state", ["Enqueued", "Succeeded"])
-def test_queue_entry_of_a_woken_job_needs_no_rate_after_the_storage_api_has_set_a_state(state):
+def test_queue_entry_of_a_woken_job_needs_no_rate_after_the_storage_api_has_set_a_state(state, kept_states):
     log = Log()
+    log.do(c.SetLimits(replace(log.checks.store.limits, history_max=kept_states).values()))
     log.do(TAKE_ONE)
     job_id = log.enqueue("durable", start=c.StartOptions("key", rate=1, rate_ms=1000))
     log.do(c.Subscribe(("default",), 0))
@@ -369,7 +376,69 @@ def test_job_that_succeeds_and_is_deleted_in_one_entry_leaves_its_children():
     job_id = start_durable_job(log)
     token, child = log.grants[-1].token, c.EnqueueJobs((c.NewJob("task", delay_ms=1000),))
     log.do(c.WriteStep(job_id, token, c.StepRecord("enqueue#1", "command"), child))
-    index = log.checks.store.applied_index + 1
-    both = enumerate(map(c.encode, (c.CompleteJob(job_id, token), c.DeleteJob(job_id))), index)
-    log.checks.apply(index, encode_entry(index, index, [encode_group(log.session, 0, [*both])]))
+    log.do_together(c.CompleteJob(job_id, token), c.DeleteJob(job_id))
     assert sorted(job.state for job in log.checks.store.jobs.values()) == ["Deleted", "Scheduled"]
+
+
+def test_job_that_keeps_one_state_may_have_its_start_deadline_back():
+    log = Log()
+    log.do(c.SetLimits(replace(log.checks.store.limits, history_max=1).values()))
+    log.do(TAKE_ONE)
+    job_id = log.enqueue(start=c.StartOptions(within_ms=1000))
+    log.do(c.ReleaseJob(job_id, log.grants[0].token, delay_ms=500))
+    log.do(c.AddJobState(job_id, "Own", "", ()))
+    assert job_id in log.checks.store.start_by
+    check_store(log.checks.store)
+
+
+def test_oracle_rejects_a_start_deadline_of_a_job_that_has_run():
+    lone = LoneStore(careful=False)
+    session = lone.open()
+    lone.do(TAKE_ONE, session)
+    (job_id,) = lone.enqueue(c.NewJob("task", retry=c.RetryPolicy(1, (1000,))))
+    lone.do(c.FailJob(job_id, lone.take_grant().token, "Error", "", ""), session)
+    lone.store.start_by.put(job_id, lone.wt + 1000)
+    with pytest.raises(AssertionError, match="can become too late, and is Scheduled"):
+        check_store(lone.store)
+
+
+def test_job_may_receive_signals_and_restart_itself_in_one_entry():
+    log = Log()
+    job_id = start_durable_job(log, c.StepRecord("receive#1", "receive", signals=("early",)))
+    token = log.grants[-1].token
+    log.do_together(
+        *[c.SignalJob(job_id, name, b"") for name in ("early", "late", "late")],
+        c.WriteStep(job_id, token, c.StepRecord("receive#2", "receive", signals=("late",))),
+        c.EndRun(job_id, token, "restart"),
+    )
+    assert [signal.name for signal in log.checks.store.steps[job_id].mailbox] == ["late"]
+
+
+def test_oracle_rejects_a_restart_that_drops_an_unread_signal():
+    def restart_with_an_unread_signal(log):
+        job_id = start_durable_job(log)
+        log.do_together(c.SignalJob(job_id, "news", b""), c.EndRun(job_id, log.grants[-1].token, "restart"))
+
+    def forget_signals(begin_generation, tables, job, *arguments, **options):
+        tables.steps.take_signal(job.id, "news")
+        begin_generation(tables, job, *arguments, **options)
+
+    mistake = around(handlers, "begin_generation", forget_signals)
+    check(restart_with_an_unread_signal, mistake, "signals are received once [W4]")
+
+
+def test_step_may_evict_jobs_before_its_command_is_refused(monkeypatch):
+    monkeypatch.setattr("quorker_sim.oracles.general.changes.WATCHED_EVERY", 1)
+    monkeypatch.setattr("quorker_core.jobs.capacity.SURPLUS_MAX", 1)
+    lone = LoneStore(careful=False)
+    lone.store = WatchedStore(level=NEWEST)
+    session = lone.open()
+    lone.do(TAKE_ONE, session)
+    job_id, ended = lone.enqueue(c.NewJob("durable"), c.NewJob("task", queue="other"))
+    token = lone.take_grant().token
+    lone.enqueue(c.NewJob("task", bytes(50_000), "other"))
+    lone.do(c.DeleteJob(ended))
+    lone.do(c.SetLimits(replace(lone.store.limits, max_state_bytes=20_000).values()))
+    step = c.WriteStep(job_id, token, c.StepRecord("enqueue#1", "command"), c.EnqueueJobs((c.NewJob("t"),)))
+    assert lone.reply(step, session)[1] == "store_full"
+    assert ended not in lone.store.jobs

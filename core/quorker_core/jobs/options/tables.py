@@ -136,7 +136,9 @@ class StartDeadlines(dict[str, int], Table):
 
     def problems(self) -> Iterator[str]:
         for job in map(self._jobs.__getitem__, self):
-            has_run = job.deliveries and all(record.reason != POSTPONED for record in job.states)
+            # A job keeps only its newest states, so a postponement may have gone with its grant.
+            shows_grant = job.deliveries and any("token" in dict(record.data) for record in job.states)
+            has_run = shows_grant and all(record.reason != POSTPONED for record in job.states)
             if job.state not in WAITING or has_run:
                 yield f"{job.id} can become too late, and is {job.state} after {job.deliveries} starts"
 

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from quorker_core.jobs.capacity import has_capacity
+from quorker_core.jobs.commands.catalogue import WriteStep
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
 from quorker_core.jobs.history.commands import RecallJobs
+from quorker_core.jobs.options.enqueue import reserve
 from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.bounds import MeteredStore
@@ -27,15 +30,20 @@ class WatchedStore(MeteredStore):
             raise self._wrong
         return outcome
 
-    def _names_expired_lock(self, wire: Decoded) -> bool:
-        expired = [name for name, lock in self.locks.items() if 0 < lock.expires_lt <= self.lt]
-        return is_list(wire) and any(name in wire[1:2] for name in expired)
+    def _may_change_first(self, wire: Decoded) -> bool:
+        """Return whether a command may change the store although it is refused."""
+        # A refused recall stores that refusal as the reply to the command that waited for it.
+        if wire[:1] == [RecallJobs.OP]:
+            return True
+        # A step evicts ended jobs for its record, before the command that it encloses is tried.
+        if wire[:1] == [WriteStep.OP]:
+            with reserve(self):
+                return not has_capacity(self, 0)
+        # A command about a lock that has expired passes it on first.
+        return any(name in wire[1:2] for name, lock in self.locks.items() if 0 < lock.expires_lt <= self.lt)
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
-        # A refused recall stores that refusal as the reply to the command that waited for it.
-        is_watched = not seq % WATCHED_EVERY and not (is_list(wire) and wire[:1] == [RecallJobs.OP])
-        # A command about a lock that has expired passes it on first, even if it is then refused.
-        is_watched = is_watched and not self._names_expired_lock(wire)
+        is_watched = not seq % WATCHED_EVERY and not (is_list(wire) and self._may_change_first(wire))
         before = self.snapshot() if is_watched else None
         reply = super().perform(seq, wire)
         if before and reply[0] and (change := first_difference(self.snapshot().rows(), before.rows())):

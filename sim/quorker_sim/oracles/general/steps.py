@@ -7,6 +7,7 @@ see.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Container
 from dataclasses import dataclass, field
 from typing import Final
@@ -49,6 +50,7 @@ class JobLedger:
     seen: DurableJob | None = None  # the row of the job in the table of steps, at the last check
     ended_by: str = ""  # the `how` of the job's `EndRun` command in this log entry, if any
     restarts: list[c.Command] = field(default_factory=list[c.Command])  # the requeues in this entry
+    awaited: list[str] = field(default_factory=list[str])  # signals whose waits began in this entry
     has_progressed: bool = False  # true if this log entry gave the job a new step record
     was_restarted: bool = False
     was_deleted: bool = False
@@ -109,6 +111,8 @@ class StepRecords:
             case c.WriteStep(job_id, token, record, enclosed):
                 ledger = self._ledger(job_id)
                 ledger.require(token in self._tokens, RECORDED, f"gets {record.place} from stale {token}")
+                if record.kind == "receive" and record.place not in ledger.records:
+                    ledger.awaited += record.signals
                 if enclosed is not None and record.place not in ledger.records:
                     self._on_accepted(enclosed, reply_in(step_from_wire(value[1])))
             case c.SignalJob(job_id, name, content, unique) if value:
@@ -167,7 +171,7 @@ class StepRecords:
                 ledger.was_restarted |= bool(ledger.restarts)
                 ledger.is_cancelled = False
             ledger.state = job.state
-        ledger.restarts, ledger.ended_by = [], ""
+        ledger.restarts, ledger.awaited, ledger.ended_by = [], [], ""
 
     def _query(self, name: str, ledger: JobLedger) -> Decoded:
         return self.store.query(name, {"job_id": ledger.job_id})
@@ -180,6 +184,7 @@ class StepRecords:
         ledger.require(page["committed"] == has_commit, CANCELLED, "is wrong about whether it has committed")
         ledger.has_progressed = not ledger.records.keys() <= before.keys()
         if ledger.ended_by == "restart" and not ledger.records:
+            self._note_last_signals(ledger, before)
             before = {}
         if ledger.restarts:
             before = self._on_restarted(ledger, before)
@@ -187,6 +192,20 @@ class StepRecords:
         for place, record in ledger.records.items():
             if record != before.get(place):
                 self._on_changed(ledger, before.get(place), record)
+
+    def _unread(self, ledger: JobLedger) -> list[tuple[str, bytes]]:
+        return [(row["name"], row["value"]) for row in self._query("job_signals", ledger)["rows"]]
+
+    def _note_last_signals(self, ledger: JobLedger, before: dict[str, StepRecord]) -> None:
+        """Count as received one missing signal for each wait of a job that has restarted itself.
+        No query can show what a wait received in the entry that drops its record."""
+        waits = [each for each in before.values() if (each.kind, each.state) == ("receive", "waiting")]
+        names = [*(each.signals[0] for each in waits), *ledger.awaited]
+        missing = Counter(ledger.sent) - Counter([*ledger.received, *self._unread(ledger)])
+        for signal in missing.elements():
+            if signal[0] in names:
+                names.remove(signal[0])
+                ledger.received.append(signal)
 
     def _on_restarted(self, ledger: JobLedger, before: dict[str, StepRecord]) -> dict[str, StepRecord]:
         """Check what an operator's requeue has dropped, and return the step records that must
@@ -279,7 +298,7 @@ class StepRecords:
             )
 
     def _check_signals(self, ledger: JobLedger) -> None:
-        unread = [(row["name"], row["value"]) for row in self._query("job_signals", ledger)["rows"]]
+        unread = self._unread(ledger)
         for name in sorted({name for name, _ in (*ledger.sent, *ledger.received, *unread)}):
             sent, taken, left = (
                 [value for of, value in signals if of == name]

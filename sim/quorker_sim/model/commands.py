@@ -263,7 +263,7 @@ class ModelCommands:
     def _expire_sessions(self, command: c.ExpireSessions) -> Reply:
         """Expire sessions, each of which must have been silent for its whole time to live [T2]."""
         self.promise = "not before its time [T2]"
-        sessions = [self.state.sessions.get(session_id) for session_id in command.session_ids]
+        sessions = map(self.state.sessions.get, dict.fromkeys(command.session_ids))
         silent = [each for each in sessions if each is not None and each.expires <= self.state.lt]
         for session in silent:
             end_session(self.state, session, lost=True)

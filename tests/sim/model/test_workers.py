@@ -119,3 +119,9 @@ def test_model_predicts_the_wait_for_a_worker_with_the_task(pair):
     pair.do(c.ReleaseDue())
     assert pair.store.jobs[late].state == "Quarantined"
     pair.model.compare(pair.store)
+
+
+def test_session_that_is_named_twice_expires_once(pair):
+    session = pair.worker(0)
+    pair.lt = 60_000
+    assert pair.do(c.ExpireSessions((session, session))) == 1

@@ -67,6 +67,10 @@ class JobMap(MutableMapping[str, Job]):
     that the store generated encodes a number that grows with each job, so `_numbered` needs no hash
     table. `_named` has the ids that callers chose, with empty bytes until the job is packed.
     `_leaving` has the finished jobs that were set aside as objects. They have no packed version.
+
+    `_numbered` and `_named` are both in order of creation. An old job that is added again would
+    break that order, even with a generated id, because a caller may have chosen that id later. So
+    it is kept in `_named`, and `_readded` has its `created`.
     """
 
     def __init__(self) -> None:
@@ -74,6 +78,7 @@ class JobMap(MutableMapping[str, Job]):
         self._leaving: dict[str, Job] = {}
         self._numbered = PackedRows()
         self._named: dict[str, bytes] = {}
+        self._readded: dict[str, int] = {}
         self._option_sets: list[Row] = []  # only grows, so frozen copies can share it
         self._option_numbers: dict[Row, int] = {}
         self.count = 0
@@ -147,6 +152,7 @@ class JobMap(MutableMapping[str, Job]):
     def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
         """Copy the mapping quickly, and return a function that yields the jobs of that copy."""
         objects, numbered, named = self._leaving | self.recent, self._numbered.copy(), self._named.copy()
+        readded = self._readded.copy()
 
         def visible(rows: Iterable[tuple[str, bytes]]) -> Iterator[Job | PackedJob]:
             return (self._open(job_id, data) for job_id, data in rows if job_id not in objects)
@@ -154,7 +160,8 @@ class JobMap(MutableMapping[str, Job]):
         return lambda: merge(
             sorted(objects.values(), key=_CREATED),
             visible((job_id_of(number), data) for number, data in numbered),
-            visible(named.items()),
+            visible(row for row in named.items() if row[0] not in readded),
+            visible((job_id, named[job_id]) for job_id in sorted(readded, key=readded.__getitem__)),
             key=_CREATED,
         )
 
@@ -178,8 +185,12 @@ class JobMap(MutableMapping[str, Job]):
         numbers: list[int] = []
         for job in jobs:
             self.recent.pop(job.id, None)
-            if self._leaving.pop(job.id, None) is None and self._named.pop(job.id, None) is None:
+            if self._leaving.pop(job.id, None) is not None:
+                continue
+            if self._named.pop(job.id, None) is None:
                 numbers.append(number_of(job.id))
+            else:
+                self._readded.pop(job.id, None)
         numbers.sort()
         self._numbered.discard_all(numbers)
         self.count -= len(jobs)

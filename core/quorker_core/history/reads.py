@@ -62,7 +62,7 @@ def _empty_like(tables: Tables) -> Tables:
 def _add(tables: Tables, jobs: Iterable[Job]) -> None:
     """Add jobs to temporary tables. If an id occurs twice in `jobs`, the later job is used."""
     for job in {job.id: job for job in jobs}.values():
-        tables.jobs.add([job])
+        tables.jobs.add_again(job)
 
 
 def _load(archive: Archive, tables: Tables, job_id: str) -> Job | None:

@@ -16,7 +16,7 @@ from tests.support.lone_store import LoneStore
 
 
 def with_replaced_job():
-    """Return a store and the ids of its jobs in order of creation. The last job has the lowest id."""
+    """Return a store and the ids of its jobs in order of creation. The last id is the lowest."""
     lone = LoneStore(careful=False)
     replaced, *others = lone.enqueue(*[c.NewJob("task")] * 3)
     lone.do(c.CreateJob(replaced, "other", b"", "default", (), 60_000))

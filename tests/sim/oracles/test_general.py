@@ -442,3 +442,13 @@ def test_step_may_evict_jobs_before_its_command_is_refused(monkeypatch):
     step = c.WriteStep(job_id, token, c.StepRecord("enqueue#1", "command"), c.EnqueueJobs((c.NewJob("t"),)))
     assert lone.reply(step, session)[1] == "store_full"
     assert ended not in lone.store.jobs
+
+
+@pytest.mark.parametrize("has_session", [True, False])
+def test_command_of_a_step_is_ignored_if_its_place_has_another_record(has_session):
+    log = Log()
+    job_id = start_durable_job(log, c.StepRecord("call#1", "commit"))
+    log.session *= has_session
+    step = c.StepRecord("call#1", "command")
+    log.do(c.WriteStep(job_id, log.grants[-1].token, step, c.EnqueueJobs((c.NewJob("task"),))))
+    assert [*log.checks.store.jobs] == [job_id]

@@ -123,7 +123,7 @@ class Calls:
             if reply[0] or not wire:
                 continue
             if not session and wire[0] not in _UPKEEP:
-                yield c.decode(wire), reply[1]
+                yield self._as_applied(c.decode(wire), reply[1]), reply[1]
             elif session and (session, seq) not in self._answered:
                 self._answered.add((session, seq))
                 yield self._as_applied(c.decode(wire), reply[1]), reply[1]

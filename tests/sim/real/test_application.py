@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from quorker.task_options import TaskOptions, UsingOptions
+from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import (
@@ -29,9 +30,10 @@ from quorker_sim.real.application.ledger import position_of
 from quorker_sim.real.application.tasks import declarations
 from quorker_sim.real.application.timeline import name_of
 from quorker_sim.real.application.workflows import Workflow
-from quorker_sim.real.application.workload import AppWorkload
+from quorker_sim.real.application.workload import SLOTS_MAX, AppWorkload, surplus_slots
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
+from tests.support.lone_store import LoneStore
 
 GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
 
@@ -233,3 +235,11 @@ def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records
     monkeypatch.setattr(Workflow, "on_outcome", remember)
     assert run_case(using("workflow", seed=44719)).violation is None
     assert outcomes == {"0.0": "a branch gave up"}
+
+
+def test_recovery_deletes_only_the_surplus_jobs_of_a_schedule():
+    lone = LoneStore(careful=False)
+    lone.enqueue(*[c.NewJob("other")] * 2 * SLOTS_MAX)
+    lone.do(c.SetRecurring("tick", c.NewJob("task"), every_ms=1000))
+    slots = [lone.do(c.TriggerRecurring("tick")) for _ in range(SLOTS_MAX + 2)]
+    assert surplus_slots(lone.store.jobs.values()) == slots[-2:]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
@@ -26,7 +26,8 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.job_table import Jobs
 from quorker_core.jobs.records.jobs import Job, number_of
-from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, FAILED, QUARANTINED, WAITING
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENQUEUED, FAILED, QUARANTINED, WAITING
+from quorker_core.jobs.schedules.commands import RECURRING_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import level_in
 from quorker_core.raft.messages import Entry
@@ -57,6 +58,7 @@ from quorker_transport.member.node import Node
 # The interval between two moves of finished jobs to the history. The real value, 256, is too high
 # for the few jobs of a run.
 MOVE_EVERY: Final = 16
+SLOTS_MAX: Final = 10  # A run has time for this many waiting jobs of schedules at its end.
 STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row.
 
 
@@ -411,6 +413,7 @@ class AppWorkload(RealWorkload):
         for row in _rows(store, "held_keys"):
             if row["state"] == FAILED:
                 yield partial(self._delete, program, row["job_id"])
+        yield from (partial(self._delete, program, each) for each in surplus_slots(timeline.jobs.values()))
         for job in timeline.jobs.values():
             if job.state == QUARANTINED and _always_times_out(self._ledger, job):
                 yield partial(self._delete, program, job.id)
@@ -557,6 +560,13 @@ def _waits_for_a_requeue(timeline: JobTimeline, job: Job) -> bool:
     """Return whether a job still waits because its failed parent may be requeued."""
     ends = (FAILED, DELETED) if job.spec.parent_id.startswith(BATCH_REFERENCE) else (FAILED,)
     return any(each.state in ends for each in timeline.parents_of(job))
+
+
+def surplus_slots(jobs: Iterable[Job]) -> list[str]:
+    """Return the jobs of schedules that a run has no time for. Even without faults, a schedule can
+    have many slots at once, because the recovery sets all wall clocks to the latest one."""
+    slots = [job.id for job in jobs if job.state == ENQUEUED and RECURRING_HEADER in dict(job.spec.headers)]
+    return slots[SLOTS_MAX:]
 
 
 def _always_times_out(ledger: Ledger, job: Job) -> bool:

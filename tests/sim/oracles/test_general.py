@@ -151,7 +151,11 @@ def test_checks_can_start_from_a_restored_store_and_allow_commands_that_wait_for
     store.remove_job(store.jobs[finished])
     store.history.last = 1
     log = Log(store, keeps_history=True)
+    assert not log.checks.calls.has_deferred()
     assert log.do(c.RequeueJob(finished)) is None
+    assert log.checks.calls.has_deferred()
+    log.do(c.CloseSession())
+    assert not log.checks.calls.has_deferred()
     log.checks.finish()
 
 

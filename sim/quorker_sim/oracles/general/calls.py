@@ -20,6 +20,7 @@ from typing import Final, TypeAlias
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_command, decode_entry, decode_group
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.kernel.store import awaits_reply
 from quorker_core.jobs.records.jobs import number_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
 from quorker_core.jobs.store import JobStore
@@ -108,6 +109,11 @@ class Calls:
                 raise Violation(
                     ACCOUNTED, f"{job_id} is {state or 'gone'}, but no entry has reported its end"
                 )
+
+    def has_deferred(self) -> bool:
+        """Return whether a command that waits for a job from the history can still take effect."""
+        sessions = self._store.sessions
+        return any(each in sessions and awaits_reply(sessions[each], seq) for each, seq in self._unanswered)
 
     # ------------------------------------------------------------------ what clients ask for
 

@@ -362,6 +362,8 @@ class AppWorkload(RealWorkload):
         for number, client in self._clients.items():
             if client.open_calls or client not in self._probed:
                 return f"a call of c{number} does not end, or fails"
+        if self._deployment.log.general.calls.has_deferred():  # Its caller may have given up.
+            return "a command waits for a job from the history"
         if unfinished := self._unfinished():
             return f"the jobs {[f'{job.id} {job.state} {job.current and job.current.data}' for job in unfinished[:3]]} do not end"
         if chores:

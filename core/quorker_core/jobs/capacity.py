@@ -65,12 +65,18 @@ def has_capacity(tables: Tables, jobs: int) -> bool:
 def check_capacity(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> Reply | None:
     """Return a refusal if this many new jobs do not fit even after evictions. The jobs in `needed`
     may not be evicted."""
-    if has_capacity(tables, jobs) or _enough(tables, jobs, needed):
+    if has_capacity(tables, jobs) or _enough(tables, jobs, needed, len(tables.outcome.evicted)):
         return None
     limits, count, size = tables.limits, len(tables.jobs), tables.state_bytes
     if count + jobs > limits.max_jobs:
         return rejected("store_full", f"the store holds {count} jobs of {limits.max_jobs}")
     return rejected("store_full", f"the store holds {size} of {limits.max_state_bytes} bytes")
+
+
+def fits_next_entry(tables: Tables, jobs: int) -> bool:
+    """Return whether the next log entry could create this many jobs. Use this between entries,
+    where `check_capacity` would count the evictions of the last entry."""
+    return has_capacity(tables, jobs) or bool(_enough(tables, jobs, (), evicted=0))
 
 
 def check_reserve(tables: Tables, needed: Iterable[str] = ()) -> Reply | None:
@@ -86,7 +92,7 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
     they cannot fit."""
     if has_capacity(tables, jobs):
         return True
-    found = _enough(tables, jobs, needed)
+    found = _enough(tables, jobs, needed, len(tables.outcome.evicted))
     record_evicted(tables, [job for job in found if isinstance(job, Job)])
     for job in found:
         if isinstance(job, _Result):
@@ -100,9 +106,9 @@ def evict_for(tables: Tables, jobs: int, needed: Iterable[str] = ()) -> bool:
     return bool(found)
 
 
-def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Result]:
+def _enough(tables: Tables, jobs: int, needed: Iterable[str], evicted: int) -> list[Job | _Result]:
     """Return the ended jobs and stored results to evict so that `jobs` new jobs fit, or an empty
-    list if too few can be evicted.
+    list if too few can be evicted. The log entry has already evicted `evicted` jobs.
 
     If the limits were lowered, one log entry cannot evict the whole surplus. New jobs are accepted
     anyway, because the store shrinks with each entry.
@@ -112,7 +118,7 @@ def _enough(tables: Tables, jobs: int, needed: Iterable[str]) -> list[Job | _Res
     limits = tables.limits
     too_many = len(tables.jobs) + jobs - limits.max_jobs
     too_large = tables.state_bytes - limits.max_state_bytes + 1
-    most = jobs + max(0, SURPLUS_MAX - len(tables.outcome.evicted))
+    most = jobs + max(0, SURPLUS_MAX - evicted)
     found: list[Job | _Result] = []
 
     def wants_bytes() -> bool:

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 
 from quorker_core.jobs.capacity import (
     FAILED_EVICTED_RECENTLY,
-    check_capacity,
+    fits_next_entry,
     least_retention_ms,
 )
 from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
@@ -158,7 +158,7 @@ def _job_usage(store: JobStore) -> Iterator[Usage]:
     jobs_max, size_max = store.limits.max_jobs, store.limits.max_state_bytes
     if jobs <= NEARLY_FULL * jobs_max and size <= NEARLY_FULL * size_max:
         return
-    refuses = check_capacity(store, 1) is not None
+    refuses = not fits_next_entry(store, 1)
     if store.at_level.makes_room and not refuses:
         samples = chain.from_iterable(sample_jobs(store, state) for state in store.index.states)
         kept = [(job, count) for job, count in samples if not _is_disposable(store, job)]

@@ -198,3 +198,16 @@ def test_results_under_minimum_retention_cause_a_nearly_full_warning():
     lone.do(SetRangeInHash("result", (("value", "a" * 85_000), (EVICTABLE_FIELD, "60000"))))
     lone.do(ExpireHash("result", 60_000))
     assert keys(lone) == [("store_nearly_full", "bytes")]
+
+
+def test_full_store_is_reported_also_if_the_last_entry_has_evicted_all_that_it_may(monkeypatch):
+    monkeypatch.setattr("quorker_core.jobs.capacity.SURPLUS_MAX", 1)
+    lone = LoneStore(careful=False)
+    ids = lone.enqueue(*[NewJob("task")] * 10)
+    lone.entry(*[(0, DeleteJob(each)) for each in ids[:3]])
+    lone.do(SetLimits(StoreLimits(max_jobs=5).values()))
+    lone.enqueue()
+    assert len(lone.store.outcome.evicted) == 2
+    assert keys(lone) == [("store_full", "jobs")]
+    with pytest.raises(Rejected, match="store_full"):
+        lone.enqueue()

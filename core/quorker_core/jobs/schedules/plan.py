@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
-from quorker_core.jobs.capacity import check_capacity
+from quorker_core.jobs.capacity import fits_next_entry
 from quorker_core.jobs.commands.bounds import INSTANT_MAX, REASON_CHARS_MAX
 from quorker_core.jobs.schedules import cron
 from quorker_core.jobs.schedules.clocks import NOT_PLANNED, has_fired
@@ -55,7 +55,7 @@ def _next_of_interval(anchor_wt: int, every_ms: int, instant: int) -> int:
 def next_slot_due(tables: Tables) -> int | None:
     """Return the earliest wall time at which a recurring job must be advanced, or None. A recurring
     job is left out while the store has no room for the job that it would create."""
-    is_full = tables.recurring.plan.head is not None and check_capacity(tables, 1) is not None
+    is_full = tables.recurring.plan.head is not None and not fits_next_entry(tables, 1)
     for next_wt, recurring_id in tables.recurring.plan:
         if next_wt == NOT_PLANNED:
             return next_wt
@@ -94,9 +94,7 @@ def _job_budget(tables: Tables) -> int:
     """Return how many jobs one command may make now."""
     most = min(tables.limits.piece, SLOTS_MAX)
     free = tables.limits.max_jobs - len(tables.jobs)
-    return next(
-        (jobs for jobs in (most, free, 1) if 0 < jobs <= most and not check_capacity(tables, jobs)), 0
-    )
+    return next((jobs for jobs in (most, free, 1) if 0 < jobs <= most and fits_next_entry(tables, jobs)), 0)
 
 
 def _step(entry: Recurring, wt: int, limit: int, after: After, fired: Stretches) -> ScheduleStep:

@@ -6,6 +6,7 @@ from __future__ import annotations
 
 import math
 import shutil
+from collections.abc import Iterable
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
@@ -17,6 +18,7 @@ from quorker_core.history.archive import Archive
 from quorker_core.member.backup import Backup, BackupEncoder
 from quorker_core.member.log_time import batch_in
 from quorker_core.member.restore import first_position
+from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real import workload
 from quorker_sim.real.backups import LOST, open_bytes, restore_history
@@ -42,13 +44,20 @@ def _check_contents(deployment: Deployment, source: Backup, own_after: float) ->
     return contents
 
 
+def _last_batch(entries: Iterable[Entry]) -> int:
+    """Return the index of the last entry with commands, or 0. A store does not count other entries,
+    such as the first one of a leader."""
+    return max((each.index for each in entries if batch_in(each)), default=0)
+
+
 def _committed_at(deployment: Deployment, name: str) -> int:
     """Return the index of the last committed batch in the member's log, even if the member does not
     know that it is committed."""
     node = deployment.nodes.get(name)
     log = node.replica.raft.log if node else None
-    held = (each for each in reversed(deployment.log.entries) if log and log.term_at(each.index) == each.term)
-    return next((each.index for each in held if batch_in(each)), 0)
+    return _last_batch(
+        each for each in deployment.log.entries if log and log.term_at(each.index) == each.term
+    )
 
 
 async def check_stale_backup(deployment: Deployment, name: str, client: Client) -> None:
@@ -56,9 +65,8 @@ async def check_stale_backup(deployment: Deployment, name: str, client: Client) 
     log."""
     content, before = bytearray(), await client.status()
     process = deployment.processes[name]
-    least = max(
-        before.applied_index, _committed_at(deployment, name) if before.node_id == int(name[1:]) else 0
-    )
+    least = _last_batch(each for each in deployment.log.entries if each.index <= before.applied_index)
+    least = max(least, _committed_at(deployment, name) if before.node_id == int(name[1:]) else 0)
 
     async def receive(data: bytes) -> None:
         content.extend(data)

@@ -456,3 +456,20 @@ def test_command_of_a_step_is_ignored_if_its_place_has_another_record(has_sessio
     step = c.StepRecord("call#1", "command")
     log.do(c.WriteStep(job_id, log.grants[-1].token, step, c.EnqueueJobs((c.NewJob("task"),))))
     assert [*log.checks.store.jobs] == [job_id]
+
+
+def test_woken_job_starts_without_its_rate_also_after_the_storage_api_has_added_a_state():
+    log = Log()
+    log.do(TAKE_ONE)
+    job_id = log.enqueue("durable", start=c.StartOptions("key", rate=1, rate_ms=1000))
+    log.do_together(c.EndRun(job_id, log.grants[0].token, "park"), c.AddJobState(job_id, "Own", "", ()))
+    assert [grant.job_id for grant in log.grants] == [job_id] * 2
+
+
+def test_tenant_may_crowd_a_store_only_once_its_finished_jobs_are_on_disk():
+    log = Log()
+    log.do(c.DeleteJob(log.enqueue()))
+    store = log.checks.store
+    log.do(c.SetRangeInHash("large", (("field", "x" * 10_000),)))
+    log.do(c.SetLimits(replace(store.limits, max_state_bytes=store.state_bytes * 17 // 10).values()))
+    assert log.enqueue(start=c.StartOptions(tenant="a")) in store.jobs

@@ -102,6 +102,8 @@ SAME_ANSWERS: Final = "jobs on disk get the same answers"
 RECALLS_MAX: Final = 10  # One command may load jobs from disk this often, as one job can need another.
 _PARTS_OF_A_JOB: Final = ("job_journal", "job_steps", "job_signals")
 _DEPEND_ON_MEMORY: Final = (c.CancelBatch.OP, c.ConfigureHistory.OP, c.RecallJobs.OP)
+# These refusals depend on the sizes of the jobs in memory: of a recall, and of a tenant's jobs.
+_NEARLY_FULL: Final = ("when it has room", "% of the store")
 _REVIVING: Final = (c.SetJobState, c.RequeueJob, c.RescheduleJob)
 
 
@@ -186,7 +188,8 @@ class OnDisk:
         if _depends_on_memory(expected) or any(record.expires_lt <= lt for record in store.disk.values()):
             return False
         outcome = store.apply(index, data)
-        is_full = any("when it has room" in str(reply) for *_, reply in outcome.replies if reply[0])
+        refusals = " ".join(str(reply) for *_, reply in outcome.replies if reply[0])
+        is_full = any(words in refusals for words in _NEARLY_FULL)
         # A full store may accept a command because it could evict jobs that the copy has moved.
         is_full |= _refuses_for_room(outcome) and not has_capacity(self._running, 0)
         if not store.is_comparable or is_full:

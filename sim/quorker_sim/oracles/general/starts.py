@@ -137,13 +137,19 @@ class Starts:
         if job.id not in self._foreign and (obstacle := self._obstacle(job, job.token)):
             raise Violation(LIMITED, f"{job.id} starts despite {obstacle}")
 
+    def _may_have_woken(self, job: Job) -> bool:
+        """Return whether a job that starts was woken since its previous grant. The storage API may
+        have added other states since then, and a job keeps only its newest states."""
+        for record in reversed(job.states[:-1]):
+            if record.data == WOKEN or "token" in dict(record.data):
+                return record.data == WOKEN
+        return job.id in self._store.steps and job.id in self._has_run
+
     def _check_rate(self, job: Job) -> None:
         """Check a start against the job's rate limit, with the generic cell rate algorithm. A
         durable job that wakes up does not count as a new start."""
         rules, now_us = self._rules(job), self._store.lt * 1000
-        # A job that keeps only one state does not show why it was queued.
-        may_have_woken = job.id in self._store.steps and job.id in self._has_run
-        if job.states[-2].data == WOKEN if len(job.states) > 1 else may_have_woken:
+        if self._may_have_woken(job):
             return
         pace = rules.rate, rules.rate_ms, rules.burst
         known, spent_us = self._paces.pop(rules.key, (pace, 0))

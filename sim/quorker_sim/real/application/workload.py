@@ -105,8 +105,9 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
 class _Served:
     """Holds the running program of one client, and counts the calls that it has not finished."""
 
-    def __init__(self, program: Program) -> None:
+    def __init__(self, program: Program, cluster: Client | Node) -> None:
         self.program, self.open_calls = program, 0
+        self.driver = cluster.own if isinstance(cluster, Node) else cluster.driver
         self._requests, self._received = trio.open_memory_channel[Work](math.inf)
 
     @property
@@ -155,7 +156,7 @@ class AppWorkload(RealWorkload):
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         async with open_program(process, cluster, self._ledger) as program, trio.open_nursery() as nursery:
             add_recipes(program.app)
-            client = self._clients[number] = _Served(program)
+            client = self._clients[number] = _Served(program, cluster)
             nursery.start_soon(client.serve, nursery)
             if process.computer.starts == 1 and number == 1:
                 client.start(partial(self._keep_few_jobs_in_memory, program))
@@ -372,6 +373,8 @@ class AppWorkload(RealWorkload):
             return f"the locks {held} are not released"
         if any(client.program.running for client in self._clients.values()):
             return "a task is not stopped"
+        if any(client.driver.session.unanswered for client in self._clients.values()):
+            return "a command of a worker gets no answer"
         return self._missing_copies()
 
     async def _probe(self, client: _Served) -> None:

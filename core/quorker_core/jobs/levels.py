@@ -162,7 +162,7 @@ def _derive_delays(tables: Tables) -> None:
             due_lt = max(1, due_wt + ahead)
             tables.jobs[job_id] = _with_due_lt(job, job.current, due_lt)
             tables.index.delays.add((due_lt, order, job_id))
-            tables.jobs.pack_if_due(tables.lt)
+            tables.jobs.pack_if_due()
 
 
 def _with_due_lt(job: Job, old: StateRecord, due_lt: int) -> Job:

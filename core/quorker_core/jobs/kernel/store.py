@@ -49,7 +49,7 @@ class KernelStore(Kernel):
         """Apply the log entry at `index`, which must be above all before it. Never fails for any
         `data`."""
         assert self.applied_index < index <= INDEX_MAX
-        self.jobs.pack_if_due(self.lt)
+        self.jobs.pack_if_due()
         outcome = ApplyResult()
         self.begin(index, outcome)
         self.applied_index = index

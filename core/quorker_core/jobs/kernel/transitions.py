@@ -131,6 +131,7 @@ def enter_all(
     only in numbers. A job that is given a token counts one more delivery.
     """
     has_ended, states_max, record_size = name in ENDED, kernel.limits.states_max, 0
+    wt, log_index, change = kernel.wt, kernel.applied_index, kernel.jobs.change
     changed: list[Job] = []
     for job, own_data, order, token, result in zip(jobs, data, orders, tokens, results, strict=False):
         before = job.current.name if job.current else NO_STATE
@@ -139,9 +140,7 @@ def enter_all(
             "a lease ends before its job changes its state"
         )
         assert not self_checks.ON or order > job.order, "each change of state gets a later number"
-        record: StateRecord = new_tuple(
-            StateRecord, (name, reason, kernel.wt, own_data, kernel.applied_index)
-        )
+        record: StateRecord = new_tuple(StateRecord, (name, reason, wt, own_data, log_index))
         record_size = record_size or state_size(kernel.jobs.weights, record)
         new = job.copy()
         new.current, new.states, new.size = record, (*job.states, record), job.size + record_size
@@ -157,7 +156,7 @@ def enter_all(
         if result is not job.result:
             new.result = result
             new.size += len(result or b"") - len(job.result or b"")
-        kernel.jobs.change(job, new)
+        change(job, new)
         changed.append(new)
         if before in FINAL:
             kernel.left_counts[before] = kernel.left_counts.get(before, 0) + 1

@@ -16,7 +16,7 @@ from typing import Any, Final, NamedTuple
 from quorker_core import packing
 from quorker_core.frozen import new_tuple
 from quorker_core.jobs.commands.new_job import NewJob, RetentionByEnd, RetryPolicy, StartOptions
-from quorker_core.jobs.records.jobs import Job, StateRecord, index_of, job_id_of, number_of
+from quorker_core.jobs.records.jobs import Job, StateRecord, States, index_of, job_id_of, number_of
 from quorker_core.jobs.records.lifecycle import (
     AWAITING,
     DELETED,
@@ -148,18 +148,27 @@ _START: Final = _OWN.index("start")
 _CREATED_WT: Final = _IN_BODY.index("created_wt")
 
 
-def unpack_job(job_id: str, options: Row, created: int, body: bytes) -> Job:
-    """Return the job whose body `pack_bodies` encoded."""
+def unpack_job(job_id: str, options: Row, created: int, body: bytes, *, is_outline: bool = False) -> Job:
+    """Return the job whose body `pack_bodies` encoded, or only its outline (see `as_outline`)."""
     own, others, current, rows = packing.unpackb(body, use_list=False)
     if own[_START] is not None:
         own = (*own[:_START], StartOptions(*own[_START]), *own[_START + 1 :])
     spec: NewJob = new_tuple(NewJob, _in_spec_order(options + own))
-    states: tuple[StateRecord, ...] = ()
+    if is_outline and current == LAST_TRANSITION:
+        layout, reason, after_ms, log_index, _ = rows[-1]
+        rows = ((layout, reason, after_ms, log_index, ()),)
+    states = _decode_states(rows, others[_CREATED_WT])
+    return Job(*_in_job_order((job_id, spec, created, _decode_current(current, states), states, *others)))
+
+
+@lru_cache(maxsize=1)  # Jobs that are read together have often entered their states together.
+def _decode_states(rows: Row, created_wt: int) -> States:
+    states: States = ()
     for layout, reason, after_ms, log_index, values in rows:
         name, keys = _LAYOUTS[layout] if type(layout) is int else layout
         data = tuple(zip(keys, values)) if keys else ()  # noqa: B905  a keyword doubles the time
-        states += (new_tuple(StateRecord, (name, reason, others[_CREATED_WT] + after_ms, data, log_index)),)
-    return Job(*_in_job_order((job_id, spec, created, _decode_current(current, states), states, *others)))
+        states += (new_tuple(StateRecord, (name, reason, created_wt + after_ms, data, log_index)),)
+    return states
 
 
 # --- the rows of levels 3 and 4 ---

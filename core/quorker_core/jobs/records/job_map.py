@@ -4,9 +4,6 @@ As Python objects, a job takes 1 to 2 KB, and the garbage collector has to visit
 jobs that run or have changed recently are kept as objects. `pack` encodes the others as bytes, with
 a reference to the options that they share, and reading such a job decodes it. Members may pack at
 different times, because callers get an equal `Job` either way.
-
-A finished job that is about to move to the history can be set aside as an object instead. That
-saves encoding it for memory and decoding it again.
 """
 
 from __future__ import annotations
@@ -49,6 +46,12 @@ def as_job(stored: Job | PackedJob) -> Job:
     return stored if isinstance(stored, Job) else unpack_job(*stored)
 
 
+def as_outline(stored: Job | PackedJob) -> Job:
+    """Return enough of a job to decide whether it may leave, and to remove it. An outline may lack
+    the earlier states and the data of the current state, so it must never be stored."""
+    return stored if isinstance(stored, Job) else unpack_job(*stored, is_outline=True)
+
+
 def as_packed(stored: Sequence[Job | PackedJob]) -> list[PackedJob]:
     """Return the jobs in packed form. Those that are objects are encoded together."""
     bodies = iter(pack_bodies([each for each in stored if isinstance(each, Job)]))
@@ -66,7 +69,6 @@ class JobMap(MutableMapping[str, Job]):
     `recent` has jobs as objects, and takes precedence over any other version of the same job. An id
     that the store generated encodes a number that grows with each job, so `_numbered` needs no hash
     table. `_named` has the ids that callers chose, with empty bytes until the job is packed.
-    `_leaving` has the finished jobs that were set aside as objects. They have no packed version.
 
     `_numbered` and `_named` are both in order of creation. An old job that is added again would
     break that order, even with a generated id, because a caller may have chosen that id later. So
@@ -75,7 +77,6 @@ class JobMap(MutableMapping[str, Job]):
 
     def __init__(self) -> None:
         self.recent: dict[str, Job] = {}
-        self._leaving: dict[str, Job] = {}
         self._numbered = PackedRows()
         self._named: dict[str, bytes] = {}
         self._readded: dict[str, int] = {}
@@ -84,7 +85,7 @@ class JobMap(MutableMapping[str, Job]):
         self.count = 0
 
     def get(self, job_id: str) -> Job | None:  # type: ignore[override]  # no caller needs a default
-        job = self.recent.get(job_id) or self._leaving.get(job_id)
+        job = self.recent.get(job_id)
         if job is not None:
             return job
         data = self._named.get(job_id) or self._numbered.get(number_of(job_id))
@@ -105,7 +106,7 @@ class JobMap(MutableMapping[str, Job]):
         self._delete([self[job_id]])
 
     def __contains__(self, job_id: object) -> bool:
-        if job_id in self.recent or job_id in self._leaving or job_id in self._named:
+        if job_id in self.recent or job_id in self._named:
             return True
         return isinstance(job_id, str) and self._numbered.get(number_of(job_id)) is not None
 
@@ -117,7 +118,7 @@ class JobMap(MutableMapping[str, Job]):
 
     def stored(self, job_id: str) -> Job | PackedJob:
         """Return an existing job in the form in which it is stored."""
-        if job := self.recent.get(job_id) or self._leaving.get(job_id):
+        if job := self.recent.get(job_id):
             return job
         data = self._numbered.get(number_of(job_id))
         return self[job_id] if data is None else self._open(job_id, data)
@@ -142,7 +143,7 @@ class JobMap(MutableMapping[str, Job]):
         """Copy the mapping quickly, so that another thread can look up jobs."""
         other = JobMap()
         other.recent, other._numbered, other._named = (
-            self._leaving | self.recent,
+            self.recent.copy(),
             self._numbered.copy(),
             self._named.copy(),
         )
@@ -151,7 +152,7 @@ class JobMap(MutableMapping[str, Job]):
 
     def frozen_jobs(self) -> Callable[[], Iterator[Job | PackedJob]]:
         """Copy the mapping quickly, and return a function that yields the jobs of that copy."""
-        objects, numbered, named = self._leaving | self.recent, self._numbered.copy(), self._named.copy()
+        objects, numbered, named = self.recent.copy(), self._numbered.copy(), self._named.copy()
         readded = self._readded.copy()
 
         def visible(rows: Iterable[tuple[str, bytes]]) -> Iterator[Job | PackedJob]:
@@ -171,7 +172,7 @@ class JobMap(MutableMapping[str, Job]):
         discarded store in memory."""
         other = JobMap()
         other.recent, other._numbered, other._named = self.recent, self._numbered, self._named
-        other._leaving, other._option_sets = self._leaving, self._option_sets
+        other._option_sets = self._option_sets
         return other
 
     def _insert(self, jobs: Mapping[str, Job], *, is_named: bool) -> None:
@@ -185,8 +186,6 @@ class JobMap(MutableMapping[str, Job]):
         numbers: list[int] = []
         for job in jobs:
             self.recent.pop(job.id, None)
-            if self._leaving.pop(job.id, None) is not None:
-                continue
             if self._named.pop(job.id, None) is None:
                 numbers.append(number_of(job.id))
             else:
@@ -195,19 +194,9 @@ class JobMap(MutableMapping[str, Job]):
         self._numbered.discard_all(numbers)
         self.count -= len(jobs)
 
-    def _set_aside(self, jobs: Iterable[Job]) -> None:
-        """Move recent jobs to `_leaving`. Jobs whose ids a caller chose are left for `_pack`."""
-        generated = {job.id: job for job in jobs if job.id not in self._named}
-        self._leaving.update(generated)
-        self._numbered.discard_all(sorted(map(number_of, generated)))
-        for job_id in generated:
-            del self.recent[job_id]
-
     def _pack(self, known_bodies: dict[str, bytes]) -> None:
         """Encode the recent jobs that are not running. `known_bodies` is either empty or has the
         encoded body of each of these jobs, which is removed from it."""
-        for job_id in self.recent.keys() & self._leaving.keys():  # These jobs have changed again.
-            del self._leaving[job_id]
         jobs = sorted(filterfalse(_TOKEN, self.recent.values()), key=_CREATED)
         bodies = [known_bodies.pop(job.id) for job in jobs] if known_bodies else pack_bodies(jobs)
         pack = packing.new_packer().pack

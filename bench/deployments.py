@@ -31,6 +31,8 @@ from servers import (
     with_descendants,
 )
 
+from quorker_core.jobs.history.table import MEMORY_JOBS
+
 QUEUES: Final = Path(__file__).absolute().parent / "queues"
 JOBS: Final = 20_000
 PATIENCE_SECONDS: Final = 180.0
@@ -113,6 +115,15 @@ def cpu_seconds(pids: Sequence[int]) -> float:
     return total
 
 
+def _memory_mib(pids: Sequence[int]) -> float:
+    """Return the memory (PSS) of these processes and all their descendants."""
+    total = 0
+    for process in [each for pid in pids for each in with_descendants(pid)]:
+        with suppress(psutil.NoSuchProcess):
+            total += process.memory_full_info().pss
+    return total / 2**20
+
+
 class Deployment:
     """A server and a client that run until `stack` closes. `scale` multiplies sizes and times."""
 
@@ -131,6 +142,7 @@ class Deployment:
             "PYTHONPATH": str(QUEUES),
         }
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        self._is_warm = system.module != "on_quorker"  # the other queues keep no finished jobs
         self._client: Any = stack.enter_context(self._start(f"python -m sender {system.module}", **pipes))
         self._send("concurrently", "parked", 128, 10)  # opens its connections
 
@@ -161,6 +173,7 @@ class Deployment:
         """Run jobs from a full queue. The start of the workers and the last jobs do not count."""
         if kind not in self._system.workers:
             return {}
+        self._warm_up()
         self._server.clear()
         jobs = self._send("in_bulk", kind, self._jobs, 2 * self._scale)["jobs"]
         with self._workers(kind) as workers:
@@ -170,7 +183,19 @@ class Deployment:
             before, first, began = cpu_seconds(pids), self._count(), time.perf_counter()
             self._wait(0.95 * jobs, 1.5 * self._scale, workers)
             done, seconds = self._count() - first, time.perf_counter() - began
-            return _rates(done, seconds, cpu_seconds(pids) - before) if done else {}
+            if not done:
+                return {}
+            rates = _rates(done, seconds, cpu_seconds(pids) - before)
+            return rates | {"server_mib": _memory_mib(self._server.pids)}
+
+    def _warm_up(self) -> None:
+        """Run jobs until members move a job to the history for each one that finishes, as they do
+        in production. Otherwise a slow round would end before that work begins."""
+        if not self._is_warm:
+            self._is_warm, jobs = True, min(self._jobs, MEMORY_JOBS)
+            self._send("in_bulk", "sync", jobs, PATIENCE_SECONDS)
+            with self._workers("sync") as workers:
+                self._require(jobs, workers)
 
     def start_ten(self, kind: str) -> Figures:
         """Measure a worker until ten processes run a job of an app with Django and SQLAlchemy."""

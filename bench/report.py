@@ -28,6 +28,7 @@ TABLES: Final = {
         **{title: f"{workload} cpu_us" for workload, title in _DEPLOYED.items()},
         "sync enqueue": "enqueue cpu_us",
     },
+    "Memory of the servers or members, in MiB": {"while sync jobs run": "drain server_mib"},
     "Ten jobs a second, and none": {
         "enqueue to start, p50 ms": "quiet p50_ms",
         "CPU µs of an enqueue": "paced cpu_us",
@@ -79,6 +80,7 @@ GOALS: Final = (
     Goal("asyncio jobs against the fastest peer", "asyncio per_second", "quorker-3", PEERS, 1.1),
     _against_release("CPU of a sync job", "drain cpu_us", 0.7),
     # These must not get worse. Equal code differs by about a tenth between two measurements.
+    _against_release("memory of busy members", "drain server_mib", 1.1),
     _against_release("64 callers", "callers per_second", 0.9),
     _against_release("bulk enqueues", "bulk per_second", 0.9),
     _against_release("time of a sync enqueue", "enqueue p50_ms", 1.1),

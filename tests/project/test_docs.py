@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import quorker
+from quorker_core.version import VERSION
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -102,8 +103,9 @@ def test_readme_shows_make_demo_and_make_test_in_its_first_lines() -> None:
     assert "\nmake test\nmake test-slow\n" in (ROOT / ".ci/run").read_text()
 
 
-def test_changelog_has_the_next_release() -> None:
+def test_code_and_changelog_name_the_next_release() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+    assert version == VERSION
     assert f"\n## {version.partition('.dev')[0]}\n" in (ROOT / "CHANGELOG.md").read_text()
 
 

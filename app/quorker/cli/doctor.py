@@ -41,12 +41,12 @@ from quorker_core.member.findings import (
     Finding,
     merge_findings,
 )
+from quorker_core.version import VERSION
 from quorker_transport.client.route import START_ONE
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.empty_directory import is_waiting
 from quorker_transport.member.health import status_findings
-from quorker_transport.member.node import VERSION
 from quorker_transport.network.endpoint import parse_address, split_addresses
 from quorker_transport.network.reachability import reason_of
 

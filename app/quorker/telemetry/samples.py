@@ -25,9 +25,10 @@ from quorker_core.member.findings import KINDS
 from quorker_core.member.job_counts import JobCounts
 from quorker_core.member.last_backup import last_backup_in
 from quorker_core.raft.messages import NOBODY
+from quorker_core.version import VERSION
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
-from quorker_transport.member.node import VERSION, Node
+from quorker_transport.member.node import Node
 
 ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", "low_disk": "disk_full"}
 """Maps each label value of the metric `quorker_member_alarm` to the code of the health finding that

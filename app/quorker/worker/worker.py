@@ -12,7 +12,6 @@ from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from importlib.metadata import version
 from typing import Final
 
 import trio
@@ -43,6 +42,7 @@ from quorker_core.errors import OperationError, QuorkerError, abridged
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import JobGrant
+from quorker_core.version import VERSION
 from quorker_transport.connection import LENT_MAX, Connection, WorkerHandle
 from quorker_transport.machine import this_machine
 from quorker_transport.member.workers import QUERY
@@ -459,7 +459,7 @@ async def report_worker(connection: Connection) -> None:
     """Tell the connected member the version and memory of this worker at intervals, until
     cancelled. Errors are ignored, because members of 0.1.0 refuse the report."""
     while True:
-        about = {"session": connection.session_id, "version": version("quorker")}
+        about = {"session": connection.session_id, "version": VERSION}
         seconds = ABOUT_RETRY_SECONDS
         with suppress(QuorkerError):
             await connection.query(QUERY, {**about, "memory_mib": resident_mib(os.getpid())})

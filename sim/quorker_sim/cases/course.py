@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import re
 import warnings
-from importlib.metadata import version
 from typing import Final
 
+from quorker_core.version import VERSION
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import code_hash
 from quorker_sim.cases.scenario import Found, Scenario
@@ -32,7 +32,7 @@ def found_in(report: RunReport, profile: str = "") -> Found:
     """Return what a saved failure records about its run."""
     if report.violation is None:
         return Found()
-    return Found(version("quorker"), code_hash(), report.digest, plain_name(report.violation.oracle), profile)
+    return Found(VERSION, code_hash(), report.digest, plain_name(report.violation.oracle), profile)
 
 
 def change_of_course(scenario: Scenario, report: RunReport) -> str:
@@ -48,7 +48,7 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
         if violation is not None or not DESCRIPTION_OF_0_4.match(scenario.description):
             return ""
         change = "was saved by quorker 0.4.0 or earlier, which did not record its course"
-    elif (found.version, found.sources) == (here := (version("quorker"), code_hash())):
+    elif (found.version, found.sources) == (here := (VERSION, code_hash())):
         return ""
     else:
         change = (

@@ -67,3 +67,11 @@ def test_lazily_imported_package_exposes_its_public_names_and_submodules():
     assert done.stdout == "True\n"
     assert set(public_names.__all__) == set(quorker.__all__) <= set(dir(quorker))
     assert not hasattr(quorker, "Missing")
+
+
+@pytest.mark.slow
+def test_members_and_workers_take_their_version_from_the_code_and_not_from_the_package_metadata():
+    """The metadata changes when quorker is upgraded under a running process."""
+    modules = "quorker.cli.node, quorker_transport.member.start, quorker.worker.worker"
+    done = python("-c", f"import sys, {modules}; print('importlib.metadata' in sys.modules)")
+    assert done.stdout == "False\n"

@@ -10,7 +10,6 @@ import os
 from collections.abc import Callable, Coroutine, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from dataclasses import asdict
-from importlib.metadata import version
 from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
@@ -37,6 +36,7 @@ from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, SnapshotMeta
 from quorker_core.session import SessionConfig
 from quorker_core.session_terms import Resolve
+from quorker_core.version import VERSION
 from quorker_core.wire.requests import ProposeRefused
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms, wall_ms
@@ -63,7 +63,6 @@ from quorker_transport.status_log import StatusLog
 
 log = logging.getLogger("quorker.transport.node")
 
-VERSION: Final = version("quorker")
 LOG_QUERY: Final = "log_entries"
 # At most this many groups of commands wait to share a later log entry. One more group causes all of
 # them to be submitted.

@@ -10,7 +10,6 @@ import sys
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
-from importlib.metadata import version
 from typing import Final, TypeAlias
 
 import kombu.exceptions
@@ -21,6 +20,7 @@ from quorker.contrib.celery import Untyped
 from quorker.contrib.celery.channel import QuorkerChannel
 from quorker.contrib.celery.options import check_broker_settings, name_prefix, queue_order, refuse_pools
 from quorker_core.errors import NotApplied
+from quorker_core.version import VERSION
 
 _virtual: Untyped = kombu.transport.virtual
 _errors: Untyped = kombu.exceptions
@@ -113,7 +113,7 @@ class Transport(_virtual.Transport):  # type: ignore[misc]
         self._inbox: ArrivalQueue | None = None
 
     def driver_version(self) -> str:
-        return version("quorker")
+        return VERSION
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         return without_secret(uri)

@@ -9,7 +9,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from http import HTTPStatus
-from importlib.metadata import version
 from typing import Final
 
 from starlette.applications import Starlette
@@ -34,6 +33,7 @@ from quorker.errors import Busy
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.queries.search import COUNTED_BY
 from quorker_core.member.changes import Action
+from quorker_core.version import VERSION
 
 logger = logging.getLogger("quorker.dashboard")
 
@@ -360,7 +360,7 @@ def description(address: str) -> Schema:
     """Return the OpenAPI description of the API that is mounted at this path."""
     return {
         "openapi": "3.1.0",
-        "info": {"title": "quorker", "version": version("quorker")},
+        "info": {"title": "quorker", "version": VERSION},
         "servers": [{"url": address}],
         "security": [{}, {"token": []}],
         "paths": {

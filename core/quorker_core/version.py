@@ -1,0 +1,9 @@
+"""Names the version of the code that this process runs.
+
+The package's metadata would name the version that is installed now, which may be newer. Reading it
+also costs each process more than 1 MiB of memory.
+"""
+
+from typing import Final
+
+VERSION: Final = "0.5.0"

@@ -15,7 +15,7 @@ from typing import Any, Final
 from quorker_core.jobs.kernel.queue_table import PriorityLevel
 from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import LockState
-from quorker_core.jobs.records.jobs import WOKEN, Job, QueueEntry
+from quorker_core.jobs.records.jobs import WOKEN, Job
 from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, is_hopeless, is_met
 from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows, Timers
 from quorker_core.jobs.records.retention import Retention
@@ -65,7 +65,6 @@ NOT_COMPARED: Final = frozenset(
         "_computing_size",
         "_counting_size",
         "wanted",  # the configured limits, which are a setting and not replicated state
-        "tracked",  # `_tracked` compares these queue entries separately, as sets.
         "priorities",  # A running store may keep priorities that have no jobs left.
         *("queue", "_rules", "_tenants"),  # back references
         "recent",  # the jobs that are not packed yet; members pack jobs at different times
@@ -85,7 +84,6 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
     kept, made = _of_object(store), _contents_once(restored)
     problems = [
         *_differences((), {name: kept[name] for name in made}, made),  # A subclass may have more.
-        *_differences(("queue entries",), *map(_tracked, (store, restored))),
         *[problem for table in store.all_tables for problem in table.problems()],
         *_jobs(store),
         *_queues(store),
@@ -103,11 +101,6 @@ def require_invariants(name: str, store: JobStore, restored: JobStore | None = N
         problem = str(error) if isinstance(error, AssertionError) else ""
         problem = problem or f"its check stops with {error_words(error)}"
         raise Violation("store invariant", f"{name} at index {store.applied_index}: {problem}") from error
-
-
-def _tracked(store: JobStore) -> dict[str, set[QueueEntry]]:
-    """Return each job's tracked queue entries as a set, so that their order is not compared."""
-    return {job_id: {*entries} for job_id, entries in store.queues.tracked.items()}
 
 
 def check_successors(old: Tables, new: Tables) -> None:

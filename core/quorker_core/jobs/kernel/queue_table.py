@@ -11,6 +11,7 @@ job itself (`_first_entry`), so a long backlog needs no index. All other entries
 from __future__ import annotations
 
 from array import array
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from itertools import chain, islice
@@ -203,7 +204,10 @@ class QueueTable(dict[str, QueueT], Table):
         return False
 
     def _track(self, job_id: str, entry: QueueEntry) -> None:
-        self.tracked[job_id] = (*self.tracked.get(job_id, ()), entry)
+        """Keep a job's entries sorted, because a snapshot loses the order in which they came."""
+        entries = self.tracked.get(job_id, ())
+        at = bisect_left(entries, entry)
+        self.tracked[job_id] = (*entries[:at], entry, *entries[at:])
 
     def _count(self, queue: Queue, change: int) -> None:
         queue.length += change

@@ -176,7 +176,7 @@ class FairQueues(QueueTable[FairQueue]):
             self.dispatch_opened()
 
     def _set_behind(self, job_id: str, is_behind: bool) -> None:
-        for entry in sorted(self.tracked.get(job_id, ())):
+        for entry in self.tracked.get(job_id, ()):
             if entry.key:
                 row = -entry.priority, entry.position
                 self.limiters.set_behind(self[entry.queue], entry.key, row, is_behind)

@@ -7,6 +7,7 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.queries.rows import BlockerRow
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.jobs.store import JobStore
 from quorker_sim.store.values import DURABLE, QUEUES
 from tests.support.drawn_logs import continued, drawn_store
 from tests.support.lone_store import FIRST_WT, LoneStore
@@ -30,6 +31,15 @@ def limited(**rules):
 @pytest.fixture
 def lone():
     return LoneStore()
+
+
+def test_job_in_several_queues_has_the_same_blockers_after_a_restart(lone):
+    _, job_id = lone.enqueue(c.NewJob("task", queue="older"), c.NewJob("task", delay_ms=DAY_MS))
+    lone.do(c.AddToQueue("newer", job_id))
+    lone.do(c.AddToQueue("older", job_id))
+    restarted = JobStore.restore(lone.store.snapshot().chunks())
+    question = "job_blockers", {"job_id": job_id}
+    assert restarted.query(*question) == lone.store.query(*question)
 
 
 def test_missing_running_and_finished_jobs_have_no_blockers(lone):

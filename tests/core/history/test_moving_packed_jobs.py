@@ -18,10 +18,9 @@ AT_ONCE = 50
 JOB = c.NewJob("send", bytes(200), timeout_ms=600_000, retry=c.RetryPolicy(3), tags=("mail",))
 
 
-def drain(rounds, **history):
+def drain(rounds):
     """Return a store that has run `AT_ONCE` jobs in each round, and the ids of these jobs."""
     lone = LoneStore(careful=False)
-    lone.do(c.ConfigureHistory(**history))
     ids = lone.enqueue(*[JOB] * (rounds * AT_ONCE))
     worker = lone.worker(slots=AT_ONCE)
     for _ in range(rounds):
@@ -54,7 +53,7 @@ def test_history_gets_the_whole_job_although_the_move_reads_only_its_outline():
     check_store(lone.store)
 
 
-@pytest.mark.parametrize("change", [{"size": 1}, {"order": 1}, {"current": None}], ids=str)
+@pytest.mark.parametrize("change", [{"size": 1}, {"order": 1}, {"current": None}, {"states": ()}], ids=str)
 def test_removing_an_outdated_outline_is_noticed(change):
     lone, ids = drain(1)
     lone.store.jobs.pack()

@@ -10,7 +10,7 @@ from quorker import App
 from quorker_core.errors import ConfigurationError
 
 OTHER_SYSTEM = """
-import os, platform, signal, sys, sysconfig, time
+import errno, os, platform, signal, sys, sysconfig, time
 import trio
 
 SYSTEM = sys.argv[1]
@@ -20,7 +20,11 @@ WITHOUT = {
         time: ("clock_gettime", "clock_gettime_ns", "CLOCK_MONOTONIC", "CLOCK_BOOTTIME"),
         signal: ("pthread_sigmask", "SIGKILL", "SIGHUP", "SIGUSR1"),
     },
-    "Darwin": {os: ("posix_fallocate", "fdatasync"), time: ("CLOCK_BOOTTIME",)},
+    "Darwin": {
+        errno: ("EUCLEAN", "EBADE", "EBADFD", "EMEDIUMTYPE", "ENOMEDIUM", "ENONET", "EREMOTEIO"),
+        os: ("posix_fallocate", "posix_fadvise", "fdatasync", "sched_getaffinity", "O_DIRECT", "O_TMPFILE"),
+        time: ("CLOCK_BOOTTIME",),
+    },
 }
 for module, names in WITHOUT[SYSTEM].items():
     for name in names:

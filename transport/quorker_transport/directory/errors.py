@@ -23,8 +23,9 @@ from quorker_core.errors import (
 )
 
 NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+_DAMAGED: Final[int] = getattr(errno, "EUCLEAN", errno.EIO)  # Only Linux has this code.
 _DEVICE_FAILED: Final = frozenset(
-    {errno.EIO, errno.ENXIO, errno.ENODEV, errno.EUCLEAN, errno.EBADMSG, errno.ESTALE, errno.ETIMEDOUT}
+    {errno.EIO, errno.ENXIO, errno.ENODEV, _DAMAGED, errno.EBADMSG, errno.ESTALE, errno.ETIMEDOUT}
 )
 _NO_LOCKS: Final = frozenset({errno.ENOLCK, errno.ENOSYS, errno.EOPNOTSUPP})
 

@@ -254,6 +254,24 @@ def test_group_is_retried_only_if_each_of_its_errors_would_be(app, quorker, wher
     assert len(calls) == tries
 
 
+class Fatal(ExceptionGroup):
+    pass
+
+
+@pytest.mark.parametrize("members", [[KeyError()], [KeyError(), OSError()]])
+@pytest.mark.parametrize("beside", [None, [], [ValueError()]], ids=["outermost", "wrapped", "nested"])
+def test_rule_finds_a_subclass_of_exception_group_at_any_depth(members, beside):
+    error = Fatal("no", members)
+    failure = raised_failure(error if beside is None else ExceptionGroup("", [error, *beside]))
+    assert not may_retry_after(Retry(not_on=[Fatal]).headers(), failure)
+    assert may_retry_after(Retry(on=[Fatal]).headers(), failure) == (not beside)
+
+
+def test_plain_group_of_one_counts_only_as_its_error():
+    failure = raised_failure(ExceptionGroup("", [KeyError()]))
+    assert may_retry_after(Retry(not_on=[ExceptionGroup]).headers(), failure)
+
+
 def test_worker_process_sends_the_types_of_a_group_to_its_worker():
     sent = failure_to_wire(raised_failure(group_of(ConnectionResetError, [TimeoutError])), is_reported=False)
     failure = failure_from_wire(*unpackb(packb(sent)))

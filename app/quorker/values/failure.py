@@ -21,6 +21,8 @@ RECORDED: Final = "quorker_recorded"
 """Marks an error that is replayed from a durable job's step record, and that a retry would
 therefore raise again. This name is set as an attribute of the exception, and is the last item of
 `Failure.error_types`."""
+UNFIT: Final = "quorker_unfit"
+"""Marks an error in the same way if a task was not called, because it cannot take the arguments."""
 _NO_ASYNCIO: Final = (
     "no running event loop",
     "There is no current event loop",
@@ -117,16 +119,16 @@ def describe(error: BaseException) -> Failure:
     """Return the `Failure` for an exception. An exception group with a single member, as trio's
     nurseries raise, is described as that member."""
     error = sole_member(error)
-    marks = (RECORDED,) if RECORDED in error.__dict__ else ()
+    marks = [mark for mark in (RECORDED, UNFIT) if mark in error.__dict__]
     return Failure((*type_names(type(error)), *marks), _message_of(error), _trace_of(error))
 
 
 def raised_failure(error: BaseException) -> Failure:
     """Like `describe`, but the failure keeps the exception, whose traceback then starts in the
     user's code. quorker's own frames would only add noise, and hold the arguments of the job."""
-    error = sole_member(error)
-    failure = RaisedFailure(*describe(error))
-    failure.error = error.with_traceback(_user_traceback(error))
+    sole = sole_member(error)
+    failure = RaisedFailure(*describe(sole))
+    failure.error = sole.with_traceback(_user_traceback(sole))
     failure.members = member_types(error)
     return failure
 
@@ -138,16 +140,18 @@ def types_of_each_error(failure: Failure) -> Sequence[Sequence[str]]:
 
 def member_types(error: BaseException) -> list[tuple[str, ...]]:
     """Return the type names of each kind of error in an exception group, at any depth, or [] for
-    another exception. An error also has the names of the outermost group, because a rule may name
-    those."""
-    kinds: dict[type[BaseException], None] = {}
-    pending = [*_members_of(error)]
+    another exception. An error also has the names of the groups around it, because a rule may name
+    those. A plain group of one, which a nursery puts around any error, does not count."""
+    found: dict[tuple[type[BaseException], ...], None] = {}
+    pending = [(error, tuple[type[BaseException], ...]())] if _members_of(error) else []
     while pending:
-        if members := _members_of(each := pending.pop()):
-            pending += members
-        else:
-            kinds[type(each)] = None
-    return [(*type_names(kind), *type_names(type(error))) for kind in kinds]
+        each, around = pending.pop()
+        members, kinds = _members_of(each), (*dict.fromkeys((type(each), *around)),)
+        is_wrapper = len(members) == 1 and type(each) in (ExceptionGroup, BaseExceptionGroup)
+        pending += [(member, around if is_wrapper else kinds) for member in members]
+        if not members:
+            found[kinds] = None
+    return [(*(name for kind in kinds for name in type_names(kind)),) for kinds in found]
 
 
 def _members_of(error: BaseException) -> Sequence[BaseException]:

@@ -427,12 +427,19 @@ async def run_branch(body: Body, start: UserFunction) -> Ending:
             raise
     finally:
         current_body.reset(outer)
-    if ending.error is not None and (branch.run.only_replays or RECORDED in vars(ending.error)):
-        # A retry would raise the same error. So if the branch has not reached all of its step
-        # records, the code no longer matches them.
-        with suppress(Suspended):
+    with suppress(Suspended):
+        if ending.error is not None and await _is_mismatch(branch, ending.error):
             branch.require_complete(f"raises {one_line(describe(ending.error))}")
     return Ending(error=Suspended()) if branch.is_suspended or branch.run.report else ending
+
+
+async def _is_mismatch(branch: Branch, error: BaseException) -> bool:
+    """Return whether the branch has raised before it reached its step records, and a retry is not
+    the answer: it would raise again, or the values of an earlier release must be tried first."""
+    run = branch.run
+    if not run.matcher.is_behind(branch.prefix):
+        return False
+    return run.only_replays or RECORDED in vars(error) or bool(await run.releases_that_differ())
 
 
 def _is_sync_function(branch: object) -> bool:

@@ -4,8 +4,9 @@ Releases convert some stored data differently: 0.3.0 made a `Mail` of the data o
 annotation was `Mail | Sms`. The body then passed that `Mail` to its steps, so the records match
 only if a replay makes the same choice. A record does not say which release wrote it. So a replay
 uses today's rules, and after a mismatch tries those of each earlier release that gives other
-values. Once the job goes on, a note says which release has matched. That release's rules apply only
-to the arguments, and to the values that its worker had already given to the body.
+values. It does the same if the body raises before it has reached its records. Once the job goes on,
+a note says which release has matched. That release's rules apply only to the arguments, and to the
+values that its worker had already given to the body.
 """
 
 from __future__ import annotations

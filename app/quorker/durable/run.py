@@ -21,7 +21,7 @@ from quorker.durable.key_order import KeyOrder
 from quorker.durable.loops import in_thread, start_in_background, yield_to_loop
 from quorker.durable.matching import Compared, RecordedDigests
 from quorker.durable.notes import note_record, noted_in
-from quorker.durable.readings import NOTE_NAME, Readings
+from quorker.durable.readings import ARGUMENTS, NOTE_NAME, Readings
 from quorker.durable.threads import ThreadWork, wait_for_threads
 from quorker.hooks import LOOP_VARIABLE
 from quorker.options import DurableOptions
@@ -30,7 +30,9 @@ from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.earlier_releases import Release
 from quorker.values.failure import RECORDED, Failure
 from quorker.values.folders import LARGE_BYTES_MAX
+from quorker.values.payload import decode_call
 from quorker.values.printable import printable
+from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import REASON_CHARS_MAX
 from quorker_core.jobs.commands.catalogue import Command, JobGrant, ReleaseJob, StepsGrant
@@ -193,6 +195,20 @@ class BodyRun:
             each.clear()
         self.step_coroutines.clear()
         self.start_from(self.records.values(), release)
+
+    async def arguments(self) -> tuple[Args, Kwargs]:
+        packed = await self.read_file(self.grant.args)
+        return self.readings.value(
+            ARGUMENTS, lambda: typed_arguments(self.code.function, *decode_call(packed))
+        )
+
+    async def releases_that_differ(self) -> list[Release]:
+        """Return the earlier releases whose other values are still to be tried after a mismatch."""
+        if not self.may_replay_again:
+            return []
+        with suppress(Exception):  # Validators may raise anything.
+            await self.arguments()
+        return self.readings.releases_that_differ()
 
     def has_continued_after(self, record: StepRecord) -> bool:
         """Return whether an earlier run of the body has most likely seen the outcome in this step

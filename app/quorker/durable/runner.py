@@ -18,7 +18,6 @@ from quorker.durable.branch import Branch
 from quorker.durable.closing import close, record_policy
 from quorker.durable.digests import digest_of
 from quorker.durable.loops import raise_if_cancelled, running_asyncio_task, yield_to_loop
-from quorker.durable.readings import ARGUMENTS
 from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.threads import allow_interrupts, follow_threads
 from quorker.errors import BadPayload
@@ -26,8 +25,6 @@ from quorker.hooks import with_job_hooks
 from quorker.tasks import ON_LOOPS, RegisteredTask
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.earlier_releases import Release
-from quorker.values.payload import decode_call
-from quorker.values.typed_values import typed_arguments
 from quorker_core.jobs.commands.catalogue import Command, EndRun, JobGrant
 
 
@@ -123,46 +120,39 @@ async def replay(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:
     (`run.report`), as when the code does not match the step records."""
     run.may_replay_again = not run.readings.release
     try:
-        return await _replay_once(run, *(await _arguments(run) if run.readings.release else (args, kwargs)))
+        return await _replay_once(run, *(await run.arguments() if run.readings.release else (args, kwargs)))
     except Suspended:
         if not (run.has_mismatch and run.may_replay_again and isinstance(report := run.report, EndRun)):
             raise
-        release = await _matching_release(run)
+        if not (releases := await run.releases_that_differ()):
+            run.log_quarantine(report.reason)
+            raise
+        release = await _matching_release(run, releases)
     finally:
         run.may_replay_again = False
-    if not release:
-        run.report = report
-        run.log_quarantine(report.reason)
-        raise Suspended
     run.start_again(release)
-    return await _replay_once(run, *await _arguments(run))
+    return await _replay_once(run, *await run.arguments())
 
 
-async def _matching_release(run: BodyRun) -> Release:
-    """Return an earlier release with whose values the body matches its records, or ""."""
-    with suppress(Exception):  # Validators may raise anything.
-        await _arguments(run)
+async def _matching_release(run: BodyRun, releases: list[Release]) -> Release:
+    """Return an earlier release whose values the body needs to match its records, or ""."""
     only_replays, run.only_replays = run.only_replays, True
     try:
-        for release in run.readings.releases_that_differ():
-            run.start_again(release)
-            if await _matches_its_records(run):
-                return release
+        for release in releases:
+            if await _matches_its_records(run, release):
+                # The body may have raised for a passing reason, and not because of its values.
+                return "" if await _matches_its_records(run, "") else release
         return ""
     finally:
         run.only_replays = only_replays
 
 
-async def _matches_its_records(run: BodyRun) -> bool:
+async def _matches_its_records(run: BodyRun, release: Release) -> bool:
+    run.start_again(release)
     with suppress(Suspended, Exception):
-        ending = await _replay_once(run, *await _arguments(run))
+        ending = await _replay_once(run, *await run.arguments())
         return not isinstance(ending.error, Exception) or not run.matcher.is_behind("")
     return False
-
-
-async def _arguments(run: BodyRun) -> tuple[Args, Kwargs]:
-    packed = await run.read_file(run.grant.args)
-    return run.readings.value(ARGUMENTS, lambda: typed_arguments(run.code.function, *decode_call(packed)))
 
 
 async def _replay_once(run: BodyRun, args: Args, kwargs: Kwargs) -> Ending:

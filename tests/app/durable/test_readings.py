@@ -2,10 +2,14 @@
 
 from contextvars import ContextVar
 from dataclasses import dataclass
+from typing import NewType
+from uuid import UUID
 
 import pytest
 
-from quorker import current_job
+from quorker import NO_RETRY, Retry, current_job
+from quorker.client.operations import run_sync
+from quorker.durable.checking import check_job, read_unfinished
 from quorker.values import typed_values
 
 
@@ -52,3 +56,48 @@ def test_undos_get_the_values_of_the_first_run(job, store, calls):
     job.cancel()
     store.drain()
     assert calls[2:] == [f"undo {Mail('b')}", f"undo {Mail('a')}"]
+
+
+OrderId = NewType("OrderId", UUID)
+ORDER = UUID(int=7)
+
+
+@pytest.mark.parametrize("in_branch", [False, True])
+def test_body_that_raises_with_todays_values_passes_the_check_and_continues(
+    app, store, note, calls, monkeypatch, in_branch
+):
+    @app.task(durable=True, retry=NO_RETRY)
+    def order(order_id: OrderId):
+        def charge():
+            note(UUID(order_id).hex)  # 0.4.0 passed text.
+
+        current_job.gather(charge) if in_branch else charge()
+        current_job.receive("shipped")
+
+    job = order.enqueue(ORDER)
+    with monkeypatch.context() as patch:
+        patch.setattr(typed_values, "release_in_use", ContextVar("release", default="0.4.0"))
+        store.drain()
+    assert [check_job(app, each).problem for each in run_sync(app, "", read_unfinished(app))] == [""]
+    job.signal("shipped")
+    store.drain()
+    assert (job.state(), calls) == ("Succeeded", [ORDER.hex])
+
+
+@pytest.mark.parametrize("failures", range(1, 7))
+def test_passing_error_of_a_replay_neither_changes_values_nor_quarantines(app, store, note, failures):
+    errors = []
+
+    @app.task(durable=True, retry=Retry(max=6, base=0))
+    def order(order_id: OrderId):
+        if errors:
+            raise errors.pop()
+        note("charged")
+        current_job.receive("shipped")
+        return type(order_id).__name__
+
+    job = order.enqueue(ORDER)
+    store.drain()
+    errors += [ConnectionError() for _ in range(failures)]
+    job.signal("shipped")
+    assert job.result() == "UUID"

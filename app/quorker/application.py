@@ -282,10 +282,16 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         timeout: Duration = ...,
         *,
         return_exceptions: Literal[False] = ...,
+        lend: bool = ...,
     ) -> list[R]: ...
     @overload
     def results(
-        self, jobs: Iterable[JobHandle[R] | str], timeout: Duration = ..., *, return_exceptions: bool
+        self,
+        jobs: Iterable[JobHandle[R] | str],
+        timeout: Duration = ...,
+        *,
+        return_exceptions: bool,
+        lend: bool = ...,
     ) -> list[R | JobError]: ...
     def results(
         self,
@@ -293,6 +299,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         timeout: Duration = WAIT_SECONDS,
         *,
         return_exceptions: bool = False,
+        lend: bool = False,
     ) -> list[UserValue]:
         """Wait for jobs, given as handles or ids, and return their results in order. One request
         reads up to 1,000 results.
@@ -304,8 +311,12 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             timeout: How long to wait for all jobs together, before `JobPending` is raised.
             return_exceptions: Put the error of a job in the place of its result, instead of raising
                 it.
+            lend: In a job, lend its place under a limit even if it is not idle, as in
+                `JobHandle.result`.
         """
-        return run_sync(self, "app.aresults(...)", self._reading_results(jobs, timeout, return_exceptions))
+        return run_sync(
+            self, "app.aresults(...)", self._reading_results(jobs, timeout, return_exceptions, lend)
+        )
 
     @overload
     async def aresults(
@@ -314,10 +325,16 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         timeout: Duration = ...,
         *,
         return_exceptions: Literal[False] = ...,
+        lend: bool = ...,
     ) -> list[R]: ...
     @overload
     async def aresults(
-        self, jobs: Iterable[JobHandle[R] | str], timeout: Duration = ..., *, return_exceptions: bool
+        self,
+        jobs: Iterable[JobHandle[R] | str],
+        timeout: Duration = ...,
+        *,
+        return_exceptions: bool,
+        lend: bool = ...,
     ) -> list[R | JobError]: ...
     async def aresults(
         self,
@@ -325,14 +342,17 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         timeout: Duration = WAIT_SECONDS,
         *,
         return_exceptions: bool = False,
+        lend: bool = False,
     ) -> list[UserValue]:
         """Like `results`, for async code."""
-        return await run_async(self, self._reading_results(jobs, timeout, return_exceptions))
+        return await run_async(self, self._reading_results(jobs, timeout, return_exceptions, lend))
 
     def _reading_results(
-        self, jobs: Iterable[JobHandle[object] | str], timeout: Duration, return_exceptions: bool
+        self, jobs: Iterable[JobHandle[object] | str], timeout: Duration, return_exceptions: bool, lend: bool
     ) -> Operation[list[UserValue]]:
-        return read_results(ids_of(jobs), timeout_in_seconds(timeout), self.read_result, return_exceptions)
+        return read_results(
+            ids_of(jobs), timeout_in_seconds(timeout), self.read_result, return_exceptions, lend
+        )
 
     def batch(
         self,
@@ -406,7 +426,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         require_filter(added, "add_filter")
         self._filters.append(added)
         self.note_setup_module()
-        self._loops.add_filter(added)
+        self.loop_choice.add_filter(added)
         self._chains.clear()
 
     # ---------------------------------------- registering
@@ -460,7 +480,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
     ) -> RegisteredTask:
         for each in filters:
             require_filter(each, "filters")
-            self._loops.add_filter(each)
+            self.loop_choice.add_filter(each)
         own = own_name(function)
         name = checked_option("task name", name or own, bounds.TASK)
         runs_in = where_it_runs(function, name, where, self._runs_in)
@@ -471,7 +491,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             require_same_function(name, self._tasks[name].function, function)
         self._tasks[name] = task
         note_registration(function, name)
-        self._loops.add(function, name, where)
+        self.loop_choice.add(function, name, where)
         self._chains.pop(name, None)
         return task
 
@@ -760,7 +780,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
     def loop_of(self, function: UserFunction) -> Loop:
         """Return which event loop, asyncio or trio, runs an async task that does not set
         `runs_in`."""
-        return self._loops.choice_of(function).loop
+        return self.loop_choice.choice_of(function).loop
 
     def filters_for(self, task: str) -> FilterChain:
         """Return the filters of the app and of the task, in order."""

@@ -136,20 +136,21 @@ class BatchHandle:
         """Like `members`, for async code."""
         return self._handles(await run_async(self._host, read_members(self.id, state)))
 
-    def wait_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
+    def wait_ended(self, timeout: Duration = WAIT_SECONDS, *, lend: bool = False) -> BatchCounts:
         """Wait up to `timeout` until all jobs of the batch have finished. Callbacks may still be
         running.
 
         Raises `BatchPending` (a TimeoutError) when the time is up.
+        `JobHandle.result` explains `lend`.
         """
-        return run_sync(self._host, "batch.await_ended()", wait_until_ended(self.id, timeout))
+        return run_sync(self._host, "batch.await_ended()", wait_until_ended(self.id, timeout, lend))
 
-    async def await_ended(self, timeout: Duration = WAIT_SECONDS) -> BatchCounts:
+    async def await_ended(self, timeout: Duration = WAIT_SECONDS, *, lend: bool = False) -> BatchCounts:
         """Like `wait_ended`, for async code."""
-        return await run_async(self._host, wait_until_ended(self.id, timeout))
+        return await run_async(self._host, wait_until_ended(self.id, timeout, lend))
 
     def results(
-        self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
+        self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False, lend: bool = False
     ) -> list[UserValue]:
         """Wait until all jobs of the batch have finished, and return their results in the order in
         which the jobs were enqueued.
@@ -161,21 +162,23 @@ class BatchHandle:
             timeout: How long to wait before `BatchPending` is raised.
             return_exceptions: Put the error of a job in the place of its result, instead of raising
                 it.
+            lend: In a job, lend its place under a limit even if it is not idle, as in
+                `JobHandle.result`.
         """
-        return run_sync(self._host, "batch.aresults()", self._results(timeout, return_exceptions))
+        return run_sync(self._host, "batch.aresults()", self._results(timeout, return_exceptions, lend))
 
     async def aresults(
-        self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False
+        self, timeout: Duration = WAIT_SECONDS, *, return_exceptions: bool = False, lend: bool = False
     ) -> list[UserValue]:
         """Like `results`, for async code."""
-        return await run_async(self._host, self._results(timeout, return_exceptions))
+        return await run_async(self._host, self._results(timeout, return_exceptions, lend))
 
-    def _results(self, duration: Duration, return_exceptions: bool) -> Operation[list[UserValue]]:
+    def _results(self, duration: Duration, return_exceptions: bool, lend: bool) -> Operation[list[UserValue]]:
         """Return the results of all jobs of the batch. An expired job is an error, because a list
         without its result would look complete."""
         batch_id, timeout = self.id, timeout_in_seconds(duration)
         deadline = this_machine().job_clock.monotonic() + timeout
-        counts = yield from wait_until_ended(batch_id, timeout)
+        counts = yield from wait_until_ended(batch_id, timeout, lend)
         body, reading = current_body.get(), _read_members(batch_id)
         members = (yield from reading) if body is None else (yield body.read_once("batch members", reading))
         if len(members) < counts.total:
@@ -185,7 +188,7 @@ class BatchHandle:
             )
         job_ids = [job_id for job_id, task, _ in members if task != GATE_TASK]
         left = seconds_until(deadline) if body is None else timeout
-        return (yield from read_results(job_ids, left, self._host.read_result, return_exceptions))
+        return (yield from read_results(job_ids, left, self._host.read_result, return_exceptions, lend))
 
     def cancel(self) -> int:
         """Delete the batch's unfinished jobs, and return how many. Running jobs are stopped."""
@@ -399,7 +402,7 @@ def _read_members(batch_id: str) -> Operation[list[tuple[str, str, str | None]]]
     return [(each.id, each.task, each.state) for each in members]
 
 
-def wait_until_ended(batch_id: str, duration: Duration) -> Operation[BatchCounts]:
+def wait_until_ended(batch_id: str, duration: Duration, lend: bool) -> Operation[BatchCounts]:
     """Wait until all jobs of the batch have finished, including jobs that are added or requeued
     meanwhile, and return its counts. Raises `BatchPending` after `duration`."""
     timeout = timeout_in_seconds(duration)
@@ -415,17 +418,17 @@ def wait_until_ended(batch_id: str, duration: Duration) -> Operation[BatchCounts
                 f"{counts.pending} of {counts.total} jobs of batch {batch_id} did not finish within {timeout:g} s"
             )
         with suppress(JobPending):
-            yield from _wait_for_members(batch_id, deadline)
+            yield from _wait_for_members(batch_id, deadline, lend)
 
 
-def _wait_for_members(batch_id: str, deadline: float) -> Operation[None]:
+def _wait_for_members(batch_id: str, deadline: float, lend: bool) -> Operation[None]:
     after: int | None = 0
     while after is not None:
         args = {"batch_id": batch_id, "count": PAGE_ROWS, "newest_first": False, "after": after}
         page = yield QueryRequest("jobs_by_batch", args)
         unfinished = [row for row in page["rows"] if row["state"] not in ENDED]
         if unfinished:
-            yield wait_finished(likely_last(unfinished), seconds_until(deadline))
+            yield wait_finished(likely_last(unfinished), seconds_until(deadline), lend)
         else:
             after = page["next"]
 

@@ -146,14 +146,6 @@ own_task: Final[ContextVar[object]] = ContextVar("quorker_own_task", default=Non
 worker process, which uses its main thread."""
 
 
-older_threads: Final[ContextVar[frozenset[object]]] = ContextVar("quorker_older_threads", default=frozenset())
-
-
-def note_older_threads() -> None:
-    """Note the threads that exist now, because no later job can have started them."""
-    older_threads.set(frozenset(threading.enumerate()))
-
-
 def is_of_current_job(context: Context) -> bool:
     """Return whether code with these context variables belongs to the current job."""
     return context.get(_running) == _running.get(None)

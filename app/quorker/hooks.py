@@ -39,7 +39,7 @@ class WorkerHooks(TracedApp):
         super().__init__(name)
         self.process_hooks: list[UserFunction] = []
         self.job_hooks: list[UserFunction] = []
-        self._loops = loops
+        self.loop_choice = loops
         self._at_worker_start: list[WorkerHook] = []
         self._at_worker_stop: list[WorkerHook] = []
 
@@ -75,7 +75,7 @@ class WorkerHooks(TracedApp):
                     f"the hook {hook!r} cannot run in {runs_in!r}: give an async def "
                     f'runs_in="asyncio" or "trio", and a sync function no runs_in'
                 )
-            self._loops.add(hook, hook_name(hook), runs_in)
+            self.loop_choice.add(hook, hook_name(hook), runs_in)
             hooks.append((hook, runs_in))
             return hook
 
@@ -132,7 +132,8 @@ class WorkerHooks(TracedApp):
                 await trio.to_thread.run_sync(of_sync_hooks.run, function)
                 adopt_variables(of_sync_hooks, since=before)
             elif (
-                run_on_asyncio is not None and (runs_in or self._loops.choice_of(function).loop) == "asyncio"
+                run_on_asyncio is not None
+                and (runs_in or self.loop_choice.choice_of(function).loop) == "asyncio"
             ):
                 await run_on_asyncio(
                     partial(with_own_connections, f"the hook {hook_name(function)}", function)
@@ -140,7 +141,7 @@ class WorkerHooks(TracedApp):
             else:
                 await (function() if run_on_trio is None else run_on_trio(function))
 
-        self._loops.log_choices()
+        self.loop_choice.log_choices()
         with app_may_configure_logging():
             for hook in self._at_worker_start:
                 await call(*hook)

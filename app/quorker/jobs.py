@@ -149,18 +149,21 @@ class JobHandle(Generic[R_co]):
         """Like `state`, for async code."""
         return await run_async(self.host, job_state(self.id))
 
-    def result(self, timeout: Duration = WAIT_SECONDS) -> R_co:
+    def result(self, timeout: Duration = WAIT_SECONDS, *, lend: bool = False) -> R_co:
         """Wait up to `timeout` for the job to finish, and return what its task returned.
 
         Raises `JobFailed`, `JobCancelled`, or when the time is up `JobPending` (a TimeoutError)
         with the state of the job and its blockers. In the body of a durable task, the wait holds no
         worker and has no default timeout.
-        """
-        return run_sync(self.host, "job.aresult()", self._result(timeout))
 
-    async def aresult(self, timeout: Duration = WAIT_SECONDS) -> R_co:
+        A waiting job lends its place under a concurrency limit to this job while it is idle. With
+        `lend=True` it does so in any case, and its other tasks and threads may work meanwhile.
+        """
+        return run_sync(self.host, "job.aresult()", self._result(timeout, lend))
+
+    async def aresult(self, timeout: Duration = WAIT_SECONDS, *, lend: bool = False) -> R_co:
         """Like `result`, for async code."""
-        return await run_async(self.host, self._result(timeout))
+        return await run_async(self.host, self._result(timeout, lend))
 
     def blockers(self) -> list[Blocker]:
         """Return why the job is not running: each pause, limit, wait or missing worker that holds
@@ -315,8 +318,8 @@ class JobHandle(Generic[R_co]):
         """Like `then`, for async code."""
         return JobHandle((await run_async(self.host, self._following(call, on)))[0], self.host)
 
-    def _result(self, timeout: Duration) -> Operation[R_co]:
-        return job_result(self.id, timeout_in_seconds(timeout), self.host.read_result)
+    def _result(self, timeout: Duration, lend: bool) -> Operation[R_co]:
+        return job_result(self.id, timeout_in_seconds(timeout), self.host.read_result, lend)
 
     def _cancellation(self) -> Operation[bool]:
         return self._audited("Cancel", cancel_job(self.id))
@@ -471,16 +474,16 @@ def find_unique(host: OperationHost, key: str) -> Operation[AnyHandle | None]:
     return None if job_id is None else JobHandle(job_id, host)
 
 
-def job_result(job_id: str, timeout: float, read: ReadResult) -> Operation[UserValue]:
+def job_result(job_id: str, timeout: float, read: ReadResult, lend: bool = False) -> Operation[UserValue]:
     if (body := current_body.get()) is not None:
         return (yield body.results([job_id], timeout, read, False))[0]
     if in_job():
         yield from _refuse_wait_within_ordered_key(job_id, current_job.id)
     clock = this_machine().job_clock
     deadline = clock.monotonic() + timeout
-    found = yield from _wait(job_id, timeout)
+    found = yield from _wait(job_id, timeout, lend)
     if found["state"] not in ENDED:  # The wait ended at once, because the member did not know the job yet.
-        found = yield from _wait(job_id, timeout)
+        found = yield from _wait(job_id, timeout, lend)
     return (yield from result_of(found, read, partial(load, seconds=deadline - clock.monotonic())))
 
 
@@ -494,10 +497,10 @@ def _refuse_wait_within_ordered_key(job_id: str, running_id: str) -> Operation[N
         )
 
 
-def _wait(job_id: str, timeout: float) -> Operation[Fields]:
+def _wait(job_id: str, timeout: float, lend: bool) -> Operation[Fields]:
     """Wait for a job to finish, and return its fields. Raises `JobPending` after `timeout`."""
     try:
-        yield wait_finished(job_id, timeout)
+        yield wait_finished(job_id, timeout, lend)
         return (yield from read_job(job_id))
     except JobPending as pending:
         return (yield from read_after_timeout(job_id, str(pending)))
@@ -519,10 +522,10 @@ def read_after_timeout(job_id: str, problem: str) -> Operation[Fields]:
     raise JobPending(problem) from None
 
 
-def wait_finished(job_id: str, timeout: float) -> WaitFinished:
+def wait_finished(job_id: str, timeout: float, lend: bool) -> WaitFinished:
     """Return the request to wait for a job. If the caller is itself a job, other jobs may meanwhile
     use its worker slot and its share of a concurrency limit."""
-    return WaitFinished(job_id, timeout, current_job.queue if in_job() else "")
+    return WaitFinished(job_id, timeout, current_job.queue if in_job() else "", lend)
 
 
 def result_of(

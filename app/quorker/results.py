@@ -37,7 +37,7 @@ def ids_of(jobs: Iterable[JobHandle[object] | str]) -> list[str]:
 
 
 def read_results(
-    job_ids: Sequence[str], timeout: float, read: ReadResult, return_exceptions: bool
+    job_ids: Sequence[str], timeout: float, read: ReadResult, return_exceptions: bool, lend: bool
 ) -> Operation[list[UserValue]]:
     """Wait for the jobs and return their results in order. `timeout` is for all jobs together."""
     if (body := current_body.get()) is not None:
@@ -53,7 +53,7 @@ def read_results(
             unfinished = [row for row in rows.values() if row is not None and _is_unfinished(row)]
             awaited_id = likely_last(unfinished)
             try:
-                yield wait_finished(awaited_id, seconds_until(deadline))
+                yield wait_finished(awaited_id, seconds_until(deadline), lend)
             except JobPending:
                 yield from read_after_timeout(awaited_id, f"{problem}; job {awaited_id} did not")
             rows |= yield from _read_rows([row["id"] for row in unfinished])

@@ -35,7 +35,7 @@ from quorker.recurring import Declaration
 from quorker.retry import Retry, require_own
 from quorker.runtime.app_origin import AppIdentity, require_same_cluster
 from quorker.runtime.hints import no_attribute
-from quorker.runtime.loop_choice import Loop
+from quorker.runtime.loop_choice import Loop, LoopChoice
 from quorker.task_options import UsingOptions
 from quorker.values.aliases import CoroutineOf, Options, UserFunction
 from quorker.values.folders import LARGE_BYTES_MAX
@@ -58,6 +58,7 @@ class AppHost(OperationHost, Protocol):
     large_values: str
     large_values_grace_ms: int
     enqueue_seconds: float | None
+    loop_choice: LoopChoice
     # A worker process uses the following attributes to build the same App.
     identity: AppIdentity
     imports: Sequence[str]
@@ -138,6 +139,11 @@ class Task(Generic[P, R]):
     def runs_in(self) -> RunsIn:
         """Return where a worker runs the function: "asyncio", "trio", "process" or "thread"."""
         return self._runs_in or self.host.loop_of(self.function)
+
+    @property
+    def only_avoids_asyncio(self) -> bool:
+        """Return whether the task is on trio only because asyncio would refuse its sync code."""
+        return self._runs_in is None and self.host.loop_choice.only_avoids_asyncio(self.function)
 
     # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
     if not TYPE_CHECKING:

@@ -3,7 +3,7 @@
 import griffe
 
 INTERNAL = {
-    "App": "loop_of filters_for load_imports declared read_result stored_schedules on_declared",
+    "App": "loop_of loop_choice filters_for load_imports declared read_result stored_schedules on_declared",
     "AppConnections": "gateway add_gateway remove_gateway leave_gateways connected_cluster",
     "TracedApp": "note_setup_module",
     "Batch": "collect is_open",
@@ -17,7 +17,7 @@ INTERNAL = {
     "Search": "add require_success",
     "SimulatedCluster": "start_call on_returned timeout_ms",
     "Simulation": "report",
-    "Task": "job_function new_job enqueue_job with_options options require_own_delays",
+    "Task": "job_function only_avoids_asyncio new_job enqueue_job with_options options require_own_delays",
     "WorkerHooks": "during_worker",
 }
 """These members have no leading underscore only because other modules of quorker use them."""

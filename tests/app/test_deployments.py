@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import functools
+import inspect
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass
 from typing import Any
 
+import pydantic
 import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
@@ -189,7 +192,7 @@ async def test_job_waits_for_a_worker_that_takes_its_arguments(serve, memory, du
 
 
 async def test_job_fails_if_no_worker_comes_that_takes_its_arguments(serve, memory, monkeypatch):
-    monkeypatch.setattr("quorker.worker.attempts.IMPORT_TRIES_MAX", 3)
+    monkeypatch.setattr("quorker.runtime.importing.IMPORT_TRIES_MAX", 3)
     (old, _), (_, mail) = version_of_mail(plain), version_of_mail(with_language)
     async with serve(old) as attached:
         (job_id,) = await attached.connection.submit(EnqueueJobs((mail.new_job(1, language="de"),)))
@@ -199,6 +202,41 @@ async def test_job_fails_if_no_worker_comes_that_takes_its_arguments(serve, memo
             memory.advance(30_000)
         with pytest.raises(JobFailed, match=r"no worker's version of mail has taken .*'language'"):
             await old.job(job_id).aresult()
+
+
+@pytest.mark.parametrize("shows_a_signature", [False, True])
+async def test_body_that_has_begun_under_a_decorator_is_not_repeated(serve, shows_a_signature):
+    sent = []
+
+    @functools.wraps(plain)
+    async def takes_more(*args):
+        sent.append(args)
+        raise TypeError("a bug")
+
+    if shows_a_signature:
+        takes_more.__signature__ = inspect.signature(plain)
+    (app, _), (_, mail) = version_of_mail(takes_more), version_of_mail(with_language)
+    async with serve(app) as attached:
+        (job_id,) = await attached.connection.submit(EnqueueJobs((mail.new_job(1, "de"),)))
+        await wait_all_tasks_blocked()
+        assert (await app.job(job_id).astate(), sent) == ("Failed", [(1, "de")])
+
+
+class Upload(pydantic.BaseModel):
+    path: pydantic.FilePath
+
+
+async def test_body_that_has_made_its_own_argument_invalid_is_not_postponed(serve, tmp_path):
+    async def consumes(upload: Upload):
+        upload.path.unlink()
+        raise TypeError("a bug")
+
+    (path := tmp_path / "upload").touch()
+    app, mail = version_of_mail(consumes)
+    async with serve(app):
+        job = await mail.aenqueue(Upload(path=path))
+        await wait_all_tasks_blocked()
+        assert await job.astate() == "Failed"
 
 
 async def test_type_error_of_the_task_itself_fails_the_job_at_once(serve):

@@ -200,6 +200,60 @@ def test_sync_parent_lends_its_place(folder, task, uses_asyncio):
     assert task.enqueue(folder, uses_asyncio).result(SECONDS) == 1
 
 
+@app.task(runs_in="asyncio")
+async def unrelated(folder):
+    def download():
+        happen(folder, "began")
+        wait_until(Path(folder, "enough").exists)
+
+    threading.Thread(target=download).start()
+    await asyncio.to_thread(download)
+
+
+@pytest.mark.slow
+def test_threads_of_another_job_do_not_keep_a_parent_from_lending(folder):
+    neighbour = unrelated.enqueue(folder)
+    wait_until(Path(folder, "began").exists)
+    assert [each.enqueue(folder, "one_by_one").result(SECONDS) for each in waits.values()] == [[1, 1, 1]] * 2
+    assert waits_in_thread.enqueue(folder, False).result(SECONDS) == 1
+    happen(folder, "enough")
+    neighbour.result(SECONDS)
+
+
+# ---------------------------------------- parents that ask to lend
+
+
+async def as_they_complete(batch, jobs):
+    return [await each for each in asyncio.as_completed([job.aresult(lend=True) for job in jobs])]
+
+
+ASKING = {
+    "as_completed": as_they_complete,
+    "in a thread": lambda batch, jobs: asyncio.to_thread(lambda: [job.result(lend=True) for job in jobs]),
+    "results": lambda batch, jobs: app.aresults(jobs, lend=True),
+    "batch results": lambda batch, jobs: batch.aresults(lend=True),
+    "batch end": lambda batch, jobs: batch.await_ended(lend=True),
+}
+
+
+@tasks_in("asyncio")
+async def asks_to_lend(folder, way):
+    async with app.batch("children") as batch:
+        for _ in range(2):
+            await child.using(batch=batch).aenqueue(folder)
+    jobs, background = await batch.amembers(), asyncio.create_task(asyncio.Event().wait())
+    await ASKING[way](batch, jobs)
+    background.cancel()
+    with at_work(folder):
+        return [await job.astate() for job in jobs]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ASKING)
+def test_busy_parent_lends_its_place_if_it_asks_to(folder, way):
+    assert asks_to_lend["asyncio"].enqueue(folder, way).result(SECONDS) == ["Succeeded"] * 2
+
+
 # ---------------------------------------- taking the place back
 
 
@@ -336,9 +390,9 @@ def works_in_a_pool(folder):
     [
         *((each, "another of its async tasks") for each in works_in_a_subtask.values()),
         *((each, "another of its async tasks") for each in waits_in_a_subtask.values()),
-        (works_in_an_executor["asyncio"], "the thread asyncio_"),
+        (works_in_an_executor["asyncio"], "a thread pool"),
         (works_in_a_thread, "the thread bookkeeper"),
-        (works_in_a_pool, "the thread pool_0"),
+        (works_in_a_pool, "a thread pool"),
     ],
     ids=lambda each: getattr(each, "name", ""),
 )
@@ -349,6 +403,7 @@ def test_busy_parent_keeps_its_place_until_it_is_idle_and_says_why(folder, caplo
     (deadlock,) = wait_until(lambda: [each for each in blocked.blockers() if each.code == "deadlock"])
     assert (deadlock.subject, reason in deadlock.summary) == (parent.id, True)
     wait_until(lambda: f"possible deadlock: job {parent.id}" in caplog.text)
+    assert "lend=True" in caplog.text
     happen(folder, "enough")
     parent.result(SECONDS)
     assert blocked.result(SECONDS) == 1

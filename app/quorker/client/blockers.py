@@ -29,7 +29,7 @@ _RUN_NOW: Final = (
 )
 _REQUEUE_AWAITED: Final = "Fix the cause and run `quorker job requeue {subject}`."
 _DELETES_MORE: Final = "also deletes the jobs that wait for its success"
-_NO_DEADLOCK: Final = "Let its task finish other work before it waits, or give the tasks different limits."
+_NO_DEADLOCK: Final = "Let its task finish other work before it waits, or wait with lend=True, or give the tasks different limits."
 _OVERRIDES: Final = "That overrides the limit in the code until you reset the rule."
 
 _TEXTS: Final[Mapping[str, tuple[str, str, str]]] = {

@@ -74,12 +74,14 @@ class WaitFinished:
 
     If the caller is itself a job, `slot_of` names the caller's queue. After a second, the worker
     takes an extra job from that queue. Otherwise jobs that wait for other jobs could fill all
-    slots. `lending` does the same for the caller's place under a concurrency limit.
+    slots. `lending` does the same for the caller's place under a concurrency limit, if the caller
+    is idle or has passed `lend`.
     """
 
     job_id: str
     timeout: float
     slot_of: str = ""
+    lend: bool = False
 
     @property
     def may_lend(self) -> bool:

@@ -1,7 +1,8 @@
 """Finds out whether all code of a job stands still while the job waits for another job.
 
 A job is idle if each of its async tasks is in `aresult()`, or waits for other tasks of the job in a
-way that cannot end before one of those does. No thread may be at work for it either.
+way that cannot end before one of those does. No thread may be at work for it either: see
+`job_threads`.
 
 Neither asyncio nor trio says what a task waits for, so this module reads some of their private
 attributes. Whatever it does not recognize counts as work. If those attributes change, jobs lend
@@ -11,24 +12,17 @@ less and say why, but no limit is exceeded.
 from __future__ import annotations
 
 import gc
-import sys
-import sysconfig
 import threading
 from collections.abc import Collection, Iterator
 from contextvars import Context
-from traceback import walk_stack
-from types import FrameType
 from typing import Any, Final
 
 from quorker.client.gateway import async_library
-from quorker.context import is_of_current_job, older_threads, own_task
+from quorker.context import is_of_current_job, own_task
 from quorker.runtime.late_imports import asyncio, trio
 from quorker_transport.assumptions import assumption, in_own_thread
 
 _OWN_TASKS: Final = ("quorker.client.", "quorker_transport.")
-_POOL: Final = "concurrent.futures.thread"
-_AWAITED_THREADS: Final = ("WorkerThread.", "SyncToAsync.")
-"""These classes of trio, anyio and asgiref work for an async task, which is busy meanwhile."""
 
 
 def current_task() -> object:
@@ -55,6 +49,7 @@ def tasks_of_job() -> set[object]:
 def _may_be_of_job(task: Any) -> bool:
     # Python 3.11 shows the context of a task only to the garbage collector.
     found = [task.get_context()] if hasattr(task, "get_context") else gc.get_referents(task)
+    found.append(getattr(task, "_context", None))  # nest_asyncio uses tasks that are written in Python.
     contexts = [each for each in found if isinstance(each, Context)]
     return not contexts or any(map(is_of_current_job, contexts))
 
@@ -144,34 +139,3 @@ def _awaited_by(coroutine: object) -> Any:
     if getattr(inner, "__name__", "") == "watch_for_blocking":  # This generator of the worker hides its job.
         return inner.gi_frame.f_locals["attempt"]
     return inner
-
-
-def busy_thread() -> threading.Thread | None:
-    """Return a thread that may be at work for the current job, besides the job's own thread.
-
-    A thread does not say who started it, so this may name a thread of another job.
-    """
-    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]  # It is documented, despite its underscore.
-    known = (own_caller(), threading.current_thread(), threading.main_thread())
-    others = (each for each in threading.enumerate() if each not in known)
-    return next((each for each in others if _may_work(each, frames.get(each.ident or 0))), None)
-
-
-def _may_work(thread: threading.Thread, innermost: FrameType | None) -> bool:
-    if innermost is None or thread.name.startswith("quorker"):
-        return False
-    stack = [frame for frame, _ in walk_stack(innermost)]
-    modules = [str(frame.f_globals.get("__name__")) for frame in stack]
-    if any(frame.f_code.co_qualname.startswith(_AWAITED_THREADS) for frame in stack):
-        return False
-    if _POOL in modules:
-        return modules[0] != _POOL  # Otherwise the thread waits for work.
-    if thread in older_threads.get():
-        return False
-    # Daemon threads of libraries send metrics or keep connections alive.
-    return not thread.daemon or not all(map(_is_of_library, stack, modules))
-
-
-def _is_of_library(frame: FrameType, module: str) -> bool:
-    folders = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<frozen")
-    return module.startswith("quorker") or frame.f_code.co_filename.startswith(folders)

@@ -3,7 +3,8 @@
 `quorker_core.jobs.tenants.lending` says which job may borrow the place. This module keeps the
 lender's side of the bargain:
 
-* It lends only while the whole job is idle (see `idleness`).
+* It lends only while the whole job is idle (see `idleness`), or if the caller answers for that
+  with `lend=True`.
 * A wait does not end while the place is lent, however it would end: with a result, a timeout or a
   cancellation. An idle job can continue only through the end of one of its waits, so the job cannot
   work beside its borrower.
@@ -34,10 +35,12 @@ from quorker.client.gateway import (
     async_library,
     inherited_gateways,
 )
-from quorker.client.idleness import busy_thread, current_task, own_caller, tasks_of_job, waits_only_for
+from quorker.client.idleness import current_task, own_caller, tasks_of_job, waits_only_for
+from quorker.client.job_threads import why_threads_are_busy
 from quorker.context import current_job
 from quorker.errors import NotConnected
 from quorker.runtime.late_imports import asyncio, trio
+from quorker.runtime.shielding import finish_despite_cancellation
 from quorker.values.aliases import CoroutineOf
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import LendPlace, SetJobParameter
@@ -78,7 +81,7 @@ class _Wait:
 
     def __init__(
         self,
-        awaited_id: str,
+        request: WaitFinished,
         caller: object,
         send: Callable[[Request], Awaitable[Decoded]],
         sleep: Callable[[float], Awaitable[object]],
@@ -86,7 +89,7 @@ class _Wait:
         self.caller = caller
         self.helper: object = None
         self.is_over = False
-        self._awaited_id, self._send, self._sleep = awaited_id, send, sleep
+        self._request, self._send, self._sleep = request, send, sleep
         self._lease = current_job.id, current_job.fence
         self._noted: list[str] = []
         self._key = id(current_job.get())
@@ -134,6 +137,9 @@ class _Wait:
         return tasks_of_job() - {wait.helper for wait in self._place.waits}
 
     def _why_busy(self, callers_before: set[object]) -> str:
+        if self._request.lend:
+            is_ending = self.is_over or any(wait.is_over for wait in self._place.waits)
+            return "one of its waits is ending" if is_ending else ""
         callers = self._callers_of_job()
         waiting = {wait.caller for wait in self._place.waits if not wait.is_over}
         if own_caller() not in callers and own_caller() is not threading.current_thread():
@@ -143,8 +149,7 @@ class _Wait:
             return "another of its async tasks can continue meanwhile"
         if isinstance(self.caller, threading.Thread) and (step := current_step.get()) and step.has_timeout:
             return "it waits in a sync step that has a timeout"
-        thread = busy_thread()
-        return f"the thread {thread.name} may be working for it" if thread else ""
+        return why_threads_are_busy()
 
     async def _report(self, job_id: str, reason: str) -> None:
         if not self._place.has_warned:
@@ -152,7 +157,8 @@ class _Wait:
             logger.warning(
                 "possible deadlock: job %s (%s) waits for job %s, which its own concurrency limit or mutex "
                 "blocks. It cannot lend its place, because %s. Finish the job's other work before it waits, "
-                "or give the two jobs different limits",
+                "or give the two jobs different limits. If that work may run beside the other job, wait with "
+                "lend=True",
                 *(current_job.id, current_job.task, job_id, reason),
             )
         self._noted.append(job_id)
@@ -203,7 +209,7 @@ class _Wait:
 
     async def _ask(self, consistency: Consistency = "local") -> BorrowerRow:
         job_id, token = self._lease
-        args = {"job_id": job_id, "token": token, "awaited_id": self._awaited_id}
+        args = {"job_id": job_id, "token": token, "awaited_id": self._request.job_id}
         return BorrowerRow.of(await self._send(QueryRequest("borrower", args, consistency)))
 
     async def _write_note(self, job_id: str, note: str | None) -> None:
@@ -217,7 +223,7 @@ def wait_blocking(gateway: Gateway, request: WaitFinished) -> Decoded:
         return gateway.request_blocking(request)
     is_over = threading.Event()
     send, pause = partial(_at_once, gateway.request_blocking), partial(_at_once, is_over.wait)
-    wait = _Wait(request.job_id, threading.current_thread(), send, partial(_at_once, time.sleep))
+    wait = _Wait(request, threading.current_thread(), send, partial(_at_once, time.sleep))
     lend = partial(copy_context().run, lambda: run_now(wait.lend(pause)))
     try:
         threading.Thread(target=lend, name="quorker-lending", daemon=True).start()
@@ -249,7 +255,7 @@ async def wait_in_task(send: Callable[[Request], Awaitable[Decoded]], request: W
     """Send the request, with a helper task beside it."""
     is_asyncio = async_library() == "asyncio"
     sleep: Callable[[float], CoroutineOf[None]] = asyncio.sleep if is_asyncio else trio.sleep
-    wait = _Wait(request.job_id, current_task(), send, sleep)
+    wait = _Wait(request, current_task(), send, sleep)
     stop_helper = (_start_on_asyncio if is_asyncio else _start_on_trio)(wait)
     try:
         return await send(request)
@@ -290,12 +296,4 @@ async def _finish_on_asyncio(wait: _Wait) -> None:
     if not wait.has_to_clean_up:
         return await wait.end()
     wait.is_over = True
-    ending, cancellation = asyncio.ensure_future(wait.end()), None
-    while not ending.done():
-        try:
-            await asyncio.shield(ending)
-        except asyncio.CancelledError as error:
-            cancellation = error
-    if cancellation is not None:
-        raise cancellation
-    return ending.result()
+    return await finish_despite_cancellation(wait.end())

@@ -32,6 +32,7 @@ from quorker.body_scope import (
     origin_of_thread,
     thread_origin,
 )
+from quorker.client.job_threads import note_threads_of_jobs
 from quorker.durable.frames import is_users, runs_users_code
 from quorker_transport.assumptions import assumption
 
@@ -56,6 +57,7 @@ class ThreadWork(NamedTuple):
 def follow_threads() -> None:
     """Patch `Thread.start` and `ThreadPoolExecutor.submit`, so that new threads and pool work know
     which durable task's body has started them."""
+    note_threads_of_jobs()  # Its wrapper must be the inner one, because ours looks at its caller.
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
     def start_thread(thread: threading.Thread) -> None:

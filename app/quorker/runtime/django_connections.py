@@ -1,7 +1,7 @@
 """Gives each job that runs in the worker itself its own database connections of Django, and closes
 them when the job ends.
 
-This module does not import Django. `django_threads` has the connections of async jobs.
+This module does not import Django. `django_sync_orm` has the connections of async jobs.
 """
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ from __future__ import annotations
 import logging
 import re
 import sys
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import closing
 from importlib import import_module
 from typing import Any, TypeVar
 
 from quorker.runtime.frameworks import is_django_project
+from quorker.runtime.shielding import finish_despite_cancellation
 from quorker.values.aliases import Kwargs
 
 logger = logging.getLogger("quorker.worker")
@@ -39,20 +40,26 @@ def close_django_connections() -> None:
             logger.warning("cannot close Django's database connections after a job", exc_info=True)
 
 
-def django_request_scope() -> AbstractAsyncContextManager[None]:
-    """Return a block that treats an asyncio job as Django treats an ASGI request: the job's queries
-    run in a thread of its own, whose connections are closed at the end."""
-    return _own_database_thread() if uses_django_databases() else nullcontext()
-
-
-@asynccontextmanager
-async def _own_database_thread() -> AsyncGenerator[None]:
+async def as_django_request(name: str, call: Callable[[], Awaitable[T]]) -> T:
+    """Like `with_own_connections`, and treat an asyncio job as Django treats an ASGI request: its
+    async queries run in a thread of its own, whose connections are closed at the end."""
+    if not uses_django_databases():
+        return await call()
     asgiref = import_module("asgiref.sync")
     async with asgiref.ThreadSensitiveContext():
         try:
-            yield
+            return await with_own_connections(name, call)
         finally:
-            await asgiref.sync_to_async(close_django_connections)()
+            if _has_thread(asgiref.SyncToAsync):
+                await finish_despite_cancellation(asgiref.sync_to_async(close_django_connections)())
+
+
+def _has_thread(threads: Any) -> bool:
+    """Return whether asgiref may have started a thread for this job."""
+    try:
+        return threads.thread_sensitive_context.get() in threads.context_to_thread_executor
+    except (AttributeError, LookupError):  # asgiref does not document these attributes.
+        return True
 
 
 async def with_own_connections(
@@ -66,19 +73,10 @@ async def with_own_connections(
     """
     if not uses_django_databases():
         return await call()
-    from quorker.runtime.django_threads import JobConnections
-    from quorker.runtime.pausing import PausableTask, follow_subtasks
+    from quorker.runtime.django_sync_orm import JobConnections
 
-    async def call_and_close() -> T:
-        try:
-            return await call()
-        finally:
-            of_job.close()
-
-    follow_subtasks()
-    of_job = JobConnections(name, lent)
-    result: T = await PausableTask(call_and_close(), of_job)
-    return result
+    with closing(JobConnections(name, lent or {})):
+        return await call()
 
 
 def open_django_connections() -> list[Any]:

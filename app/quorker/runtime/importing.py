@@ -235,13 +235,17 @@ class CodeChanged(Postponed):
     may run later."""
 
 
+def may_wait_for_other_code(grant: JobGrant) -> bool:
+    return grant.deliveries - grant.attempt < IMPORT_TRIES_MAX
+
+
 def is_unfinished_change(grant: JobGrant, script: str) -> bool:
     """Return whether to retry a failed import later, because code has changed since this process
     started. After `IMPORT_TRIES_MAX` tries, the job fails with the import error.
 
     `script` is the file of the task's module if that is loaded by its path, and otherwise "".
     """
-    if grant.deliveries - grant.attempt >= IMPORT_TRIES_MAX:
+    if not may_wait_for_other_code(grant):
         return False
     return any(map(_has_changed, filter(None, (script, *_loaded_files()))))
 

@@ -15,7 +15,8 @@ module does not count. See `import_graph.Need`.
 There are two exceptions, for sync code in an `async def`. A function that starts an asyncio loop of
 its own runs on trio, because asyncio refuses that: see `nested_loops`. So does a function that
 never awaits and may call `asyncio.run` or Django's ORM, so that it does not block the loop of a web
-server. A function that awaits can use that ORM on both loops: see `django_threads`.
+server. In a Django project, the worker runs these tasks on a second trio loop, which renews no
+leases. A function that awaits can use that ORM on both libraries: see `django_sync_orm`.
 
 The choice is made when it is first needed, so a process that only enqueues never reads any source.
 """
@@ -67,6 +68,10 @@ class Choice(NamedTuple):
     reason: str
 
 
+_STARTS_LOOP: Final = Choice("trio", "the code starts an asyncio loop of its own, as asyncio.run does")
+_NEVER_AWAITS: Final = Choice("trio", "the code never awaits, and may call asyncio.run or Django's sync ORM")
+
+
 class LoopChoice:
     """Chooses asyncio or trio for each async task and hook of one app. If `default` is given, it
     replaces the automatic choice."""
@@ -95,6 +100,14 @@ class LoopChoice:
     def choice_of(self, function: UserFunction) -> Choice:
         """Return the event loop that runs the function, and why."""
         return self._default or self._own_choice(function) or self._choice_of_program()
+
+    def only_avoids_asyncio(self, function: UserFunction) -> bool:
+        """Return whether the function gets trio for its sync code, and awaits no trio objects of
+        the program, so that any trio loop can run it."""
+        choice = self.choice_of(function)
+        return choice is _NEVER_AWAITS or (
+            choice is _STARTS_LOOP and self._choice_of_program().loop != "trio"
+        )
 
     def log_choices(self) -> None:
         """Log the event loop of each async task and hook, with one line for each reason."""
@@ -130,10 +143,10 @@ class LoopChoice:
         from quorker.runtime.nested_loops import starts_asyncio_loop
 
         packages = self._packages_of(function)
-        if starts_asyncio_loop(function):
-            return Choice("trio", "the code starts an asyncio loop of its own, as asyncio.run does")
         if _cannot_run_on_asyncio(function, packages):
-            return Choice("trio", "the code never awaits, and may call asyncio.run or Django's sync ORM")
+            return _NEVER_AWAITS
+        if starts_asyncio_loop(function):
+            return _STARTS_LOOP
         if use := packages.get("asyncio"):
             return Choice("asyncio", f"the module {use.importer} imports asyncio")
         return None

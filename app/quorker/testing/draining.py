@@ -18,6 +18,7 @@ from typing import Final
 import trio
 from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
+from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import in_virtual_time
 from quorker.context import enter_job
 from quorker.durable.runner import durable_function
@@ -79,6 +80,7 @@ class Draining:
 
     async def run(self, app: AppHost) -> int:
         """Run the app's jobs and return the number of attempts. Raises `TestingStopped`."""
+        note_threads_of_jobs()
         if self._clock is not None:
             enter_internal_loop()
         async with open_stepped_loop() as loop:

@@ -18,7 +18,7 @@ import trio
 
 from quorker.context import JobContext, enter_job, timeout_seconds
 from quorker.durable.runner import RunEnded
-from quorker.errors import BadPayload, ResultNotStored
+from quorker.errors import ResultNotStored
 from quorker.filters import (
     HOOK_ERRORS,
     CallHooks,
@@ -36,20 +36,20 @@ from quorker.filters import (
     call_hooks,
     log_error,
 )
-from quorker.runtime.importing import IMPORT_TRIES_MAX, Postponed
+from quorker.runtime.importing import Postponed, may_wait_for_other_code
 from quorker.tasks import AppHost, RegisteredTask, result_limit
+from quorker.telemetry import sentry
 from quorker.values.failure import (
     MESSAGE_CHARS_MAX,
     RECORDED,
+    UNFIT,
     Failure,
     qualified_name,
     raised_failure,
     timed_out,
 )
-from quorker.values.payload import decode_call
-from quorker.values.printable import printable, without_surrogates
+from quorker.values.printable import printable
 from quorker.values.references import MARK
-from quorker.values.typed_values import typed_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import RunsAttempts, load_arguments
@@ -58,7 +58,7 @@ from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.reports import POSTPONE_MS, is_closing
 from quorker.worker.scopes import ReusedScope
 from quorker.worker.watchdog import LEASE_OVER, LeaseOver
-from quorker_core.errors import QuorkerError, abridged
+from quorker_core.errors import abridged
 from quorker_core.jobs.commands.catalogue import JobGrant
 from quorker_transport.client.session_driver import NOT_RENEWED
 
@@ -81,7 +81,6 @@ _LAPSED: Final = Failure(
 )
 _DEATH_BY_STOP_SIGNAL: Final = re.compile(r"(died with <Signals\.|was killed by )SIG(TERM|HUP|INT)\b")
 """Matches the messages of `subprocess.CalledProcessError` and of `WorkerProcessDied`."""
-_WRONG_CALL: Final = ("TypeError", qualified_name(BadPayload))
 Ended: TypeAlias = Done | Failure | Delete | GiveBack
 """How the call of a task has ended. `Delete` means that a filter deleted the job before the call,
 and `GiveBack` that this worker has no version of the task that fits the job."""
@@ -119,6 +118,7 @@ class Attempts:
         timeout = None if runs_in in (None, "process") else timeout_seconds(job.grant)
         filtered = FilteredAttempt(chain, job.grant, job.context()) if chain.around_attempts else None
         ended: Done | Failure | Delete | None = None
+        scope.task_name = task.name
         try:
             with scope as job.scope:
                 if job.stop_reason:
@@ -144,21 +144,23 @@ class Attempts:
         if filtered is not None:
             await filtered.follow(ended, job.stop_reason)
         if type(ended) is not Done and isinstance(ended, Failure) and not job.stop_reason:
-            return await self._unless_unfit(job, task, ended)
+            return self._unless_unfit(job, task, ended)
         return ended
 
-    async def _unless_unfit(self, job: GrantedJob, task: RegisteredTask, failure: Failure) -> Ended:
-        """Return the failure, unless this version of the task cannot take the job's arguments. The
-        job then waits for a worker with another version, as a deploy may be in progress. Checking
-        this only after a failure keeps it off the path of successful jobs."""
-        grant = job.grant
-        if self._is_alone or failure.kind not in _WRONG_CALL or not (why := await _why_unfit(task, grant)):
+    def _unless_unfit(self, job: GrantedJob, task: RegisteredTask, failure: Failure) -> Ended:
+        """Return the failure, unless the task was not called because it cannot take the job's
+        arguments. The job then waits for another version, as a deploy may be in progress."""
+        if self._is_alone or UNFIT not in failure.error_types:
             return failure
-        if grant.deliveries - grant.attempt >= IMPORT_TRIES_MAX:
+        grant, why = job.grant, failure.message
+        if not may_wait_for_other_code(grant):
             message = f"no worker's version of {task.name} has taken these arguments: {why}"
-            return Failure(failure.error_types, message[:MESSAGE_CHARS_MAX], failure.trace)
+            reworded = failure._replace(message=message[:MESSAGE_CHARS_MAX])
+            vars(reworded).update(vars(failure))  # A worker process may have reported it to Sentry.
+            return reworded
         waiting = f"waits for a worker whose version of {task.name} takes its arguments: {why}"
-        logger.warning("job %s %s", grant.job_id, printable(waiting))
+        with sentry.no_events():
+            logger.warning("job %s %s", grant.job_id, printable(waiting))
         job.context().journal.log(f"The job {waiting}")
         return GiveBack(_postpone_ms(grant))
 
@@ -236,22 +238,6 @@ def _unknown_task(name: str, tasks: Mapping[str, RegisteredTask]) -> Failure:
     )
     message = f"no task {name!r} is registered on this worker ({known}): check that its module is imported and up to date"
     return Failure(("TaskNotRegistered",), message, "")
-
-
-async def _why_unfit(task: RegisteredTask, grant: JobGrant) -> str:
-    """Return why the task cannot be called with the job's arguments, or "" if it can."""
-    try:
-        args, kwargs = decode_call(await load_arguments(grant) if grant.args[:1] == MARK else grant.args)
-    except (QuorkerError, Postponed):  # Other code could not read them either.
-        return ""
-    try:
-        task.signature.bind(*args, **kwargs)
-        typed_arguments(task.function, args, kwargs)
-    except (TypeError, BadPayload) as error:
-        return without_surrogates(str(error))[:MESSAGE_CHARS_MAX]
-    except Exception:  # noqa: BLE001  # a validator may raise anything, and the failure has that error
-        return ""
-    return ""
 
 
 def _postpone_ms(grant: JobGrant) -> int:

@@ -20,9 +20,10 @@ from functools import partial
 from typing import Final, NoReturn
 
 from quorker.client.gateway import Request, inherit_gateway
+from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
-from quorker.context import JobContext, JobLogWriter, enter_job, job_context, note_older_threads
+from quorker.context import JobContext, JobLogWriter, enter_job, job_context
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
 from quorker.durable.step_calls import not_interrupted
@@ -33,13 +34,22 @@ from quorker.options import DurableOptions
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.exiting import exit_despite_threads
-from quorker.runtime.importing import MAIN, MAIN_IN_CHILD, ModuleLocation, import_located, whereabouts
+from quorker.runtime.importing import (
+    MAIN,
+    MAIN_IN_CHILD,
+    ModuleLocation,
+    Postponed,
+    import_located,
+    may_wait_for_other_code,
+    whereabouts,
+)
 from quorker.runtime.late_imports import import_the_rest
 from quorker.tasks import RegisteredTask
 from quorker.telemetry import sentry
 from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker.values.aliases import UserFunction
 from quorker.values.failure import (
+    UNFIT,
     describe,
     failure_from_wire,
     failure_to_wire,
@@ -48,9 +58,10 @@ from quorker.values.failure import (
     timed_out,
 )
 from quorker.values.folders import register_folder
-from quorker.values.payload import NO_RESULT, decode_call
+from quorker.values.job_arguments import job_arguments
+from quorker.values.payload import NO_RESULT
 from quorker.values.references import MARK
-from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.values.typed_values import packed_result
 from quorker.worker.app_loading import AppSetup, find_task, load_described_app, require_hooks
 from quorker.worker.child_protocol import (
     DISMISS_SECONDS,
@@ -355,7 +366,6 @@ class WorkerProcess:
             start_process()
         except BaseException as error:  # noqa: BLE001  # the job waits for another process
             return "unready", one_line(describe(error))
-        note_older_threads()
         if not self._follows_loggers and setup is not None:
             self._follows_loggers = True
             follow_loggers(setup.loggers, self._pipe.send_log)
@@ -433,7 +443,7 @@ class WorkerProcess:
         try:
             _, task, read_result = self._prepare(call, grant.task)
             packed = _load_arguments(grant) if grant.args[:1] == MARK else grant.args
-            args, kwargs = typed_arguments(task, *decode_call(packed))
+            args, kwargs = job_arguments(task, packed)
             enter_job(self._context_of(grant, job_log, stopping, read_result))
             function = (
                 self._durable(task, call, grant) if call.step_bytes_max else with_job_hooks(self._app, task)
@@ -445,11 +455,17 @@ class WorkerProcess:
             frame = "suspended", encode(ended.report)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
             failure = raised_failure(error)
-            return "failed", *failure_to_wire(failure, is_reported=sentry.report(failure))
+            is_reported = not _is_postponed(error, grant) and sentry.report(failure)
+            return "failed", *failure_to_wire(failure, is_reported=is_reported)
         # A task or a step that has noticed its timeout may have returned an incomplete result.
         if stopping.knows_time_is_up:
             return "failed", *timed_out(grant.task, call.timeout)
         return frame
+
+
+def _is_postponed(error: BaseException, grant: JobGrant) -> bool:
+    """Return whether the worker will give the job back, instead of failing the attempt."""
+    return isinstance(error, Postponed) or (UNFIT in vars(error) and may_wait_for_other_code(grant))
 
 
 def _load_arguments(grant: JobGrant) -> bytes:
@@ -482,6 +498,7 @@ def main(log_level: int = 0, log_format: LogFormat = "text", bell_fd: int | None
         log_tasks(log_level, log_format)
     process = WorkerProcess(pipe)
     inherit_gateway(process)
+    note_threads_of_jobs()
     stop_signals = StopSignals()
     forks = Forks(pipe, stop_signals)
     faulthandler.enable(2)  # a crash in C code prints the traceback of the task

@@ -17,13 +17,15 @@ from quorker.context import Notes, StopState, enter_job, own_task, timeout_secon
 from quorker.durable.runner import body_function, code_of, durable_function
 from quorker.hooks import RunOnAsyncio
 from quorker.runtime.django_connections import (
+    as_django_request,
     close_django_connections,
-    django_request_scope,
     has_database_in_memory,
+    uses_django_databases,
     with_own_connections,
 )
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure, qualified_name
+from quorker.values.job_arguments import job_arguments
 from quorker.values.payload import NO_RESULT, decode_call
 from quorker.values.references import MARK
 from quorker.values.typed_values import packed_result, typed_arguments
@@ -33,6 +35,7 @@ from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import GATHERED_BYTES_MAX, AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, Start, watch_for_blocking
 from quorker.worker.pool import ChildPool
+from quorker.worker.second_trio_loop import run_on_second_trio_loop
 from quorker.worker.stacks import stack_of_thread
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
 from quorker_core.jobs.commands.catalogue import JobGrant
@@ -92,12 +95,12 @@ class Executor:
             return ended
         enter_job(job.context)
         packed = await load_arguments(job.grant) if job.grant.args[:1] == MARK else job.grant.args
-        args, kwargs = typed_arguments(task.function, *decode_call(packed))
+        args, kwargs = job_arguments(task.function, packed)
         function = (
             durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
         )
         if runs_in == "trio" and "django.db" in sys.modules and not has_database_in_memory():
-            result = await with_own_connections(task.name, partial(function, *args, **kwargs))
+            result = await _on_trio_with_django(task, job, partial(function, *args, **kwargs))
         elif runs_in == "trio":
             result = await function(*args, **kwargs)
         elif runs_in == "asyncio":
@@ -140,7 +143,7 @@ class Executor:
 
     def _run_on_asyncio(self, task: RegisteredTask, start: Start) -> Awaitable[object]:
         if "django.db" in sys.modules:
-            start = partial(with_own_connections, task.name, partial(_in_request_scope, start))
+            start = partial(as_django_request, task.name, start)
         if self._asyncio_loop.is_borrowed:
             start = partial(_watched, task.name, start)
         return self._asyncio_loop.run(start)
@@ -190,9 +193,10 @@ def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
         job.context().journal.add(notes)
 
 
-async def _in_request_scope(start: Start) -> object:
-    async with django_request_scope():
-        return await start()
+def _on_trio_with_django(task: RegisteredTask, job: GrantedJob, start: Start) -> Awaitable[object]:
+    start = partial(with_own_connections, task.name, start)
+    is_moved = uses_django_databases() and task.only_avoids_asyncio
+    return run_on_second_trio_loop(job, start) if is_moved else start()
 
 
 def _watched(task: str, start: Start) -> Awaitable[object]:

@@ -8,6 +8,7 @@ waits in a timer that all runners share until it may be needed.
 
 from __future__ import annotations
 
+import logging
 import math
 from types import TracebackType
 from typing import Self
@@ -16,16 +17,21 @@ import trio
 
 from quorker.worker.stacks import stack_of_cancelled
 
+logger = logging.getLogger("quorker.worker")
+
 
 class ReusedScope:
     """A cancel scope for the jobs that one trio task runs in turn, with one block for each job.
 
-    The scope stays open after a block, unless it was cancelled or the block raised. The task must
-    call `close` before it ends. `stack` says where the latest cancelled block was.
+    The scope stays open after a block, unless it was cancelled, or the block raised or has left a
+    scope of its own open, which would cancel later jobs. The task must call `close` before it ends.
+    `stack` says where the latest cancelled block was, and `task_name` is for the log.
     """
 
     def __init__(self, timer: SharedTimer) -> None:
-        self.stack = ""
+        self.stack = self.task_name = ""
+        self._runner = trio.lowlevel.current_task()
+        self._innermost: object = None
         self._timer = timer
         self._scope = trio.CancelScope()
         self._is_open = False
@@ -52,6 +58,8 @@ class ReusedScope:
         if not self._is_open:
             self._is_open = True
             self._scope.__enter__()
+            # If trio drops this attribute, each job gets a new scope, which is only slower.
+            self._innermost = getattr(self._runner, "_cancel_status", object())
         return self
 
     def __exit__(
@@ -59,15 +67,26 @@ class ReusedScope:
     ) -> bool:
         if self in self._timer.deadlines:
             self._timer.remove(self)
-        if error is None and not self._is_changed:
+        is_clean = error is None and getattr(self._runner, "_cancel_status", None) is self._innermost
+        if is_clean and not self._is_changed:
             return False
         self._is_changed = False
         self.stack = stack_of_cancelled(error) if error and self._scope.cancel_called else ""
         self._scope.deadline = math.inf
-        if error is None and not self._scope.cancel_called:
+        if is_clean and not self._scope.cancel_called:
             return False
         scope, self._scope, self._is_open = self._scope, trio.CancelScope(), False
-        return bool(scope.__exit__(kind, error, trace))
+        try:
+            return bool(scope.__exit__(kind, error, trace))
+        except RuntimeError:  # Trio has abandoned the scopes that were left open.
+            if error is not None:
+                raise
+            logger.warning(
+                "%s has left a cancel scope of trio open: do not yield inside a scope or a nursery, or close "
+                "the generator with contextlib.aclosing",
+                self.task_name,
+            )
+            return False  # The job has done its work, so it must not fail.
 
     def close(self) -> None:
         if self._is_open:

@@ -16,7 +16,8 @@ from typing import Final
 
 import trio
 
-from quorker.context import JobContext, JobLogSender, job_context, note_older_threads, own_task
+from quorker.client.job_threads import note_threads_of_jobs
+from quorker.context import JobContext, JobLogSender, job_context, own_task
 from quorker.filters import Delete, Fail, FilterChain, GiveBack, Outcome, Succeed
 from quorker.jobs import Parent
 from quorker.options import WorkerSettings
@@ -61,6 +62,7 @@ async def open_worker(
     gateway: WorkerGateway, app: AppHost, settings: WorkerSettings
 ) -> AsyncGenerator[Worker]:
     """Provide a `Worker` with its worker processes and its asyncio loop while the block runs."""
+    note_threads_of_jobs()
     answer = RequestRouter(app, gateway).answer
     pooling = open_child_pool(
         settings.slots + LENT_MAX,
@@ -159,7 +161,6 @@ class Worker:
         self._job_logs = job_logs
         self._attempts = Attempts(gateway, app, executor, is_alone=settings.is_alone)
         self._variables = copy_context()  # Each job gets a copy of these context variables.
-        self._variables.run(note_older_threads)
         self._jobs: dict[int, GrantedJob] = {}  # the jobs that have not ended, by token
         self._backlog = Backlog(settings.slots)
         self._recent = RecentJobs(settings.slots)

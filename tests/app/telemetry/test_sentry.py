@@ -60,7 +60,7 @@ def dies():
 """
 
 MAIN = """
-import contextlib, quorker, tracking
+import contextlib, quorker, time, tracking
 from shop import app
 
 def run(task, *args):
@@ -74,6 +74,10 @@ with app.node("data", workers=1, profile="fast"):
         run(place, 7)
     for task in ("hides", "hides_async"):
         run(task, 7, "-".join(["top", "secret"]))
+    other_version = quorker.App("shop").task(name="process", runs_in="thread")(lambda coupon: None)
+    left = app.tasks["process"].enqueue_job(other_version.new_job(coupon=1))
+    while not left.log().lines:  # Leaving a job to another worker is no event.
+        time.sleep(0.01)
     run("dies")
 """
 

@@ -46,3 +46,18 @@ async def test_blocks_that_end_in_time_give_trio_no_deadline(autojump_clock, nur
                 scope.cancel_after(2, runs_user_code=False)
                 await trio.sleep(1)
     assert armed == []
+
+
+@pytest.mark.parametrize("left_open", [{"deadline": 1}, {"shield": True}])
+async def test_scope_that_a_block_leaves_open_does_not_reach_the_next(
+    autojump_clock, nursery, caplog, left_open
+):
+    with closing(ReusedScope(SharedTimer(nursery))) as scope:
+        scope.task_name = "careless"
+        with scope:
+            trio.CancelScope(**left_open).__enter__()
+        with scope:
+            scope.cancel_after(3, runs_user_code=True)
+            await trio.sleep(5)
+    assert trio.current_time() == 3
+    assert caplog.text.count("careless has left a cancel scope of trio open") == 1

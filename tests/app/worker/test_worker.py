@@ -362,7 +362,7 @@ async def test_lost_lease_stops_the_job(app: App, memory: MemoryStore) -> None:
 async def test_bad_arguments_fail_only_the_job(
     app: App, serve: Serve, args: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("quorker.worker.attempts.IMPORT_TRIES_MAX", 0)  # No other version is waited for.
+    monkeypatch.setattr("quorker.runtime.importing.IMPORT_TRIES_MAX", 0)  # No other version is waited for.
 
     @app.task(retry=NO_RETRY)
     async def takes_nothing() -> None: ...

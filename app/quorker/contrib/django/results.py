@@ -39,6 +39,7 @@ from quorker.contrib.django.tasks_api import (
 )
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.failure import describe
+from quorker.values.job_arguments import require_parameters
 from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.bounds import JOB_ID, BadCommand
@@ -225,6 +226,7 @@ def run_django_task(*args: object, **kwargs: object) -> object:
     job = current_job.get()
     assert job is not None
     task = task_at(job.task)
+    require_parameters(task.func, task.takes_context + len(args), *kwargs)
     result = running_result(task, job, args, kwargs)
     sender = type(task.get_backend())
     task_started.send(sender, task_result=result)

@@ -209,6 +209,7 @@ POOLS: Final[Mapping[str, Callable[[Arguments], Any]]] = {
     "on": _among("success", "success", "failure", "any", "deleted"),
     "timeout": lambda a: a.duration(0, 40, 40, 150, 700),
     "return_exceptions": _FLAG,
+    "lend": _FLAG,
     "expected": Arguments.states,
     "from_step": _among("any"),  # see `fit_requeue`
     "delay": lambda a: a.duration(0, 50, 400),

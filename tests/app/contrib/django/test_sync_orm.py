@@ -12,17 +12,15 @@ PROJECT = Path(__file__).with_name("project")
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("runs_in", "loop", "missing"), [("", "asyncio", ""), ("trio", "trio", ""), ("", "asyncio", "greenlet")]
-)
-def test_async_tasks_and_hooks_call_the_sync_orm(run, runs_in, loop, missing):
-    done = run("python", PROJECT / "sync_orm.py", runs_in, missing)
+@pytest.mark.parametrize(("runs_in", "loop"), [("", "asyncio"), ("trio", "trio")])
+def test_async_tasks_and_hooks_call_the_sync_orm(run, runs_in, loop):
+    done = run("python", PROJECT / "sync_orm.py", runs_in)
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
     assert found["loop"] == loop
-    assert len(found["facts"]) == 10
+    assert len(found["facts"]) == 12
     assert [fact for fact, holds in found["facts"].items() if not holds] == []
-    assert done.stderr.count("rolls_back calls Django's sync ORM") == bool(missing)
+    assert done.stderr.count("rolls_back calls Django's sync ORM") == 1
 
 
 @pytest.fixture

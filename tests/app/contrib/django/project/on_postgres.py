@@ -4,18 +4,20 @@ these tests."""
 import asyncio
 import threading
 import time
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 
 import anyio
 import django
 import psycopg
 import pytest
-from asgiref.sync import sync_to_async
+from asgiref.sync import async_to_sync, sync_to_async
 from django.conf import settings
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import IntegrityError, connection, models, transaction
+from sqlalchemy.util import await_only, greenlet_spawn
 
-from quorker import NO_RETRY, App, JobFailed, current_job
+from quorker import NO_RETRY, App, JobFailed, Retry, current_job
+from quorker.runtime import django_lock_waits
 
 POOL_SIZE = 4  # This is the default of Django's pool.
 SECONDS = 60
@@ -29,6 +31,14 @@ django.setup()
 class Account(models.Model):
     id = models.IntegerField(primary_key=True)
     cents = models.IntegerField(default=0)
+
+    class Meta:
+        app_label = "shop"
+
+
+class Entry(models.Model):
+    id = models.AutoField(primary_key=True)
+    account = models.ForeignKey(Account, models.CASCADE)
 
     class Meta:
         app_label = "shop"
@@ -63,6 +73,7 @@ def add(cents, account=1):
 def worker(tmp_path_factory):
     with connection.schema_editor() as editor:
         editor.create_model(Account)
+        editor.create_model(Entry)
     connection.close()
     with app.node(tmp_path_factory.mktemp("data"), profile="fast", workers=12):
         yield
@@ -104,8 +115,11 @@ def pool_stats():
 def database():
     events.clear()
     with psycopg.connect(user="shop", dbname="postgres", autocommit=True) as outside:
-        outside.execute("truncate shop_account; insert into shop_account values (1, 100)")
+        outside.execute("truncate shop_account cascade; insert into shop_account values (1, 100)")
         yield Database(outside)
+        event("go").set()
+        others = "select count(*) - 1 from pg_stat_activity where datname = 'postgres' and usename = 'shop'"
+        wait_until(lambda: outside.execute(others).fetchone()[0] <= POOL_SIZE)
     wait_until(lambda: pool_stats()["pool_available"] == POOL_SIZE)  # Each job has returned its connection.
 
 
@@ -124,30 +138,185 @@ async def ping():
 # ---------------------------------------- waiting
 
 
-async def deposit_slowly():
-    with transaction.atomic():
-        add(1)
+LOCKS = {
+    "row": ("update shop_account set cents = cents + 1", lambda: add(1)),
+    "advisory": ("select pg_advisory_lock(1)", lambda: query("select pg_advisory_lock(1)")),
+    "commit": ("select * from shop_account for update", lambda: Entry.objects.create(account_id=1)),
+    "fetch": (
+        "select * from shop_account for update",
+        lambda: [*Account.objects.select_for_update().iterator()],
+    ),
+}
+
+
+def query(sql):
+    with connection.cursor() as cursor:
+        cursor.execute(sql)
+        return cursor.fetchone()[0] if cursor.description else None
+
+
+@on_both_loops
+async def holds(lock):
+    with nullcontext() if lock == "advisory" else transaction.atomic():
+        query(LOCKS[lock][0])
+        event("held").set()
         await until("go")
 
 
 @on_both_loops
-async def deposits(in_subtask):
-    if not in_subtask:
-        return await deposit_slowly()
-    async with anyio.create_task_group() as group:
-        group.start_soon(deposit_slowly)
-    return None
+async def wants(lock):
+    await until("held")
+    try:
+        with transaction.atomic():
+            LOCKS[lock][1]()
+    finally:
+        assert query("show lock_timeout") == "0"
 
 
-@pytest.mark.parametrize("in_subtask", [False, True])
-def test_jobs_that_wait_for_a_row_lock_or_the_pool_block_no_other_job(database, loop, in_subtask):
-    jobs = [deposits[loop].enqueue(in_subtask) for _ in range(10)]
-    database.wait_for_lock_waiters(POOL_SIZE - 1)
-    wait_until(lambda: pool_stats()["requests_waiting"] == 10 - POOL_SIZE)
-    assert [each.enqueue().result(SECONDS) for each in ping.values()] == ["pong", "pong"]
+@pytest.mark.parametrize(("loop", "lock"), [*(("asyncio", lock) for lock in LOCKS), ("trio", "row")])
+def test_query_that_needs_a_lock_of_a_suspended_job_fails_and_names_the_remedy(database, loop, lock):
+    holder = holds[loop].enqueue(lock)
+    with pytest.raises(JobFailed, match=r"OperationalError.*a job of holds\..*retries or a mutex"):
+        wants[loop].enqueue(lock).result(SECONDS)
     event("go").set()
-    assert [job.result(SECONDS) for job in jobs] == [None] * 10
-    assert database.balances() == [110]
+    holder.result(SECONDS)
+    assert database.balances() == [101 if lock == "row" else 100]
+
+
+def test_collision_is_found_if_the_server_cannot_be_asked(monkeypatch):
+    monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
+    holder = holds["asyncio"].enqueue("row")
+    with pytest.raises(JobFailed, match="a job of holds"):
+        wants["asyncio"].enqueue("row").result(SECONDS)
+    event("go").set()
+    holder.result(SECONDS)
+
+
+@pytest.mark.parametrize("is_too_long", [False, True])
+def test_query_waits_for_the_lock_of_another_program_up_to_a_limit(database, monkeypatch, is_too_long):
+    if is_too_long:
+        monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+    database.execute("select pg_advisory_lock(1)")
+    neighbour, job = holds["asyncio"].enqueue("row"), wants["asyncio"].enqueue("advisory")
+    if is_too_long:
+        with pytest.raises(JobFailed, match="another job, if it is the holder"):
+            job.result(SECONDS)
+    else:
+        database.wait_for_lock_waiters(1)
+        database.execute("select pg_sleep(0.7), pg_advisory_unlock(1)")
+        job.result(SECONDS)
+    event("go").set()
+    neighbour.result(SECONDS)
+
+
+async def deposit_slowly():
+    with transaction.atomic():
+        add(1)
+        await anyio.sleep(0.05)
+
+
+@pytest.mark.parametrize(
+    ("slots", "options"),
+    [(1, {"retry": NO_RETRY}), (3, {"retry": NO_RETRY, "mutex": True}), (3, {"retry": Retry(base=0)})],
+    ids=["one slot", "mutex", "retries"],
+)
+def test_each_remedy_lets_jobs_contend_for_a_row(database, tmp_path, slots, options):
+    other = App("other")
+    task = other.task(**options)(deposit_slowly)
+    with other.node(tmp_path, profile="fast", workers=slots):
+        other.results([task.enqueue() for _ in range(3)], SECONDS)
+    assert database.balances() == [103]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def mixes_both_kinds(number):
+    with transaction.atomic():
+        Account.objects.create(pk=number)
+        event(number).set()
+        await until("go")
+    await Account.objects.acount()
+
+
+def test_more_jobs_than_the_pool_has_connections_await_in_transactions(database):
+    jobs = {number: mixes_both_kinds.enqueue(number) for number in range(2, 12)}
+    assert all(event(number).wait(SECONDS) for number in jobs)
+    event("go").set()
+    app.results(jobs.values(), SECONDS)
+    assert len(database.balances()) == 11
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def is_cancelled_at_its_end():
+    await Account.objects.acount()
+    busy = asyncio.ensure_future(sync_to_async(time.sleep)(0.1))
+    await asyncio.sleep(0)
+    asyncio.current_task().cancel()
+    return busy.done()
+
+
+def test_cancellation_does_not_keep_a_connection_from_returning_to_the_pool():
+    with pytest.raises(JobFailed, match="CancelledError"):
+        is_cancelled_at_its_end.enqueue().result(SECONDS)
+    assert pool_stats()["pool_available"] == POOL_SIZE
+
+
+tenant = threading.local()
+
+
+async def reads_as_tenant(number):
+    tenant.number = number
+    query("select pg_sleep(0.01)")
+    return tenant.number
+
+
+tenant_tasks = on_both_loops(reads_as_tenant) | {"chosen": app.task(reads_as_tenant)}
+
+
+@pytest.mark.parametrize("loop", tenant_tasks)
+def test_no_other_job_runs_between_two_awaits(loop):
+    jobs = app.enqueue_many([tenant_tasks[loop].call(number) for number in range(5)])
+    assert app.results(jobs, SECONDS) == [*range(5)]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def uses_greenlets():
+    return await greenlet_spawn(lambda: [await_only(asyncio.sleep(0, each)) for each in (1, 2)])
+
+
+def test_greenlets_of_sqlalchemy_work():
+    assert uses_greenlets.enqueue().result(SECONDS) == [1, 2]
+
+
+@app.task(retry=NO_RETRY)
+async def never_awaits():
+    add(1)
+    async_to_sync(anyio.sleep)(0)
+
+
+def test_task_that_did_not_ask_for_trio_does_not_block_the_loop_of_the_worker(database, caplog):
+    database.execute("begin; select * from shop_account for update")
+    job = never_awaits.enqueue()
+    database.wait_for_lock_waiters(1)
+    behind = never_awaits.enqueue()
+    assert [each.enqueue().result(SECONDS) for each in ping.values()] == ["pong", "pong"]
+    behind.delete()
+    wait_until(lambda: f"stopping job {behind.id}" in caplog.text)
+    database.execute("commit")
+    app.results([job, never_awaits.enqueue()], SECONDS)
+    assert database.balances() == [102]
+
+
+@app.task(retry=NO_RETRY, timeout=0.2)
+async def starts_a_loop_and_hangs():
+    async_to_sync(anyio.sleep)(0)
+    assert threading.current_thread().name == "quorker-trio-tasks"
+    await anyio.sleep_forever()
+
+
+def test_timeout_stops_a_task_on_the_second_trio_loop():
+    with pytest.raises(JobFailed, match="JobTimeout") as failed:
+        starts_a_loop_and_hangs.enqueue().result(SECONDS)
+    assert "await anyio.sleep_forever()" in failed.value.trace
 
 
 @on_both_loops
@@ -170,7 +339,7 @@ def test_cancellation_during_a_query_arrives_at_the_next_await(database, loop, a
     assert database.balances() == [100 if awaits_inside else 101]
 
 
-@on_both_loops
+@app.task(runs_in="asyncio", retry=NO_RETRY)
 async def is_deleted_while_it_waits():
     try:
         with transaction.atomic():
@@ -180,12 +349,12 @@ async def is_deleted_while_it_waits():
         event("stopped").set()
 
 
-def test_job_that_is_deleted_while_it_waits_for_a_lock_rolls_back(database, loop):
+def test_job_that_is_deleted_while_it_waits_for_a_lock_rolls_back(database):
     database.execute("begin; select * from shop_account for update")
-    job = is_deleted_while_it_waits[loop].enqueue()
+    job = is_deleted_while_it_waits.enqueue()
     database.wait_for_lock_waiters(1)
     job.delete()
-    ping[loop].enqueue().result(SECONDS)
+    ping["trio"].enqueue().result(SECONDS)
     database.execute("commit")
     assert event("stopped").wait(SECONDS)
     assert database.balances() == [100]
@@ -304,7 +473,11 @@ async def reads_in_every_way():
 
 
 def test_cursors_and_introspection_work(loop):
-    assert reads_in_every_way[loop].enqueue().result(SECONDS) == [[100, 2, 3], [1, 2, 3], ["shop_account"]]
+    assert reads_in_every_way[loop].enqueue().result(SECONDS) == [
+        [100, 2, 3],
+        [1, 2, 3],
+        ["shop_account", "shop_entry"],
+    ]
 
 
 @app.on_worker_start(runs_in="asyncio")
@@ -363,5 +536,4 @@ async def queries_in_a_callback():
 
 def test_djangos_own_check_is_still_in_force(database):
     queries_in_a_callback.enqueue().result(SECONDS)
-    assert django.utils.asyncio.get_running_loop is asyncio.get_running_loop
     assert database.balances() == [100]

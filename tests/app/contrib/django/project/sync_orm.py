@@ -8,19 +8,24 @@ import anyio
 import django
 from django.conf import settings
 from django.core.exceptions import SynchronousOnlyOperation
-from django.db import connection, connections, transaction
+from django.db import OperationalError, connection, connections, transaction
 
 from quorker import NO_RETRY, App, Filter
 
 settings.configure(
-    DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite"}},
+    DATABASES={
+        "default": {
+            "ENGINE": "django.db.backends.sqlite3",
+            "NAME": "shop.sqlite",
+            "OPTIONS": {"timeout": 600},
+        }
+    },
     INSTALLED_APPS=["django.contrib.contenttypes"],
 )
 django.setup()
 
 from django.contrib.contenttypes.models import ContentType as Row
 
-sys.modules[sys.argv[2]] = None  # This module cannot be imported.
 app = App("shop", runs_in=sys.argv[1] or None)
 used, facts = {}, {}
 
@@ -79,6 +84,27 @@ async def writes_beside_its_block():
     return "refused"
 
 
+@app.task(retry=NO_RETRY)
+async def holds_the_lock():
+    with suppress(ValueError), transaction.atomic():
+        write("locked")
+        await until("collided")
+        raise ValueError
+
+
+@app.task(retry=NO_RETRY)
+async def collides():
+    await until("locked")
+    try:
+        write("second")
+    except OperationalError as error:
+        facts["a collision names the holder"] = "a job of holds_the_lock cannot continue" in str(error)
+    facts["the timeout is restored"] = connection.connection.execute("PRAGMA busy_timeout").fetchone() == (
+        600_000,
+    )
+    used["collided"] = connections["default"]
+
+
 class Counting(Filter):
     async def performing(self, attempt):
         await anyio.sleep(0.001)
@@ -106,6 +132,7 @@ with connection.schema_editor() as editor:
 with app.node("data", profile="fast", workers=2):
     for job in [rolls_back.enqueue(), writes_meanwhile.enqueue()]:
         job.result(120)
+    app.results([holds_the_lock.enqueue(), collides.enqueue()], 120)
     facts["both kinds of queries"] = uses_both_kinds.enqueue().result(120)
 facts["a rollback spares the other job"] = names() == ["kept"]
 facts["connections are closed"] = all(each.connection is None for each in used.values())

@@ -1,0 +1,95 @@
+"""Knows which threads are at work for a job, because only an idle job lends its place.
+
+A thread does not say who has started it. So a worker wraps `Thread.start` and
+`ThreadPoolExecutor.submit`, as tracing libraries do. The wrappers only note the job of the caller.
+"""
+
+from __future__ import annotations
+
+import sys
+import sysconfig
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from functools import cache, wraps
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final
+from weakref import WeakKeyDictionary
+
+from quorker.context import in_job
+
+_SHARED_THREADS: Final = ("concurrent.futures.thread", "anyio.", "trio._core._thread_cache")
+"""The threads that these modules run serve all jobs. Their work is noted when it is submitted, or
+an async task awaits it, and is busy meanwhile."""
+
+_jobs: Final[WeakKeyDictionary[threading.Thread | Future[Any], object]] = WeakKeyDictionary()
+
+
+@cache
+def note_threads_of_jobs() -> None:
+    """Begin to note the threads that jobs start, and the work that they give to thread pools."""
+    start, submit = threading.Thread.start, ThreadPoolExecutor.submit
+
+    @wraps(start)
+    def start_thread(thread: threading.Thread) -> None:
+        _note(thread)
+        start(thread)
+
+    @wraps(submit)
+    def submit_work(*args: Any, **kwargs: Any) -> Future[Any]:
+        ended: Future[Any] = submit(*args, **kwargs)
+        _note(ended)
+        return ended
+
+    threading.Thread.start = start_thread  # type: ignore[method-assign, assignment]
+    ThreadPoolExecutor.submit = submit_work  # type: ignore[method-assign]
+
+
+def _note(work: threading.Thread | Future[Any]) -> None:
+    job = in_job()
+    if not job and (starter := _jobs.get(threading.current_thread())) and not _is_shared(sys._getframe()):  # pyright: ignore[reportPrivateUsage]
+        job = starter
+    if job:
+        _jobs[work] = job
+
+
+def why_threads_are_busy() -> str:
+    """Say which thread may be at work for the current job, or return ""."""
+    frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]  # It is documented, despite its underscore.
+    for reference in _jobs.keyrefs():
+        if (work := reference()) is None or _jobs.get(work) != in_job():
+            continue
+        if isinstance(work, Future) and not work.done():
+            return "a thread pool is working for it"
+        if isinstance(work, threading.Thread) and _may_work(work, frames.get(work.ident or 0)):
+            return f"the thread {work.name} may be working for it"
+    return ""
+
+
+def _may_work(thread: threading.Thread, innermost: FrameType | None) -> bool:
+    if (
+        innermost is None
+        or not thread.is_alive()
+        or thread.name.startswith("quorker")
+        or _is_shared(innermost)
+    ):
+        return False
+    # Daemon threads of libraries send metrics or keep connections alive.
+    return not thread.daemon or not all(_is_of_library(frame) for frame, _ in walk_stack(innermost))
+
+
+def _is_shared(innermost: FrameType) -> bool:
+    return any(
+        frame.f_code.co_qualname.startswith(("_worker", "WorkerThread."))
+        and _module_of(frame).startswith(_SHARED_THREADS)
+        for frame, _ in walk_stack(innermost)
+    )
+
+
+def _is_of_library(frame: FrameType) -> bool:
+    folders = (*map(sysconfig.get_path, ("stdlib", "purelib", "platlib")), "<frozen")
+    return _module_of(frame).startswith("quorker") or frame.f_code.co_filename.startswith(folders)
+
+
+def _module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__"))

@@ -1,0 +1,187 @@
+"""Ends a query of an async job that waits for a database lock of a suspended job.
+
+The query blocks the event loop that the other job needs to release its lock. The database cannot
+see this deadlock.
+
+* On PostgreSQL, a thread asks the server who blocks a slow query, and cancels the query if that is
+  a job of the same loop. So a wait for any other session continues, and no setting changes.
+* SQLite has one lock for all writers. While another job is in a transaction, each call gets a short
+  `busy_timeout`.
+* Other databases are left to their own time limits.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from types import TracebackType
+from typing import Any, Final, Protocol
+
+from django.db import OperationalError
+
+REMEDY: Final = "move the whole block into a sync task, or into one function for sync_to_async"
+POLL_SECONDS: Final = 0.1
+FIRST_POLLS: Final = 3
+"""The server is asked about a query after this many polls, and then once a second."""
+UNKNOWN_HOLDER_SECONDS: Final = 30
+"""A suspended job may also hold a lock through another library, such as asyncpg. So while the loop
+has other jobs, no query waits for a lock after this time."""
+SQLITE_MS: Final = 500
+_ACTIVE, _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 1, 2, 3  # libpq's PGTransactionStatusType
+_BLOCKERS: Final = """
+    SELECT pid, CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted) THEN pg_blocking_pids(pid) END
+    FROM pg_stat_activity WHERE datname = current_database()
+"""
+
+
+class Job(Protocol):
+    name: str
+    own: list[Any]  # Django's connections
+    thread: int | None  # None when the job has ended
+
+    def neighbours(self) -> Sequence[Job]: ...
+
+
+def limit_lock_waits(connection: Any, job: Job) -> None:
+    """Keep a new connection of the job from waiting for the other jobs of its event loop."""
+    if kind := {"postgresql": _PostgresCalls, "sqlite": _SqliteCalls}.get(connection.vendor):
+        connection.wrap_database_errors = kind(connection, job)
+
+
+class _Calls:
+    """Stands in for `wrap_database_errors`, the block and decorator that Django puts around each
+    query, fetch and commit."""
+
+    def __init__(self, connection: Any, job: Job) -> None:
+        self._connection, self._job = connection, job
+        self._djangos = connection.wrap_database_errors
+        self._holder = ""
+
+    def __call__(self, function: Any) -> Any:
+        def call(*args: object, **kwargs: object) -> object:
+            with self:
+                return function(*args, **kwargs)
+
+        return call
+
+    def __enter__(self) -> None: ...
+
+    def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
+        if holder := self._end(error):
+            raise OperationalError(
+                f"{self._job.name} waits for a database lock and blocks its event loop, so {holder} cannot "
+                f"continue and release the lock. Do not await while you hold a lock: {REMEDY}. Or give the "
+                f"jobs retries or a mutex, or run their queue with one slot"
+            ) from error
+        self._djangos.__exit__(kind, error, trace)
+
+    def _end(self, error: BaseException | None) -> str:
+        """Note the end of a call. If it was given up, return who holds the lock."""
+        raise NotImplementedError
+
+    def _other_sessions(self) -> list[tuple[str, Any]]:
+        """Return the drivers' connections of the other jobs to this database, and who has each."""
+        return [
+            (f"a job of {job.name}", session)
+            for job in self._job.neighbours()
+            for each in job.own
+            if _database_of(each) == _database_of(self._connection)
+            and (session := each.connection) is not None
+            if not each.closed_in_transaction
+        ]
+
+
+def _database_of(connection: Any) -> list[object]:
+    return [connection.vendor, *map(connection.settings_dict.get, ("HOST", "PORT", "NAME"))]
+
+
+class _SqliteCalls(_Calls):
+    _users_ms = 0
+
+    def __enter__(self) -> None:
+        holders = [name for name, session in self._other_sessions() if session.in_transaction]
+        if holders and not self._users_ms and (users_ms := self._busy_timeout()) > SQLITE_MS:
+            self._holder, self._users_ms = holders[0], users_ms
+            self._busy_timeout(f"= {SQLITE_MS}")
+
+    def _end(self, error: BaseException | None) -> str:
+        holder, users_ms, self._holder, self._users_ms = self._holder, self._users_ms, "", 0
+        if users_ms and self._busy_timeout() == SQLITE_MS:  # The call itself may have set another one.
+            self._busy_timeout(f"= {users_ms}")
+        return holder if getattr(error, "sqlite_errorname", "") == "SQLITE_BUSY" else ""
+
+    def _busy_timeout(self, change: str = "") -> int:
+        with suppress(self._connection.Database.ProgrammingError):  # The connection is closed.
+            if (session := self._connection.connection) is not None:
+                return int(session.execute(f"PRAGMA busy_timeout {change}").fetchone()[0])
+        return 0
+
+
+class _PostgresCalls(_Calls):
+    def __init__(self, connection: Any, job: Job) -> None:
+        super().__init__(connection, job)
+        self._ended = 0  # counts the calls
+        self._cancelling = threading.Lock()  # keeps a cancellation from reaching the next call
+        threading.Thread(target=self._watch, name="quorker-lock-waits", daemon=True).start()
+
+    def _end(self, error: BaseException | None) -> str:
+        with self._cancelling:
+            holder, self._holder = self._holder, ""
+            self._ended += 1
+        return holder if isinstance(error, self._connection.Database.OperationalError) else ""
+
+    def _watch(self) -> None:
+        polls = 0
+        while self._job.thread is not None:
+            call = self._ended
+            time.sleep(POLL_SECONDS)
+            session = self._connection.connection
+            is_same_call = session and session.info.transaction_status == _ACTIVE and call == self._ended
+            polls = polls + 1 if is_same_call else 0
+            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._job.neighbours():
+                with suppress(self._connection.Database.Error):  # The connection was lost meanwhile.
+                    self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
+
+    def _cancel_if_stuck(self, session: Any, call: int, seconds: float) -> None:
+        holder = self._find_holder(session.info.backend_pid, seconds)
+        with self._cancelling:
+            if holder and call == self._ended:
+                self._holder = holder
+                session.cancel()
+
+    def _find_holder(self, pid: int, seconds: float) -> str:
+        others = [(name, session.info) for name, session in self._other_sessions() if not session.closed]
+        if not others and seconds < UNKNOWN_HOLDER_SECONDS:
+            return ""
+        blockers = self._ask_for_blockers()
+        if pid in blockers:
+            awaited = _awaited_by(pid, blockers)
+            may_wait, holders = bool(awaited), [name for name, info in others if info.backend_pid in awaited]
+        else:  # The server admits no further connection, or a pooler hides its process ids.
+            states = _IN_TRANSACTION, _IN_FAILED_TRANSACTION
+            holders = [name for name, info in others if info.transaction_status in states]
+            may_wait = any(blockers.values()) if blockers else bool(holders)
+        if seconds >= UNKNOWN_HOLDER_SECONDS:
+            holders.append("another job, if it is the holder,")
+        return holders[0] if may_wait and holders else ""
+
+    def _ask_for_blockers(self) -> dict[int, list[int] | None]:
+        """Return the sessions that each session of the database waits for, by process id."""
+        connection = self._connection
+        try:
+            with closing(connection.get_new_connection(connection.get_connection_params())) as session:
+                session.autocommit = True
+                (cursor := session.cursor()).execute(_BLOCKERS)
+                return dict(cursor.fetchall())
+        except connection.Database.Error:
+            return {}
+
+
+def _awaited_by(pid: int, blockers: dict[int, list[int] | None]) -> set[int]:
+    """Return the sessions that a session waits for, directly or through others."""
+    awaited, newest = set[int](), {pid}
+    while newest := {each for waiter in newest for each in blockers.get(waiter) or ()} - awaited:
+        awaited |= newest
+    return awaited

@@ -1,0 +1,211 @@
+"""Lets an async job call Django's sync ORM. A query blocks the event loop, so the job is suspended
+only at its own `await`.
+
+* A job has connections of its own until it ends. They are not from Django's pool, because a blocked
+  loop cannot wait for another job to return one.
+* A query is in exactly those `atomic` blocks that surround it, or it is refused. A context variable
+  says which blocks surround the running code, and subtasks and threads inherit it. The async
+  methods of the ORM use another connection, so they are refused inside a block. A task is also
+  refused while another task is inside a block that does not surround both. This check stands in for
+  Django's own, which refuses every query on an asyncio loop.
+* A query does not wait for a lock of a suspended job: see `django_lock_waits`.
+
+Django has no setting for any of this, so the end of this module replaces three of its parts. They
+behave like the originals outside of async jobs.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import logging
+import threading
+from collections.abc import Mapping
+from contextvars import ContextVar
+from dataclasses import dataclass
+from functools import cache, wraps
+from importlib import import_module
+from types import SimpleNamespace
+from typing import Any, Final
+
+from django.core.exceptions import SynchronousOnlyOperation
+from django.db import connections
+from django.db.backends.signals import connection_created
+from django.db.transaction import Atomic, get_connection
+
+from quorker.runtime.django_lock_waits import REMEDY, limit_lock_waits
+from quorker.values.aliases import UserFunction
+from quorker_transport.assumptions import assumption
+
+logger = logging.getLogger("quorker.worker")
+
+
+@dataclass(slots=True, eq=False)
+class _Block:
+    """An `atomic` block of a job, inside `depth` other blocks of its connection."""
+
+    job: JobConnections
+    connection: Any
+    depth: int
+
+    @property
+    def is_open(self) -> bool:
+        return self in self.job.blocks and self.depth < len(self.connection.atomic_blocks)
+
+
+_surrounding: Final[ContextVar[tuple[_Block, ...]]] = ContextVar("quorker_atomic_blocks", default=())
+_owner: Final[ContextVar[JobConnections | None]] = ContextVar("quorker_job_connections", default=None)
+_running: Final[set[JobConnections]] = set()
+
+
+class JobConnections:
+    """Gives the calling code and its subtasks their own database connections, until `close`. `name`
+    is the name of the task or hook.
+
+    In a test, `lent` has the test's connections. The job uses them instead of new ones, and leaves
+    them open.
+    """
+
+    def __init__(self, name: str, lent: Mapping[str, Any]) -> None:
+        self.name = name
+        self.thread: int | None = threading.get_ident()
+        self.by_alias = SimpleNamespace(**lent)
+        self.own: list[Any] = []
+        self.blocks: list[_Block] = []
+        for connection in lent.values():
+            _guard(connection)
+        _running.add(self)
+        _owner.set(self)
+
+    def adopt(self, connection: Any) -> None:
+        self.own.append(connection)
+        if (options := connection.settings_dict["OPTIONS"]).get("pool"):
+            connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
+        limit_lock_waits(connection, self)
+
+    def neighbours(self) -> list[JobConnections]:
+        """Return the other jobs of this job's event loop. Any thread may call this."""
+        return [each for each in _running.copy() if each.thread == self.thread and each is not self]
+
+    def close(self) -> None:
+        """Close the connections. Subtasks that outlive the job then use those of Django."""
+        for connection in self.own:
+            try:
+                connection.close()
+            except Exception:  # The job has done its work, so it must not fail.
+                logger.warning("cannot close Django's database connections after a job", exc_info=True)
+        self.thread = None
+        _running.discard(self)
+
+    def require_inside_open_blocks(self, alias: str) -> None:
+        for block in self.blocks:
+            if block.connection.alias == alias and block not in _surrounding.get() and block.is_open:
+                raise SynchronousOnlyOperation(
+                    f"{self.name} cannot use the database {alias!r} here, because another of its async tasks "
+                    f"awaits inside transaction.atomic(), and the query would join that transaction: {REMEDY}"
+                )
+
+
+def _current_owner() -> JobConnections | None:
+    """Return the job whose code runs now. Return None in the threads to which it hands work."""
+    return job if (job := _owner.get()) and job.thread == threading.get_ident() else None
+
+
+def _check_query(execute: UserFunction, sql: str, params: object, many: bool, context: Any) -> object:
+    """Refuse a query that would not be in exactly the `atomic` blocks that surround it."""
+    connection = context["connection"]
+    for block in _surrounding.get():
+        if (
+            block.connection is not connection
+            and block.connection.alias == connection.alias
+            and block.is_open
+        ):
+            raise SynchronousOnlyOperation(
+                f"an async task has opened transaction.atomic(), but this query runs on another connection "
+                f"and would not be in the transaction, as with the ORM's async methods: {REMEDY}"
+            )
+    if job := _current_owner():
+        job.require_inside_open_blocks(connection.alias)
+        _warn_of_blocking(job.name)
+    return execute(sql, params, many, context)
+
+
+def _guard(connection: Any, **_: object) -> None:
+    if _check_query not in connection.execute_wrappers:
+        connection.execute_wrappers.insert(0, _check_query)  # Django removes wrappers from the end.
+
+
+@cache
+def _warn_of_blocking(name: str) -> None:
+    logger.warning(
+        "%s calls Django's sync ORM, which blocks its event loop and all jobs on that loop: make it a sync "
+        "function, or use sync_to_async or the async methods of the ORM on asyncio",
+        name,
+    )
+
+
+# ---------------------------------------- the parts of Django that are replaced
+
+_handler: Final[Any] = connections
+_loop_check: Final[Any] = import_module("django.utils.asyncio")
+_djangos_storage: Final = _handler._connections
+_djangos_enter: Final = Atomic.__enter__
+
+
+class _Storage:
+    """Replaces the object in which Django keeps its connections as attributes."""
+
+    def __getattr__(self, alias: str) -> object:
+        if job := _current_owner():
+            job.require_inside_open_blocks(alias)
+        return getattr(job.by_alias if job else _djangos_storage, alias)
+
+    def __setattr__(self, alias: str, connection: object) -> None:
+        if job := _current_owner():
+            job.adopt(connection)
+        setattr(job.by_alias if job else _djangos_storage, alias, connection)
+
+    def __delattr__(self, alias: str) -> None:
+        delattr(job.by_alias if (job := _current_owner()) else _djangos_storage, alias)
+
+
+def _loop_outside_of_jobs() -> object:
+    """Hide the event loop from Django in the tasks of a job, but not in callbacks of the loop."""
+    loop = asyncio.get_running_loop()
+    if _current_owner() and asyncio.current_task(loop):
+        raise RuntimeError("the running code is an async job")
+    return loop
+
+
+@wraps(_djangos_enter)
+def _enter_block(atomic: Atomic) -> None:
+    if (job := _current_owner()) is None:
+        return _djangos_enter(atomic)
+    connection: Any = get_connection(atomic.using)
+    block = _Block(job, connection, len(connection.atomic_blocks))
+    job.blocks = [each for each in job.blocks if each.is_open]
+    _djangos_enter(atomic)
+    if atomic.savepoint or not block.depth:  # Otherwise it is only a part of the block around it.
+        job.blocks.append(block)
+        _surrounding.set((*(each for each in _surrounding.get() if each.is_open), block))
+    return None
+
+
+@assumption(
+    "how Django finds connections, atomic blocks and the event loop",
+    otherwise="a query of an async task may be refused, or run outside of the transaction that surrounds it",
+)
+def _django_uses_the_replaced_parts() -> bool:
+    users = {
+        "_connections": _handler.__getitem__,
+        "atomic_blocks": inspect.unwrap(_djangos_enter),
+        "get_running_loop": _loop_check.async_unsafe(print),
+    }
+    return all(name in function.__code__.co_names for name, function in users.items())
+
+
+_django_uses_the_replaced_parts()
+_handler._connections = _Storage()
+_loop_check.get_running_loop = _loop_outside_of_jobs
+Atomic.__enter__ = _enter_block  # type: ignore[method-assign, assignment]
+connection_created.connect(_guard)

@@ -1,0 +1,72 @@
+"""Runs the async tasks that are on trio only because asyncio would refuse their sync code.
+
+In a Django project, that code waits for the database. On the worker's own trio loop, a long query
+would keep leases from being renewed. These jobs share one other loop, so that they still take turns
+only at an `await`.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from concurrent.futures import Future
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import cache, partial
+
+import trio
+
+from quorker.client.gateway import wait_for
+from quorker.context import own_task
+from quorker.runtime.importing import Postponed
+from quorker.worker.backlog import GrantedJob
+from quorker.worker.loops import Start
+
+
+async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
+    """Return the result of `start`, or raise its error. As on the worker's own loop, a cancellation
+    takes effect at the next `await`, and the attempt lasts until the code has ended."""
+    token, scope, ended = _loop_of(os.getpid()), trio.CancelScope(), Future[object]()
+
+    async def call() -> None:
+        own_task.set(trio.lowlevel.current_task())
+        with scope:
+            try:
+                if job.stop_reason:  # It was stopped while another job blocked this loop.
+                    await trio.sleep_forever()
+                ended.set_result(await start())
+            except BaseException as error:  # noqa: BLE001  # The task that waits raises it again.
+                ended.set_exception(error)
+
+    token.run_sync_soon(partial(trio.lowlevel.spawn_system_task, _quietly, call, context=copy_context()))
+    try:
+        return await wait_for(ended)
+    except trio.Cancelled:
+        token.run_sync_soon(scope.cancel)
+    with trio.CancelScope(shield=True):
+        return await wait_for(ended)  # The job's scope takes the other loop's `Cancelled` for its own.
+
+
+async def _quietly(call: Start) -> None:
+    """Keep the loop running if a job has left a cancel scope open, which makes trio raise."""
+    with suppress(RuntimeError):
+        await call()
+
+
+@cache
+def _loop_of(pid: int) -> trio.lowlevel.TrioToken:
+    """Start the loop of this process. A forked process has none of its parent's threads."""
+    started = Future[trio.lowlevel.TrioToken]()
+
+    async def serve() -> None:
+        started.set_result(trio.lowlevel.current_trio_token())
+        await trio.sleep_forever()
+
+    def run() -> None:
+        try:
+            Context().run(trio.run, serve)
+        except Exception as error:  # noqa: BLE001  # For example, no file descriptor is free.
+            started.set_exception(Postponed(f"no trio loop can be started: {error}"))
+
+    threading.Thread(target=run, name="quorker-trio-tasks", daemon=True).start()
+    return started.result()

@@ -10,7 +10,7 @@ import sys
 import sysconfig
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cache, wraps
+from functools import cache
 from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
@@ -30,12 +30,10 @@ def note_threads_of_jobs() -> None:
     """Begin to note the threads that jobs start, and the work that they give to thread pools."""
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
-    @wraps(start)
     def start_thread(thread: threading.Thread) -> None:
         _note(thread)
         start(thread)
 
-    @wraps(submit)
     def submit_work(*args: Any, **kwargs: Any) -> Future[Any]:
         ended: Future[Any] = submit(*args, **kwargs)
         _note(ended)

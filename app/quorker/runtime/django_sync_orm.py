@@ -207,5 +207,5 @@ def _django_uses_the_replaced_parts() -> bool:
 _django_uses_the_replaced_parts()
 _handler._connections = _Storage()
 _loop_check.get_running_loop = _loop_outside_of_jobs
-Atomic.__enter__ = _enter_block  # type: ignore[method-assign, assignment]
+Atomic.__enter__ = _enter_block  # type: ignore[method-assign]
 connection_created.connect(_guard)

@@ -12,7 +12,7 @@ import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
-from functools import cache, partial
+from functools import cache
 
 import trio
 
@@ -30,7 +30,7 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
 
     async def call() -> None:
         own_task.set(trio.lowlevel.current_task())
-        with scope:
+        with suppress(RuntimeError), scope:  # Trio raises if the job has left a cancel scope open.
             try:
                 if job.stop_reason:  # It was stopped while another job blocked this loop.
                     await trio.sleep_forever()
@@ -38,19 +38,15 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
             except BaseException as error:  # noqa: BLE001  # The task that waits raises it again.
                 ended.set_exception(error)
 
-    token.run_sync_soon(partial(trio.lowlevel.spawn_system_task, _quietly, call, context=copy_context()))
+    context = copy_context()
+    token.run_sync_soon(lambda: trio.lowlevel.spawn_system_task(call, context=context))
     try:
         return await wait_for(ended)
     except trio.Cancelled:
         token.run_sync_soon(scope.cancel)
     with trio.CancelScope(shield=True):
-        return await wait_for(ended)  # The job's scope takes the other loop's `Cancelled` for its own.
-
-
-async def _quietly(call: Start) -> None:
-    """Keep the loop running if a job has left a cancel scope open, which makes trio raise."""
-    with suppress(RuntimeError):
-        await call()
+        await wait_for(ended)  # The job's scope takes the other loop's `Cancelled` for its own.
+    return ended.result()
 
 
 @cache

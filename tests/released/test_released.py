@@ -17,6 +17,7 @@ CHECKS = (
     *(f"0.2.0/{each}" for each in CHECKS_OF_0_2_0),
     *(f"0.3.0/{each}" for each in CHECKS_OF_0_3_0),
     *(f"0.4.0/{each}" for each in CHECKS_OF_0_4_0),
+    *(f"0.5.0/{each}" for each in CHECKS_OF_0_4_0),
 )
 
 

@@ -123,7 +123,9 @@ LEVEL_7: Final = replace(
     keeps_schedule_timing=True,
 )
 
-LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7)}
+LEVEL_8: Final = next_level(LEVEL_7, since="0.6.0")
+
+LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8)}
 NEWEST: Final = max(LEVELS)
 
 

@@ -10,6 +10,7 @@ WHEEL = Path(__file__).parents[2] / "released/quorker-0.1.0-py3-none-any.whl"
 WHEEL_OF_0_2 = Path(__file__).parents[2] / "released/0.2.0/quorker-0.2.0-py3-none-any.whl"
 WHEEL_OF_0_3 = Path(__file__).parents[2] / "released/0.3.0/quorker-0.3.0-py3-none-any.whl"
 WHEEL_OF_0_4 = Path(__file__).parents[2] / "released/0.4.0/quorker-0.4.0-py3-none-any.whl"
+WHEEL_OF_0_5 = Path(__file__).parents[2] / "released/0.5.0/quorker-0.5.0-py3-none-any.whl"
 
 
 @pytest.fixture(scope="session")
@@ -30,3 +31,8 @@ def python_of_0_3():
 @pytest.fixture(scope="session")
 def python_of_0_4():
     return python_with(WHEEL_OF_0_4)
+
+
+@pytest.fixture(scope="session")
+def python_of_0_5():
+    return python_with(WHEEL_OF_0_5)

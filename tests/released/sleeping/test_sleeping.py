@@ -14,7 +14,7 @@ from tests.support.value_kinds import EQUAL
 
 pytestmark = pytest.mark.slow
 HERE = Path(__file__).parent
-RELEASES = ("0.3.0", "0.4.0")
+RELEASES = ("0.3.0", "0.4.0", "0.5.0")
 CHANGED = [
     name for name in EQUAL if re.search("union|subclass|changes|convert|alias|set fields|zone in", name)
 ]
@@ -89,6 +89,13 @@ def test_workers_of_0_4_0_and_of_this_version_take_turns_in_one_job(address):
     behind = {name: job for name, job in new.items() if states.get(name) != "Awaiting"}
     assert not not_in("Awaiting", flows(None, "wake", address, given=behind))
     assert not not_in("Succeeded", flows(None, "wake", address, given=new))
+
+
+def test_workers_of_0_5_0_and_of_this_version_take_turns_in_one_job(address):
+    jobs = flows("0.5.0", "begin", address, given=CHANGED + OTHERS)
+    assert jobs.keys() == {*CHANGED, *OTHERS}
+    assert not not_in("Awaiting", flows(None, "wake", address, given=jobs))
+    assert not not_in("Succeeded", flows("0.5.0", "wake", address, given=jobs))
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -123,7 +123,10 @@ LEVEL_7: Final = replace(
     keeps_schedule_timing=True,
 )
 
-LEVEL_8: Final = next_level(LEVEL_7, since="0.6.0")
+LEVEL_8: Final = replace(
+    next_level(LEVEL_7, since="0.6.0"),
+    counts_freed_keys=True,
+)
 
 LEVELS: Final = {each.level: each for each in (LEVEL_3, LEVEL_4, LEVEL_5, LEVEL_6, LEVEL_7, LEVEL_8)}
 NEWEST: Final = max(LEVELS)

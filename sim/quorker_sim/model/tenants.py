@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_sim.model.lifecycle import remove_from_queues, schedule_in
-from quorker_sim.model.state import ENDED, ModelJob, ModelState
+from quorker_sim.model.state import ENDED, RELEASES, ModelJob, ModelState
 
 
 def set_rule(state: ModelState, command: c.SetRule) -> Reply:
@@ -65,12 +65,29 @@ def _to_create(state: ModelState, jobs: Sequence[c.NewJob]) -> list[c.NewJob]:
             if not (_stands_at_level_5(held[0], spec) if held else holder_for(state, spec)):
                 made.append(spec)
         return made
+    outcomes: list[str | None] = []  # the state of the job with which each call is answered
+    outcome_of: dict[c.NewJob, str] = {}
     for spec in jobs:
         in_line = [each for each in made if is_debounced(spec) and _line(spec) and _line(each) == _line(spec)]
-        has_twin = any(_stands_for(each, spec) for each in in_line[-1:] or made)
-        if not has_twin and (in_line or not holder_for(state, spec)):
-            made.append(spec)
+        twin = next((each for each in in_line[-1:] or made if _stands_for(each, spec)), None)
+        if twin:
+            outcomes.append(outcome_of[twin])
+        elif not in_line and (holder := holder_for(state, spec)):
+            may_go = len(state.jobs) + len(jobs) > state.jobs_max and state.state_of(holder) in ENDED
+            outcomes.append(None if may_go else state.state_of(holder))
+        else:
+            is_deleted = state.level >= 8 and _waits_in_vain(state, spec, outcomes)
+            made.append(spec._replace(unique_key="") if is_deleted and spec.unique_ms <= 0 else spec)
+            outcome_of[spec] = "Deleted" if is_deleted else "Awaiting"
+            outcomes.append(outcome_of[spec])
     return made
+
+
+def _waits_in_vain(state: ModelState, spec: c.NewJob, outcomes: Sequence[str | None]) -> bool:
+    """Return whether a new job is a continuation whose condition can no longer be met."""
+    parent = spec.parent_id
+    found = outcomes[int(parent[1:])] if parent[:1] == "#" else state.state_of(parent)
+    return bool(parent) and found in (None, "Succeeded", "Deleted") and found not in RELEASES[spec.on]
 
 
 def _stands_at_level_5(held: c.NewJob, spec: c.NewJob) -> bool:

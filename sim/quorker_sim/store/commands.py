@@ -72,6 +72,7 @@ class DrawnCommands(StateValues):
             for position, name in enumerate(FOCUSED_OPTIONS.get(feature, ()))
         }
         self._resembles_ppm = self.draw.choice((0, 300_000, 700_000))
+        self._contests_keys = Stream(seed, "contests").chance(500_000)
         self._earlier: list[c.NewJob] = []
         self.is_crowded = self.draw.chance(350_000)  # Workers have one slot, so jobs wait for their turn.
         self._failures = 0  # how often the current command was drawn in vain
@@ -188,6 +189,10 @@ class DrawnCommands(StateValues):
         match command:
             case c.Subscribe():
                 return self._subscription(command)
+            case c.EnqueueJobs() if (
+                self._contests_keys and self.store.queues.tenants.at_quota.head and not draw.below(3)
+            ):
+                return replace(command, jobs=self._contest_for_a_key())
             case c.SetLimits():
                 return c.SetLimits(self.limits())
             case c.SetRecurring() if not self.is_rare():
@@ -210,6 +215,24 @@ class DrawnCommands(StateValues):
                 return self._end_of_run(command)
             case _:
                 return command
+
+    def _contest_for_a_key(self) -> tuple[c.NewJob, ...]:
+        """Return a chain of jobs that may end at once, and a job of a tenant at its quota that may
+        be a duplicate of one of them. The quota must foresee whether the key is free by then."""
+        draw, key = self.draw, f"key {self.number()}"
+        jobs: list[c.NewJob] = []
+        for position in range(draw.between(1, 3)):
+            parent_id = f"#{draw.below(position)}" if position else self.any_job_id()
+            job = self.record(c.NewJob)._replace(start=None, batch_id="", parent_id=parent_id)
+            on = draw.choice((job.on, "failure"))
+            jobs.append(job._replace(on=on, unique_key=draw.choice((key, key, *KEYS))))
+        (tenant,) = draw.choice([*self.store.queues.tenants.at_quota])
+        return *jobs, c.NewJob(
+            jobs[-1].task,
+            self.unique_bytes(),
+            unique_key=jobs[-1].unique_key,
+            start=c.StartOptions(tenant=tenant),
+        )
 
     def _subscription(self, command: c.Subscribe) -> c.Subscribe:
         """Let most workers serve all queues, so that most jobs can run."""

@@ -260,6 +260,20 @@ def test_jobs_beyond_a_quota_are_rejected():
     check(exceed_a_quota_in_one_command, "quotas-are-ignored", "rules hold at once [F5]")
 
 
+def take_the_key_of_a_deleted_continuation(log):
+    tenant = c.StartOptions(tenant="a")
+    log.do(c.SetRule("tenant", "a", waiting_max=1))
+    log.enqueue(start=tenant)
+    log.do(c.DeleteJob(parent := log.enqueue()))
+    unique = c.NewJob("task", unique_key="key")
+    log.do(c.EnqueueJobs((unique._replace(parent_id=parent), unique._replace(start=tenant))))
+
+
+def test_job_beyond_a_quota_with_a_freed_key_is_rejected_from_level_8_on():
+    take_the_key_of_a_deleted_continuation(Log(JobStore(level=7)))
+    check(take_the_key_of_a_deleted_continuation, "freed-keys-escape-the-quota", "rules hold at once [F5]")
+
+
 def start_durable_job(log, *records, version=1):
     log.do(c.Subscribe(("default",), 1, durable=(("durable", version),)))
     job_id = log.enqueue("durable")

@@ -55,6 +55,9 @@ class Level:
     has_identity: bool = False  # the entry that raises the level gives the cluster an identity
     # A changed recurring job keeps its interval, and its next slot if only its job has changed.
     keeps_schedule_timing: bool = False
+    # A quota counts a job that gets its unique key because an earlier job of the same command, a
+    # continuation, is deleted at once.
+    counts_freed_keys: bool = False
 
     def add_limits(self, limits: StoreLimits) -> StoreLimits:
         """Return the limits with defaults for those that this level adds."""

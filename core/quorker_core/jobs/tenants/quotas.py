@@ -6,13 +6,14 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final
 
+from quorker_core.jobs.capacity import has_capacity
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.commands.outcome import Reply, rejected
 from quorker_core.jobs.debounce import merging as debounce
 from quorker_core.jobs.debounce.table import Kind, kind_of
 from quorker_core.jobs.options.unique_keys import holder_for
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import AWAITING, DELETED, ENDED, is_hopeless
 from quorker_core.jobs.tables import Tables
 
 CROWDED_PERCENT: Final = 90
@@ -80,8 +81,14 @@ def _new_by_tenant(tables: Tables, jobs: tuple[NewJob, ...]) -> Counter[str]:
 
 
 def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
-    """Yield the jobs that a command would create, without creating them."""
-    made: set[Kind | str] = set()  # the kinds of the new debounced jobs, and the keys of the other new jobs
+    """Yield the jobs that a command would create, without creating them.
+
+    A continuation that is deleted at once frees its unique key for a later job of the command. Its
+    parent may be an earlier job of the command, so `states` predicts the state of each. `AWAITING`
+    stands for any state of a new job that waits.
+    """
+    made: dict[Kind | str, str] = {}  # the states of the new jobs, by kind if debounced, or else by key
+    states: list[str | None] = []
     last_in_line: dict[str, Kind | None] = {}
     for spec in jobs:
         kind, line = kind_of(spec), debounce.ordered_key_of(spec)
@@ -91,11 +98,32 @@ def _new_jobs(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:
         else:
             is_new = not identity or (identity not in made and holder_for(tables, spec) is None)
         if not is_new:
+            states.append(made.get(identity or "") or _state_of_holder(tables, spec, len(jobs)))
             continue
-        made.add(identity or "")
+        is_deleted = tables.at_level.counts_freed_keys and _is_deleted_at_once(tables, spec, states)
+        state = DELETED if is_deleted else AWAITING
+        states.append(state)
+        if not is_deleted or spec.unique_ms > 0:
+            made[identity or ""] = state
         if line:
             last_in_line[line] = kind
         yield spec
+
+
+def _state_of_holder(tables: Tables, spec: NewJob, added: int) -> str | None:
+    """Return the state of the existing job of which `spec` is a duplicate. Return None if that job
+    is gone, or may be evicted for the `added` jobs."""
+    state = tables.jobs.state_of(holder_for(tables, spec) or "")
+    return None if state in ENDED and not has_capacity(tables, added) else state
+
+
+def _is_deleted_at_once(tables: Tables, spec: NewJob, earlier: list[str | None]) -> bool:
+    """Predict whether `create_continuation` deletes this job. `earlier` has the states of the jobs
+    before it in the command."""
+    if not (parent_id := spec.parent_id):
+        return False
+    state = earlier[int(parent_id[1:])] if parent_id[0] == "#" else tables.state_of_parent(parent_id)
+    return state is None or is_hopeless(spec.on, state)
 
 
 def _new_jobs_at_level_5(tables: Tables, jobs: tuple[NewJob, ...]) -> Iterator[NewJob]:

@@ -11,7 +11,7 @@ grants.
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
@@ -32,8 +32,21 @@ AT_ONCE: Final = "rules hold at once [F5]"
 # Quotas are checked from this format level on, because earlier levels miscount durable jobs that
 # woke up.
 EXACT_QUOTAS: Final = 6
+COUNTS_FREED_KEYS: Final = 8
 _ADD_NO_OTHER_JOBS: Final = (c.EnqueueJobs, c.EnqueueBatch, c.KeepAlive, c.CompleteJob, c.CompleteJobs)
 _NO_RULES: Final = c.StartOptions()
+
+
+def _heirs_of_keys(accepted: Accepted) -> Iterator[str]:
+    """Yield the tenant of each job that has got the unique key of an earlier continuation of its
+    command. Below level 8, a quota does not count such a job."""
+    for each in accepted:
+        continuations: dict[str, str] = {}
+        for spec, job_id in enqueued_by(*each):
+            if spec.start and continuations.get(spec.unique_key, job_id) != job_id:
+                yield spec.start.tenant
+            if spec.unique_key and spec.parent_id:
+                continuations[spec.unique_key] = job_id
 
 
 class Starts:
@@ -90,7 +103,8 @@ class Starts:
             for _, job_id in enqueued_by(*each)
             if number_of(job_id) >= first_token and (job := store.jobs.get(job_id))
         ]
-        for tenant in sorted({spec.start.tenant for spec in new if spec.start} - {""}):
+        uncounted = _heirs_of_keys(accepted) if store.level < COUNTS_FREED_KEYS else ()
+        for tenant in sorted({spec.start.tenant for spec in new if spec.start} - {"", *uncounted}):
             quota = store.run_rules.effective("tenant", tenant).waiting_max
             own = (job for job in store.jobs.values() if job.spec.start and job.spec.start.tenant == tenant)
             waiting = [job.id for job in own if not job.deliveries and job.state not in ENDED]

@@ -41,11 +41,9 @@ async def has_history(client):
     return (await client.status()).level >= 5 or None
 
 
-@pytest.mark.parametrize("version", ["0.4.0", "today"])
-async def test_backup_has_every_finished_job_and_the_members_version_restores_it(
-    tmp_path, python_of_0_4, version
-):
-    python, backup = python_of_0_4 if version == "0.4.0" else sys.executable, tmp_path / "long.backup"
+@pytest.mark.parametrize("release", ["python_of_0_4", "python_of_0_5", None])
+async def test_backup_has_every_finished_job_and_the_members_version_restores_it(tmp_path, request, release):
+    python, backup = request.getfixturevalue(release) if release else sys.executable, tmp_path / "long.backup"
     async with running(Member(tmp_path, python)) as cluster:
         address = cluster.addresses[1]
         async with open_client([address], default_timeout=60) as client:

@@ -39,6 +39,15 @@ groups:
           runbook: Run `quorker status` to see which tenant. Start more workers, or raise its
             quota. See docs/runbook.md#tenant_over_quota
 
+      - alert: QuorkerWorkerHung
+        expr: max by (job) (quorker_findings{code="worker_hung"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: A worker of Celery or Dramatiq has not responded for 5 minutes.
+          runbook: Run `quorker status` to see which worker, then kill and restart
+            it. See docs/runbook.md#worker_hung
+
       - alert: QuorkerKeyHeld
         expr: max by (job) (quorker_findings{code="key_held"}) > 0
         for: 1m

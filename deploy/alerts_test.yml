@@ -58,6 +58,17 @@ tests:
         eval_time: 6m
         exp_samples: [{labels: '{job="quorker"}', value: 1}]
 
+  - name: QuorkerWorkerHung
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="worker_hung"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="worker_hung"}', values: 0x10}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerWorkerHung", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerWorkerHung", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
   - name: QuorkerKeyHeld
     interval: 1m
     input_series:

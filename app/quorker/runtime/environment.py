@@ -12,14 +12,15 @@ from quorker_transport.network.tls import TlsPaths
 
 
 class ClientSettings(NamedTuple):
-    """Where a client finds its cluster, and the credentials that it uses there. `lease` is in
-    seconds, and applies to the workers of a broker."""
+    """Where a client finds its cluster, and the credentials that it uses there. `lease` and
+    `hang_timeout` are in seconds, and apply to the workers of a broker."""
 
     addresses: tuple[str, ...]
     cluster: str | None
     secret: bytes | str | Path | None
     tls: TlsPaths | None
     lease: float | None = None
+    hang_timeout: float | None = None
 
 
 def require_addresses(addresses: tuple[object, ...]) -> None:

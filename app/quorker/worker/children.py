@@ -25,6 +25,7 @@ from trio.lowlevel import FdStream
 from quorker.body_scope import StepTry
 from quorker.context import Notes
 from quorker.runtime.importing import Postponed
+from quorker.runtime.interpreter import python_executable
 from quorker.telemetry.task_logging import task_log_options
 from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import PrefetchRun
@@ -39,7 +40,7 @@ from quorker.worker.fork_server import ForkedProcess, request_fork
 from quorker.worker.log_forwarding import write_forwarded
 from quorker.worker.stacks import STACK_SIGNAL, is_whole_dump, stack_of_dump
 from quorker.worker.step_watch import PROCESS_DIED, StepNote
-from quorker.worker.watchdog import LEASE_OVER, KillReason, LeaseOver, python_executable
+from quorker.worker.watchdog import LEASE_OVER, KillReason, LeaseOver
 from quorker.worker.watchdog_process import kill_with_descendants, now
 from quorker_core.errors import ProtocolError
 from quorker_core.frozen import record

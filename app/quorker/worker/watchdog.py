@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from enum import Enum
@@ -13,6 +12,7 @@ from typing import Final
 
 import trio
 
+from quorker.runtime.interpreter import python_executable
 from quorker.worker import watchdog_process
 from quorker.worker.watchdog_process import IDLE, LEASE, ORDER, VERDICT, now
 
@@ -138,26 +138,3 @@ class Watchdog:
         with suppress(BlockingIOError):
             for group, is_lease in VERDICT.iter_unpack(os.read(self._process.stdout.fileno(), READ_BYTES)):
                 self._verdicts[group] = KillReason.LEASE if is_lease else KillReason.TIMEOUT
-
-
-# ---------------------------------------- the interpreter of new processes
-
-
-def python_executable() -> str:
-    """Return `sys.executable`, unless that is a server with an embedded Python, such as uWSGI or
-    Apache.
-
-    The environment of an embedded Python has a program of the same version. If it has none, the
-    start of `sys.executable` fails with a message that names it.
-    """
-    own = sys.executable or ""
-    if _is_python(own) or _is_python(os.path.realpath(own)):
-        return own
-    name = f"python{sys.version_info.major}.{sys.version_info.minor}"
-    programs = [os.path.join(prefix, "bin", name) for prefix in (sys.exec_prefix, sys.base_exec_prefix)]
-    return next((program for program in programs if os.access(program, os.X_OK)), own)
-
-
-def _is_python(program: str) -> bool:
-    name = os.path.basename(program).lower()
-    return "python" in name or "pypy" in name

@@ -155,6 +155,12 @@ RESTORE_PAUSED: Final = FindingKind(
 BACKUP_OLD: Final = FindingKind(
     "backup_old", "warning", "find out why the scheduled backups fail, and run `quorker backup FILE --verify`"
 )
+WORKER_HUNG: Final = FindingKind(
+    "worker_hung",
+    "warning",
+    "unless one of its tasks is meant to keep the GIL for so long, kill that process and start it again",
+    log_after_seconds=10,
+)
 QUEUE_WITHOUT_WORKER: Final = FindingKind(
     "queue_without_worker", "warning", "start a worker with `--queues {}`", log_after_seconds=60
 )

@@ -24,6 +24,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.member import findings as kinds
 from quorker_core.member.findings import Finding, first_findings
+from quorker_core.member.hung_workers import hung_worker_findings
 from quorker_core.member.last_backup import last_backup_in
 from quorker_core.member.restore import PAUSED_BY
 from quorker_core.member.rule_health import rule_findings
@@ -98,6 +99,7 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
     of_restore = _restore(store, len(restored), is_exact=len(queues) == len(store.queues))
     return [
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
+        *_first_of_each_kind(hung_worker_findings(store)),
         *rule_findings(store, SUBJECTS_MAX),
         *_backup(store, now_wt),
     ]

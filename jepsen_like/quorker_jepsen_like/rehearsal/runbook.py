@@ -47,7 +47,7 @@ async def fill_store(operator: Operator) -> None:
     await operator.check_data(1)
 
 
-@procedure("runbook.md#queue_without_worker", "runbook.md#queue_late")
+@procedure("runbook.md#queue_without_worker", "runbook.md#queue_late", "runbook.md#worker_hung")
 async def start_missing_worker(operator: Operator) -> None:
     job_id = await operator.new_job("send_welcome", 1, "Enqueued", queue="mail")
     await operator.wait_finding("queue_without_worker")

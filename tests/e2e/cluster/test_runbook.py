@@ -21,9 +21,11 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import clocks, disk_trouble, silence, store_health
 from quorker_core.member.findings import KINDS
+from quorker_core.member.hung_workers import keeper_groups
 from quorker_core.member.last_backup import BACKUP_KEY, last_backup_in
 from quorker_core.member.state_machine import cluster_name
 from quorker_core.raft import rejoin
+from quorker_core.wire.requests import Submit
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import RealFileSystem
@@ -593,3 +595,33 @@ async def test_old_backup_is_reported_until_a_new_one_is_complete(operator, node
     new = {"FILE": tmp_path / "second.backup"}
     await operator.carries_out(finding, "run `quorker backup FILE --verify`", values=new)
     await operator.sees_end("backup_old")
+
+
+async def test_worker_whose_keeper_renews_its_lease_is_reported_and_gets_no_jobs(operator, three):
+    """The keeper's commands must share a log entry, also if a follower forwards them."""
+    leader, ttl_ms = three[1], 3_600_000
+    async with (
+        open_client([leader.address], session_ttl=ttl_ms / 1000) as hung,
+        open_client([three[2].address], name="keeper") as keeper,
+        working(hung) as worker,
+    ):
+
+        async def renew(seconds):
+            groups = keeper_groups(hung.session_id, ttl_ms, 1000 * seconds, nonce=1)
+            requests = [Submit(*each) for each in enumerate(groups, keeper._next_request)]
+            keeper._next_request += len(requests)
+            assert keeper.route.send_together(requests)
+            await keeper.submit(c.KeepAlive())
+
+        await hung.submit(c.KeepAlive())
+        await keeper.submit(c.KeepAlive())
+        await leader.submit(c.SuspendSessions((hung.session_id,)))
+        assert store_health.store_findings(leader.replica.store, 0) == [], "it is only disconnected"
+        await enqueue(leader)
+        for seconds in range(10):
+            await renew(seconds)
+        summary = (await operator.sees("worker_hung"))["summary"]
+        assert summary.endswith("has not responded for 9 s, so it gets no new jobs, but still holds 0")
+        await hung.submit(c.KeepAlive())
+        await receive(worker, 1)
+        await operator.sees_end("worker_hung")

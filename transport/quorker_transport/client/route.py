@@ -108,6 +108,10 @@ class Route:
         """Send a record. Return False if there is no connection or its queue is full."""
         return self._stream is not None and self._stream.send((self._encoder.encode(record),))
 
+    def send_together(self, records: Sequence[ClientRequest]) -> bool:
+        """Like `send`, but send all records in one write, so that the member reads them at once."""
+        return self._stream is not None and self._stream.send([*map(self._encoder.encode, records)])
+
     def send_from_thread(self, record: ClientRequest, loop: trio.lowlevel.TrioToken) -> None:
         if self._stream is not None:
             self._stream.send_from_thread(self._encoder.encode(record), loop)

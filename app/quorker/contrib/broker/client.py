@@ -24,7 +24,7 @@ from quorker.client.operations import Operation, run_operation_sync
 from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, client_name
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
-from quorker.values.checks import author_or_default, read_lease
+from quorker.values.checks import author_or_default, in_seconds, read_lease
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, KeepAlive, NewJob
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
@@ -45,7 +45,15 @@ RETRY_SECONDS: Final = 0.5
 NO_LISTENER_SECONDS: Final = 1.0
 
 SCHEME: Final = "quorker://"
-_KEYS: Final = ("cluster", "secret_file", "tls_authority", "tls_certificate", "tls_key", "lease")
+_KEYS: Final = (
+    "cluster",
+    "secret_file",
+    "tls_authority",
+    "tls_certificate",
+    "tls_key",
+    "lease",
+    "hang_timeout",
+)
 _SECRET: Final = re.compile(r"(?<=//)[^/?]*@")
 
 patience: Final[ContextVar[bool]] = ContextVar("patience", default=False)
@@ -285,8 +293,13 @@ def read_urls(urls: Iterable[str]) -> ClientSettings:
     if unknown := sorted(options.keys() - set(_KEYS)):
         raise InvalidInput(f"a quorker:// URL has no option {unknown[0]!r}: it takes {', '.join(_KEYS)}")
     lease = read_lease(options.pop("lease", None))
+    hang_timeout = (
+        in_seconds(options.pop("hang_timeout"), "hang_timeout") if "hang_timeout" in options else None
+    )
+    if hang_timeout == 0:  # It could be meant as "no limit", and would do the opposite.
+        raise InvalidInput('hang_timeout is 0: give a duration above 0, such as "10m" or "7d"')
     if not addresses and not options:
-        return client_settings()._replace(lease=lease)
+        return client_settings()._replace(lease=lease, hang_timeout=hang_timeout)
     parse_addresses(addresses)  # Report a wrong address now, not at the first message.
 
     def path(name: str) -> Path | None:
@@ -298,6 +311,7 @@ def read_urls(urls: Iterable[str]) -> ClientSettings:
         path("secret_file"),
         tls_paths(path("tls_certificate"), path("tls_key"), path("tls_authority")),
         lease,
+        hang_timeout,
     )
 
 

@@ -14,7 +14,7 @@ import os
 import subprocess
 import sys
 from collections.abc import AsyncGenerator
-from contextlib import asynccontextmanager
+from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final
 
@@ -22,12 +22,14 @@ import trio
 
 from quorker.contrib.broker.keeper_process import CHECK_SHARE, Pipes
 from quorker.runtime.environment import ClientSettings
-from quorker.worker.watchdog import python_executable
+from quorker.runtime.interpreter import python_executable
+from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.client.client import Client
 
 log = logging.getLogger("quorker.broker")
 
+HANG_SECONDS: Final = 3600.0  # The default of `hang_timeout` is Celery's visibility timeout on Redis.
 _STARTER: Final = (
     # Only the worker acts on stop signals. The app's folders come last, so they hide no module.
     "import json, signal, sys; signal.signal(signal.SIGTERM, signal.SIG_IGN); "
@@ -45,35 +47,43 @@ class LeaseKeeper:
         self._ttl_ms = client.driver.session.config.ttl_ms
         self._process: subprocess.Popen[bytes] | None = None
         self._pipes: Pipes | None = None
+        self._resources = ExitStack()
         self._told_session = 0
         self._renewed = 0, 0  # The session that the keeper has last renewed, and when.
 
     def start(self) -> None:
         """Start the keeper process. If that fails, the worker continues without one."""
+        if os.name != "posix":
+            _warn("needs Linux or macOS")
+            return
         addresses, cluster, secret, tls = self._settings[:4]
         assert secret is None or isinstance(secret, Path)  # Other users can read a command line.
         files = tls and (tls.certificate, tls.key, tls.authority)
-        arguments = os.getpid(), self._ttl_ms, addresses, cluster, secret, files
-        words = [json.dumps(each, default=str) for each in (sys.path, arguments)]
+        hang_ms = int(1000 * (self._settings.hang_timeout or HANG_SECONDS))
         try:
-            self._process = process = subprocess.Popen(
-                [python_executable(), "-P", "-c", _STARTER, *words],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.PIPE,
-                start_new_session=True,
-            )
+            reports = os.pipe()  # Standard output will not do, because any module may print there.
+            self._resources.callback(os.close, reports[0])
+            arguments = os.getpid(), self._ttl_ms, hang_ms, reports, addresses, cluster, secret, files
+            words = [json.dumps(each, default=str) for each in (sys.path, arguments)]
+            with open(reports[1], "wb"):  # Only the keeper keeps this end, so its exit is noticed at once.
+                self._process = process = subprocess.Popen(
+                    [python_executable(), "-P", "-c", _STARTER, *words],
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.DEVNULL,
+                    pass_fds=reports,
+                    start_new_session=True,
+                )
         except OSError as error:
             _warn(f"cannot be started ({error})")
             return
         assert process.stdin is not None
-        assert process.stdout is not None
-        self._pipes = Pipes(process.stdout.fileno(), process.stdin.fileno())
+        self._resources.enter_context(process)  # closes its input and waits for it
+        self._resources.callback(process.kill)
+        self._pipes = Pipes(reports[0], process.stdin.fileno())
 
     def close(self) -> None:
-        process, self._process, self._pipes = self._process, None, None
-        if process is not None:
-            with process:  # closes its pipes and waits for it
-                process.kill()
+        self._process = self._pipes = None
+        self._resources.close()
 
     def before_tasks(self) -> None:
         """Make sure that the keeper knows the session, before a task can take the GIL."""
@@ -105,7 +115,8 @@ class LeaseKeeper:
 
     def _take_reports(self) -> None:
         """A member sends the notices of a session to the connection that has last used it. So after
-        each report, the worker asks for them again."""
+        each report, the worker asks for them again. A suspension may have followed the worker's
+        last command, and only another command ends it."""
         reports = [] if self._pipes is None else self._pipes.receive()
         for report in reports:
             match report:
@@ -117,6 +128,8 @@ class LeaseKeeper:
                     pass
         if reports:
             self._client.attach()
+        if ["suspended"] in reports and self._client.route.is_up:
+            self._client.submit_nowait(KeepAlive(), lambda _value, _error: None)
 
 
 def _warn(what: str) -> None:

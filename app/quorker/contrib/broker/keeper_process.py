@@ -1,11 +1,10 @@
 """The lease keeper, a process that renews a worker's session while the worker cannot.
 
-It never renews for a worker that is dead or stopped, and it is cut off whenever its worker is. Such
-workers therefore lose their jobs as they would without a keeper (guarantee T5).
+Meanwhile the worker gets no new jobs; `quorker_core.member.hung_workers` has the commands. The
+keeper cannot tell a long call from one that never returns, so it gives up after `hang_timeout`.
 
-Any group of commands renews its session. The keeper's command has the sequence number 0, which the
-worker never uses, so the store renews the session and refuses the command as stale. Members of
-every version do that.
+It never renews for a worker that is dead or stopped. Such workers therefore lose their jobs as they
+would without a keeper (guarantee T5).
 """
 
 from __future__ import annotations
@@ -13,19 +12,22 @@ from __future__ import annotations
 import json
 import logging
 import os
+import secrets
 import subprocess
+import time
 from collections.abc import Sequence
 from contextlib import suppress
+from itertools import count
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from quorker_core.jobs.commands.catalogue import KeepAlive, encode
+from quorker_core.member.hung_workers import KEEPER_SEQUENCE, keeper_groups
 from quorker_core.packing import Decoded
 from quorker_core.session import RENEW_SHARE
 from quorker_core.wire.handshake import PeerIdentity, cluster_id_of
-from quorker_core.wire.records import pack, unpack
+from quorker_core.wire.records import unpack
 from quorker_core.wire.requests import DiallerRole, NoticeMessage, Reply, Submit, WireRecord, unpack_replies
 from quorker_transport.client.route import Route
 from quorker_transport.clock import monotonic_ms
@@ -38,22 +40,30 @@ CHECK_SHARE: Final = 0.1  # The worker reports after each such share of a lease.
 LATE_SHARE: Final = RENEW_SHARE + 1.5 * CHECK_SHARE
 STEP_SECONDS: Final = 0.5
 STUCK_MS: Final = 1500  # After this time without a reply, the keeper tries another member.
-_SEQUENCE: Final = 0
 
 
 class Pipes:
     """Carries lines of JSON between a worker and its keeper. Neither side ever waits for the other:
-    a line is dropped if the pipe is full."""
+    a line is dropped if the pipe is full. A sender that has the reading end of its `outgoing` pipe,
+    `unread`, makes room instead: it keeps the cancellations, and the newest line of other kinds."""
 
-    def __init__(self, incoming: int, outgoing: int) -> None:
+    def __init__(self, incoming: int, outgoing: int, unread: int | None = None) -> None:
         self.is_closed = False
-        self._incoming, self._outgoing = incoming, outgoing
+        self._incoming, self._outgoing, self._unread = incoming, outgoing, unread
         os.set_blocking(incoming, False)
         os.set_blocking(outgoing, False)
 
     def send(self, *fields: object) -> None:
+        if not self._write(fields) and self._unread is not None:
+            older = Pipes(self._unread, self._outgoing).receive()
+            newest = {line[0]: line for line in older if line[0] != "cancel"}
+            for line in (*newest.values(), fields, *[each for each in older if each[0] == "cancel"]):
+                self._write(line)
+
+    def _write(self, fields: Sequence[object]) -> int:
         with suppress(OSError):  # A write of this size is never split.
-            os.write(self._outgoing, f"{json.dumps(fields)}\n".encode())
+            return os.write(self._outgoing, f"{json.dumps(fields)}\n".encode())
+        return 0
 
     async def wait(self, seconds: float) -> None:
         with trio.move_on_after(seconds):
@@ -73,12 +83,17 @@ class Keeper:
 
     route: Route
 
-    def __init__(self, worker: int, ttl_ms: int, pipes: Pipes) -> None:
+    def __init__(self, worker: int, ttl_ms: int, hang_ms: int, pipes: Pipes) -> None:
         self._worker = worker
         self._ttl_ms = ttl_ms
+        self._hang_ms = hang_ms
         self._pipes = pipes
+        self._requests = count(1)  # A member closes a connection that repeats a number.
+        self._nonce = secrets.randbits(60)
         self._session: int = 0
-        self._renewed_ms: int = 0
+        self._renewed_ms: int = 0  # by the worker or by the keeper
+        self._worker_renewed_ms: int = 0
+        self._has_taken_over = False
         self._sent_ms = 0  # when the oldest unanswered renewal was sent, or 0
         self._stuck_at_ms = 0
 
@@ -87,19 +102,50 @@ class Keeper:
         is checked too."""
         while not self._pipes.is_closed and os.getppid() == self._worker:
             is_late = monotonic_ms() >= self._renewed_ms + self._ttl_ms * LATE_SHARE
-            if self._session and is_late and not is_stopped(self._worker):
+            if self._silent_ms >= self._hang_ms:
+                self._step_back("has reached its hang_timeout, so it loses its tasks: kill and restart it")
+            elif self._session and is_late and not is_stopped(self._worker):
                 self._renew()
             await self._pipes.wait(STEP_SECONDS)
             for session, renewed_ms in self._pipes.receive():
-                if session != self._session or renewed_ms > self._renewed_ms:
-                    self._session, self._renewed_ms, self._sent_ms = session, renewed_ms, 0
+                self._on_told(session, renewed_ms)
+
+    @property
+    def _silent_ms(self) -> int:
+        return monotonic_ms() - self._worker_renewed_ms
+
+    def _on_told(self, session: int, renewed_ms: int) -> None:
+        if renewed_ms > self._worker_renewed_ms:
+            self._worker_renewed_ms = renewed_ms
+            self._step_back("responds again, and gets new tasks")
+        if session != self._session or renewed_ms > self._renewed_ms:
+            self._session, self._renewed_ms, self._sent_ms = session, renewed_ms, 0
+
+    def _take_over(self) -> None:
+        if not self._has_taken_over:
+            self._has_taken_over = True
+            self._log(
+                f"has not renewed its lease for {self._silent_ms // 1000} s: a task keeps the GIL, or it cannot "
+                f"connect. It gets no new tasks, and loses its own after {self._hang_ms / 1000:g} s (hang_timeout)"
+            )
+
+    def _step_back(self, why: str) -> None:
+        if self._has_taken_over:
+            self._has_taken_over = False
+            self._log(why)
+
+    def _log(self, what: str) -> None:
+        """Write to the worker's standard error, because a hung worker cannot log."""
+        with suppress(OSError):
+            os.write(2, f"[{time.strftime('%F %T')}] quorker: worker {self._worker} {what}\n".encode())
 
     def _renew(self) -> None:
         now = monotonic_ms()
+        groups = keeper_groups(self._session, self._ttl_ms, self._silent_ms, self._nonce)
         if self._sent_ms and now >= self._stuck_at_ms:
             self._stuck_at_ms = now + STUCK_MS
             self.route.give_up()
-        elif self.route.send(Submit(1, pack((self._session, 0, [(_SEQUENCE, encode(KeepAlive()))])))):
+        elif self.route.send_together([Submit(next(self._requests), group) for group in groups]):
             self._pipes.send("sent")
             if not self._sent_ms:
                 self._sent_ms, self._stuck_at_ms = now, now + STUCK_MS
@@ -120,13 +166,16 @@ class Keeper:
 
     def _on_reply(self, reply: Reply) -> None:
         for session, seq, value in unpack_replies(reply.replies):
-            if (session, seq) != (self._session, _SEQUENCE) or not self._sent_ms:
+            if (session, seq) == (0, self._nonce):
+                self._pipes.send("suspended")
+            if (session, seq) != (self._session, KEEPER_SEQUENCE) or not self._sent_ms:
                 continue
             if value[0] and value[1] == "session_expired":
                 self._session = 0
             else:
                 self._renewed_ms, self._sent_ms = self._sent_ms, 0
                 self._pipes.send("renewed", session, self._renewed_ms)
+                self._take_over()
 
 
 def is_stopped(process: int) -> bool:
@@ -144,6 +193,8 @@ def is_stopped(process: int) -> bool:
 def main(
     worker: int,
     ttl_ms: int,
+    hang_ms: int,
+    reports: Sequence[int],
     addresses: Sequence[str],
     cluster: str | None,
     secret_file: str | None,
@@ -153,7 +204,7 @@ def main(
     tls = None if tls_files is None else Tls(TlsPaths(*map(Path, tls_files)))
     credentials = Credentials(open_secrets(None if secret_file is None else Path(secret_file)), tls)
     party = PeerIdentity(cluster_id=b"" if cluster is None else cluster_id_of(cluster))
-    keeper = Keeper(worker, ttl_ms, Pipes(0, 1))
+    keeper = Keeper(worker, ttl_ms, hang_ms, Pipes(0, reports[1], unread=reports[0]))
 
     async def keep() -> None:
         members, name = parse_addresses(addresses), f"lease keeper of process {worker}"

@@ -1,6 +1,7 @@
 """A worker of Celery or Dramatiq keeps its messages while a task holds the GIL, and loses them when
-it is dead or frozen."""
+it is dead or frozen, or has hung for too long."""
 
+import fcntl
 import os
 import signal
 import subprocess
@@ -14,6 +15,7 @@ import pytest
 from dramatiq import Message
 
 from quorker.contrib.broker.client import client_of, read_urls
+from quorker.contrib.broker.keeper_process import Pipes
 from quorker.contrib.dramatiq import QuorkerBroker
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.queries.rows import JobPage
@@ -39,10 +41,12 @@ def start(url):
             os.killpg(worker.pid, signal.SIGKILL)
         worker.wait()
 
-    def start(*words):
-        environment = os.environ | {"SHOP_URL": f"{url}?lease={LEASE_SECONDS}s"}
+    def start(*words, options="", stderr=None, **variables):
+        environment = os.environ | variables | {"SHOP_URL": f"{url}?lease={LEASE_SECONDS}s{options}"}
         command = [sys.executable, "-m", *words]
-        worker = subprocess.Popen(command, cwd=Path(__file__).parent, env=environment, start_new_session=True)
+        worker = subprocess.Popen(
+            command, cwd=Path(__file__).parent, env=environment, stderr=stderr, start_new_session=True
+        )
         stack.callback(end, worker)
         return worker
 
@@ -111,6 +115,87 @@ def test_frozen_worker_and_dead_worker_lose_their_messages(app, url, start, tmp_
     dead.kill()
     wait_until(lambda: jobs_of(url, "solve", queues) == [("Enqueued", 1)] * 2)
     wait_until(lambda: not keeper.is_running() or keeper.status() == psutil.STATUS_ZOMBIE)
+
+
+@pytest.mark.slow
+def test_hung_worker_gets_no_tasks_until_it_recovers_and_loses_its_own_after_the_timeout(
+    app, url, start, tmp_path
+):
+    """Each worker has its own queue. Python prints a line whenever it starts."""
+    (tmp_path / "sitecustomize.py").write_text("print('agent loaded', flush=True)")
+    tasks = {"patient": "hang", "actors": "hang", "offline": "disconnect"}
+    patient, bounded = ("patient",), ("actors", "offline")
+    workers, client, broker = [], client_of(read_urls([url])), QuorkerBroker(url)
+    for queue in tasks:
+        words = DRAMATIQ if queue == "actors" else (*CELERY, "--pool=threads", f"--queues={queue}")
+        options = f"&hang_timeout={LEASE_SECONDS}s" if queue in bounded else ""
+        with (tmp_path / queue).open("a") as log:
+            workers.append(start(*words, options=options, stderr=log, PYTHONPATH=str(tmp_path)))
+    wait_until(lambda: all(map(connected_keeper, workers)))
+
+    def send(queue, task, *args):
+        if queue == "actors":
+            broker.enqueue(Message(queue, task, args, {}, {}))
+        else:
+            app.send_task(task, args, queue=queue)
+
+    def have_logged(queues, text):
+        return all(text in (tmp_path / queue).read_text() for queue in queues)
+
+    def reported():
+        return [each for each in client.query("findings") if each["code"] == "worker_hung"]
+
+    with (tmp_path / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        for queue, task in tasks.items():
+            send(queue, task, lock.name)
+        wait_until(lambda: have_logged(tasks, "It gets no new tasks"))
+        for queue in tasks:
+            send(queue, "note", str(tmp_path / "notes"), queue)
+        wait_until(
+            lambda: jobs_of(url, "hang", bounded) == jobs_of(url, "disconnect", bounded) == [("Enqueued", 1)]
+        )
+        wait_until(lambda: have_logged(bounded, "has reached its hang_timeout") and len(reported()) == 1)
+        assert jobs_of(url, "hang", patient) == [("Processing", 1)]
+        assert jobs_of(url, "note", tasks) == [("Enqueued", 0)] * 3
+        client.purge("offline", ["Enqueued"])  # Its task must not break the connections again.
+        send("offline", "note", str(tmp_path / "notes"), "offline")
+    wait_until(lambda: jobs_of(url, "note", tasks).count(("Succeeded", 1)) == 3)
+    wait_until(lambda: jobs_of(url, "hang", patient) == [("Succeeded", 1)])
+    wait_until(lambda: have_logged(patient, "responds again") and not reported())
+
+
+def test_worker_reads_the_last_renewal_and_all_cancellations_however_long_it_was_blocked():
+    reading, writing = os.pipe()
+    with open(reading), open(writing):
+        pipes = Pipes(reading, writing, unread=reading)
+        pipes.send("cancel", 1, "deleted")
+        pipes.send("cancel", 2, "deleted")
+        for sent_ms in range(10_000):
+            pipes.send("renewed", 7, sent_ms)
+        reports = pipes.receive()
+    assert [each for each in reports if each[0] == "renewed"][-1] == ["renewed", 7, 9999]
+    assert [each[1] for each in reports if each[0] == "cancel"] == [1, 2]
+
+
+def test_url_sets_the_hang_timeout(monkeypatch):
+    monkeypatch.setenv("QUORKER_ADDRESS", "127.0.0.1:7701")
+    for address in ("", "127.0.0.1:7701"):
+        assert read_urls([f"quorker://{address}?hang_timeout=10m"]).hang_timeout == 600
+
+
+@pytest.mark.parametrize("value", ["", "0", "-1", "never"])
+def test_hang_timeout_that_cannot_work_is_refused(value):
+    with pytest.raises(InvalidInput, match=r"hang_timeout is .*: give"):
+        read_urls([f"quorker://127.0.0.1:7701?hang_timeout={value}"])
+
+
+@pytest.mark.slow
+def test_brokers_do_not_import_the_watchdog_which_windows_cannot_load():
+    code = (
+        "import sys, quorker.contrib.celery.transport, quorker.contrib.dramatiq.broker; print(*sys.modules)"
+    )
+    assert "quorker.worker.watchdog" not in subprocess.check_output([sys.executable, "-c", code], text=True)
 
 
 def test_url_sets_the_lease(monkeypatch):

@@ -30,7 +30,7 @@ from quorker_core.jobs.storage_api import fetching
 from quorker_core.jobs.storage_api.table import Collections
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tables import Tables
-from quorker_core.jobs.tenants import lending, ordered_keys, quotas, turns
+from quorker_core.jobs.tenants import lending, ordered_keys, turns
 from quorker_core.jobs.tenants.counts import Tenant
 from quorker_core.jobs.tenants.limiters import Limiters
 from quorker_core.jobs.tenants.turns import Turns
@@ -311,9 +311,6 @@ FAIRNESS: Final = (
     bug("rules-miss-the-backlog", "A limit key that has jobs keeps its former rule.",
         instead(Limiters, "set_rule", always(None)),
         oracles=("rules hold at once [F5]", IDLE, "store invariant", *MODEL), case=store_alone("tenants")),
-    bug("freed-keys-escape-the-quota", "A quota misses a job that gets the key of a continuation that is deleted at once.",
-        instead(quotas, "_is_deleted_at_once", always(answer=False)),
-        oracles=("rules hold at once [F5]", *MODEL), budget=100, case=store_alone("tenants"), known="quorker 0.5.0"),
     bug("quotas-are-ignored", "A tenant gets new jobs beyond its quota.",
         instead(enqueue_options, "check_quotas", always(None)), oracles=("rules hold at once [F5]", *MODEL), case=store_alone("tenants")),
 )  # fmt: skip

@@ -13,6 +13,7 @@ from quorker_core.jobs.records import job_map
 from quorker_core.jobs.steps import handlers, lifecycle
 from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.store import JobStore
+from quorker_core.jobs.tenants import quotas
 from quorker_core.jobs.tenants.limiters import Limiters
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import around, bug, instead, planted
@@ -271,7 +272,8 @@ def take_the_key_of_a_deleted_continuation(log):
 
 def test_job_beyond_a_quota_with_a_freed_key_is_rejected_from_level_8_on():
     take_the_key_of_a_deleted_continuation(Log(JobStore(level=7)))
-    check(take_the_key_of_a_deleted_continuation, "freed-keys-escape-the-quota", "rules hold at once [F5]")
+    mistake = instead(quotas, "_is_deleted_at_once", lambda *_: False)
+    check(take_the_key_of_a_deleted_continuation, mistake, "rules hold at once [F5]")
 
 
 def start_durable_job(log, *records, version=1):

@@ -76,6 +76,8 @@ class WorkerHooks(TracedApp):
                     f'runs_in="asyncio" or "trio", and a sync function no runs_in'
                 )
             self.loop_choice.add(hook, hook_name(hook), runs_in)
+            if inspect.iscoroutinefunction(hook):
+                self.loop_choice.preparing_hooks.append((hook, runs_in))
             hooks.append((hook, runs_in))
             return hook
 

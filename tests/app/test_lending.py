@@ -378,6 +378,13 @@ def works_in_a_thread(folder):
 
 
 @app.task(concurrency=LEDGER, retry=NO_RETRY)
+def starts_a_thread_from_a_pool(folder):
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(threading.Thread(target=work, args=(folder, "enough"), name="nested").start)
+    enqueue_child(folder).result()
+
+
+@app.task(concurrency=LEDGER, retry=NO_RETRY)
 def works_in_a_pool(folder):
     with ThreadPoolExecutor(1, "pool") as pool:
         pool.submit(work, folder, "enough")
@@ -392,6 +399,7 @@ def works_in_a_pool(folder):
         *((each, "another of its async tasks") for each in waits_in_a_subtask.values()),
         (works_in_an_executor["asyncio"], "a thread pool"),
         (works_in_a_thread, "the thread bookkeeper"),
+        (starts_a_thread_from_a_pool, "the thread nested"),
         (works_in_a_pool, "a thread pool"),
     ],
     ids=lambda each: getattr(each, "name", ""),

@@ -10,13 +10,14 @@ import sys
 import sysconfig
 import threading
 from concurrent.futures import Future, ThreadPoolExecutor
-from functools import cache
+from functools import cache, partial
 from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from quorker.context import in_job
+from quorker.values.aliases import UserFunction
 
 _SHARED_THREADS: Final = ("concurrent.futures.thread", "anyio.", "trio._core._thread_cache")
 """The threads that these modules run serve all jobs. Their work is noted when it is submitted, or
@@ -31,24 +32,42 @@ def note_threads_of_jobs() -> None:
     start, submit = threading.Thread.start, ThreadPoolExecutor.submit
 
     def start_thread(thread: threading.Thread) -> None:
-        _note(thread)
+        if job := _job_of_caller():
+            _jobs[thread] = job
         start(thread)
 
-    def submit_work(*args: Any, **kwargs: Any) -> Future[Any]:
-        ended: Future[Any] = submit(*args, **kwargs)
-        _note(ended)
+    def submit_work(
+        pool: ThreadPoolExecutor, call: UserFunction, /, *args: Any, **kwargs: Any
+    ) -> Future[Any]:
+        if (job := _job_of_caller()) and shares_objects(pool):
+            call = partial(_work_for, job, call)
+        ended: Future[Any] = submit(pool, call, *args, **kwargs)
+        if job:
+            _jobs[ended] = job
         return ended
 
     threading.Thread.start = start_thread  # type: ignore[method-assign, assignment]
-    ThreadPoolExecutor.submit = submit_work  # type: ignore[method-assign]
+    ThreadPoolExecutor.submit = submit_work  # type: ignore[method-assign, assignment]
 
 
-def _note(work: threading.Thread | Future[Any]) -> None:
-    job = in_job()
-    if not job and (starter := _jobs.get(threading.current_thread())) and not _is_shared(sys._getframe()):  # pyright: ignore[reportPrivateUsage]
-        job = starter
-    if job:
-        _jobs[work] = job
+def _job_of_caller() -> object:
+    return in_job() or _jobs.get(threading.current_thread())
+
+
+def _work_for(job: object, call: UserFunction, /, *args: object, **kwargs: object) -> object:
+    """Let a thread of a pool belong to the job during a call, and with it what the call starts."""
+    _jobs[thread := threading.current_thread()] = job
+    try:
+        return call(*args, **kwargs)
+    finally:
+        _jobs.pop(thread, None)
+
+
+def shares_objects(pool: object) -> bool:
+    """Return whether the pool runs its work in threads of this interpreter. The class
+    `InterpreterPoolExecutor` is a thread pool too, but copies its work to other interpreters."""
+    copying = getattr(sys.modules.get("concurrent.futures.interpreter"), "InterpreterPoolExecutor", ())
+    return isinstance(pool, ThreadPoolExecutor) and not isinstance(pool, copying)
 
 
 def why_threads_are_busy() -> str:

@@ -427,6 +427,8 @@ async def run_branch(body: Body, start: UserFunction) -> Ending:
             raise
     finally:
         current_body.reset(outer)
+    if ending.error is not None and RECORDED not in vars(ending.error) and not branch.is_suspended:
+        branch.run.raised = ending.error
     with suppress(Suspended):
         if ending.error is not None and await _is_mismatch(branch, ending.error):
             branch.require_complete(f"raises {one_line(describe(ending.error))}")
@@ -439,7 +441,8 @@ async def _is_mismatch(branch: Branch, error: BaseException) -> bool:
     run = branch.run
     if not run.matcher.is_behind(branch.prefix):
         return False
-    return run.only_replays or RECORDED in vars(error) or bool(await run.releases_that_differ())
+    would_recur = run.only_replays or RECORDED in vars(error)
+    return would_recur or (run.may_replay_again and bool(await run.releases_that_differ()))
 
 
 def _is_sync_function(branch: object) -> bool:

@@ -23,6 +23,7 @@ from quorker.durable.runner import code_of, replay
 from quorker.errors import BadPayload
 from quorker.jobs import Parent
 from quorker.tasks import AppHost, RegisteredTask
+from quorker.values.failure import describe, one_line
 from quorker.values.folders import load
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import typed_arguments
@@ -58,6 +59,9 @@ _STATES: Final = (AWAITING, SCHEDULED, ENQUEUED, PROCESSING, AWAITING, QUARANTIN
 states. So a job is found even if it wakes up or begins to wait during the listing."""
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
+_RAISES: Final = (
+    "the code raises {}, and quorker 0.4.0 or 0.3.0 gave it other values: see the changelog of 0.6.0"
+)
 GUESSES_MAX: Final = 200
 _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
 """When the check guesses a signal that has not arrived yet, it tries these values in turn, because
@@ -198,6 +202,8 @@ def _replay(task: RegisteredTask, run: BodyRun, args: Sequence[object], kwargs: 
         with suppress(Suspended):
             await replay(run, args, kwargs)
             calls_to_undo(run)
+            if run.raised is not None and run.only_replays and await run.releases_that_differ():
+                run.quarantine(_RAISES.format(one_line(describe(run.raised))))
 
     if task.runs_in == "trio":
         trio.run(main)

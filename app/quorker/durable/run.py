@@ -137,6 +137,7 @@ class BodyRun:
         self.deadline_wt = 0
         self.passed: dict[bytes, UserValue] = {}  # the values that the body has encoded, by their bytes
         self.has_mismatch = False
+        self.raised: BaseException | None = None  # an error of a branch that no record explains
         self.may_replay_again = False  # A mismatch is not final yet; see `readings.py`.
         self.interrupted = ""  # says which call the body has cancelled
         self.running_steps = 0
@@ -190,7 +191,7 @@ class BodyRun:
 
     def start_again(self, release: Release) -> None:
         """Forget a replay that has ended, and prepare another one."""
-        self.report, self.has_mismatch, self.interrupted = None, False, ""
+        self.report, self.has_mismatch, self.interrupted, self.raised = None, False, "", None
         for each in (self.waits, self.changed, self.to_undo, self.made_in_handlers, self.continuations):
             each.clear()
         self.step_coroutines.clear()
@@ -203,9 +204,7 @@ class BodyRun:
         )
 
     async def releases_that_differ(self) -> list[Release]:
-        """Return the earlier releases whose other values are still to be tried after a mismatch."""
-        if not self.may_replay_again:
-            return []
+        """Return the earlier releases that would have given this replay other values."""
         with suppress(Exception):  # Validators may raise anything.
             await self.arguments()
         return self.readings.releases_that_differ()

@@ -32,7 +32,7 @@ from quorker.body_scope import (
     origin_of_thread,
     thread_origin,
 )
-from quorker.client.job_threads import note_threads_of_jobs
+from quorker.client.job_threads import note_threads_of_jobs, shares_objects
 from quorker.durable.frames import is_users, runs_users_code
 from quorker_transport.assumptions import assumption
 
@@ -104,13 +104,6 @@ def _threads_call_their_own_run() -> bool:
     thread.start()
     thread.join()
     return has_run.is_set()
-
-
-def shares_objects(pool: object) -> bool:
-    """Return whether the pool runs its work in threads of this interpreter. The class
-    `InterpreterPoolExecutor` is a thread pool too, but copies its work to other interpreters."""
-    copying = getattr(sys.modules.get("concurrent.futures.interpreter"), "InterpreterPoolExecutor", ())
-    return isinstance(pool, ThreadPoolExecutor) and not isinstance(pool, copying)
 
 
 def _without_body() -> Context:

@@ -153,7 +153,8 @@ class _PostgresCalls(_Calls):
 
     def _find_holder(self, pid: int, seconds: float) -> str:
         others = [(name, session.info) for name, session in self._other_sessions() if not session.closed]
-        if not others and seconds < UNKNOWN_HOLDER_SECONDS:
+        is_overdue = seconds >= UNKNOWN_HOLDER_SECONDS
+        if not others and not is_overdue:
             return ""
         blockers = self._ask_for_blockers()
         if pid in blockers:
@@ -162,8 +163,8 @@ class _PostgresCalls(_Calls):
         else:  # The server admits no further connection, or a pooler hides its process ids.
             states = _IN_TRANSACTION, _IN_FAILED_TRANSACTION
             holders = [name for name, info in others if info.transaction_status in states]
-            may_wait = any(blockers.values()) if blockers else bool(holders)
-        if seconds >= UNKNOWN_HOLDER_SECONDS:
+            may_wait = any(blockers.values()) if blockers else bool(holders) and is_overdue
+        if is_overdue:
             holders.append("another job, if it is the holder,")
         return holders[0] if may_wait and holders else ""
 

@@ -138,8 +138,9 @@ def _guard(connection: Any, **_: object) -> None:
 @cache
 def _warn_of_blocking(name: str) -> None:
     logger.warning(
-        "%s calls Django's sync ORM, which blocks its event loop and all jobs on that loop: make it a sync "
-        "function, or use sync_to_async or the async methods of the ORM on asyncio",
+        "%s calls Django's sync ORM, which blocks its event loop and all jobs on that loop, and on trio may "
+        "delay the renewal of leases: make it a sync function, or use sync_to_async or the async "
+        "methods of the ORM on asyncio",
         name,
     )
 

@@ -15,7 +15,7 @@ module does not count. See `import_graph.Need`.
 There are two exceptions, for sync code in an `async def`. A function that starts an asyncio loop of
 its own runs on trio, because asyncio refuses that: see `nested_loops`. So does a function that
 never awaits and may call `asyncio.run` or Django's ORM, so that it does not block the loop of a web
-server. In a Django project, the worker runs these tasks on a second trio loop, which renews no
+server. In a Django project, the worker can run these tasks on a second trio loop, which renews no
 leases. A function that awaits can use that ORM on both libraries: see `django_sync_orm`.
 
 The choice is made when it is first needed, so a process that only enqueues never reads any source.
@@ -82,6 +82,7 @@ class LoopChoice:
         self._packages: dict[UserFunction, dict[str, LibraryUse]] = {}
         self._own_choices: dict[UserFunction, Choice | None] = {}
         self._added: dict[str, tuple[UserFunction, str | None]] = {}
+        self.preparing_hooks: list[tuple[UserFunction, str | None]] = []  # each with its `runs_in`
         self._unread: list[UserFunction] = []
         self._trio_of_program: Choice | None = None
 
@@ -96,17 +97,25 @@ class LoopChoice:
         """Call `add` for the async methods of a filter that run in the worker."""
         for name in ("performing", "performed", "electing", "applied"):
             self.add(getattr(type(added), name), f"{type(added).__name__}.{name}")
+        performing: UserFunction = getattr(added, "performing")  # noqa: B009  # `Filter` is in a higher layer.
+        if not str(getattr(performing, "__module__", "")).startswith("quorker."):
+            self.preparing_hooks.append((performing, None))
 
     def choice_of(self, function: UserFunction) -> Choice:
         """Return the event loop that runs the function, and why."""
         return self._default or self._own_choice(function) or self._choice_of_program()
 
     def only_avoids_asyncio(self, function: UserFunction) -> bool:
-        """Return whether the function gets trio for its sync code, and awaits no trio objects of
-        the program, so that any trio loop can run it."""
-        choice = self.choice_of(function)
-        return choice is _NEVER_AWAITS or (
-            choice is _STARTS_LOOP and self._choice_of_program().loop != "trio"
+        """Return whether the function gets trio for its sync code alone, so that another thread can
+        run it. It stays on the worker's loop if the program may hand it trio objects, or if a hook
+        prepares jobs there, because that hook may set thread-local state such as a tenant."""
+        return (
+            self.choice_of(function) in (_NEVER_AWAITS, _STARTS_LOOP)
+            and self._choice_of_program().loop == "asyncio"
+            and all(
+                inspect.iscoroutinefunction(hook) and (runs_in or self.choice_of(hook).loop) == "asyncio"
+                for hook, runs_in in self.preparing_hooks
+            )
         )
 
     def log_choices(self) -> None:

@@ -25,7 +25,7 @@ from typing import Any, Final, TypeVar
 import trio
 
 from quorker.client.gateway import sync_code
-from quorker.durable.threads import shares_objects
+from quorker.client.job_threads import shares_objects
 from quorker.testing.loop_state import NO_LOOP, seeming
 from quorker.worker.loops import AsyncioLoop, Start
 from quorker_transport.assumptions import assumption

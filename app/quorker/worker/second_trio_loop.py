@@ -2,7 +2,8 @@
 
 In a Django project, that code waits for the database. On the worker's own trio loop, a long query
 would keep leases from being renewed. These jobs share one other loop, so that they still take turns
-only at an `await`.
+only at an `await`. A job that does not get its turn soon returns to its queue, so a blocked loop
+neither keeps jobs from other workers nor spends their timeouts.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cache
+from typing import Final
 
 import trio
 
@@ -21,6 +23,8 @@ from quorker.context import own_task
 from quorker.runtime.importing import Postponed
 from quorker.worker.backlog import GrantedJob
 from quorker.worker.loops import Start
+
+TURN_SECONDS: Final = 5.0
 
 
 async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
@@ -32,18 +36,24 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
         own_task.set(trio.lowlevel.current_task())
         with suppress(RuntimeError), scope:  # Trio raises if the job has left a cancel scope open.
             try:
-                if job.stop_reason:  # It was stopped while another job blocked this loop.
-                    await trio.sleep_forever()
-                ended.set_result(await start())
+                if ended.set_running_or_notify_cancel():
+                    ended.set_result(await start())
             except BaseException as error:  # noqa: BLE001  # The task that waits raises it again.
                 ended.set_exception(error)
 
     context = copy_context()
     token.run_sync_soon(lambda: trio.lowlevel.spawn_system_task(call, context=context))
     try:
-        return await wait_for(ended)
+        with trio.move_on_after(TURN_SECONDS):
+            return await wait_for(ended)
+        if not ended.cancel():
+            return await wait_for(ended)
     except trio.Cancelled:
+        if ended.cancel() and job.stop_reason:
+            raise
         token.run_sync_soon(scope.cancel)
+    if ended.cancelled():
+        raise Postponed("it has not begun, because the sync code of another async job blocks its event loop")
     with trio.CancelScope(shield=True):
         await wait_for(ended)  # The job's scope takes the other loop's `Cancelled` for its own.
     return ended.result()

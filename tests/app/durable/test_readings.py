@@ -101,3 +101,20 @@ def test_passing_error_of_a_replay_neither_changes_values_nor_quarantines(app, s
     errors += [ConnectionError() for _ in range(failures)]
     job.signal("shipped")
     assert job.result() == "UUID"
+
+
+def test_check_reports_a_branch_that_raises_with_todays_values_after_its_records(
+    app, store, note, monkeypatch
+):
+    @app.task(durable=True)
+    def order(order_id: OrderId):
+        current_job.gather(
+            lambda: note("charged") + UUID(order_id).hex, lambda: current_job.receive("shipped")
+        )
+
+    order.enqueue(ORDER)
+    with monkeypatch.context() as patch:
+        patch.setattr(typed_values, "release_in_use", ContextVar("release", default="0.4.0"))
+        store.drain()
+    (saved,) = run_sync(app, "", read_unfinished(app))
+    assert check_job(app, saved).problem.startswith("the code raises AttributeError")

@@ -16,8 +16,9 @@ from django.core.exceptions import SynchronousOnlyOperation
 from django.db import IntegrityError, connection, models, transaction
 from sqlalchemy.util import await_only, greenlet_spawn
 
-from quorker import NO_RETRY, App, JobFailed, Retry, current_job
+from quorker import NO_RETRY, App, Filter, JobFailed, Retry, current_job
 from quorker.runtime import django_lock_waits
+from quorker.worker import second_trio_loop
 
 POOL_SIZE = 4  # This is the default of Django's pool.
 SECONDS = 60
@@ -183,9 +184,17 @@ def test_query_that_needs_a_lock_of_a_suspended_job_fails_and_names_the_remedy(d
     assert database.balances() == [101 if lock == "row" else 100]
 
 
-def test_collision_is_found_if_the_server_cannot_be_asked(monkeypatch):
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def is_only_slow():
+    await until("held")
+    query("select pg_sleep(0.6)")
+
+
+def test_query_is_given_up_only_at_the_limit_if_the_server_cannot_be_asked(monkeypatch):
     monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
     holder = holds["asyncio"].enqueue("row")
+    is_only_slow.enqueue().result(SECONDS)
+    monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
     with pytest.raises(JobFailed, match="a job of holds"):
         wants["asyncio"].enqueue("row").result(SECONDS)
     event("go").set()
@@ -304,6 +313,49 @@ def test_task_that_did_not_ask_for_trio_does_not_block_the_loop_of_the_worker(da
     database.execute("commit")
     app.results([job, never_awaits.enqueue()], SECONDS)
     assert database.balances() == [102]
+
+
+@pytest.mark.parametrize("has_timeout", [False, True])
+def test_job_behind_a_blocked_loop_returns_to_its_queue_and_keeps_its_attempt(
+    database, monkeypatch, has_timeout
+):
+    monkeypatch.setattr(second_trio_loop, "TURN_SECONDS", SECONDS if has_timeout else 0.1)
+    database.execute("begin; select * from shop_account for update")
+    job = never_awaits.enqueue()
+    database.wait_for_lock_waiters(1)
+    behind = never_awaits.using(timeout=0.1 if has_timeout else None).enqueue()
+    wait_until(lambda: behind.state() == "Scheduled")
+    database.execute("commit")
+    app.results([job, behind], SECONDS)
+    assert database.balances() == [102]
+
+
+class SetsTenant(Filter):
+    def performing(self, attempt):
+        tenant.number = 7
+
+
+async def sets_tenant():
+    tenant.number = 7
+
+
+async def reads_tenant():
+    return tenant.number
+
+
+@pytest.mark.parametrize("setter", ["filter", "start hook", "trio program"])
+def test_task_stays_in_the_thread_of_the_code_that_prepares_it(tmp_path, setter):
+    other = App("other")
+    task = other.task(retry=NO_RETRY, filters=[SetsTenant()] * (setter == "filter"))(reads_tenant)
+    if setter == "start hook":
+        other.on_worker_start(sets_tenant)
+
+    async def program():
+        await sets_tenant()
+        async with other.node(tmp_path, profile="fast", workers=1):
+            return await (await task.aenqueue()).aresult(SECONDS)
+
+    assert anyio.run(program, backend="trio" if setter == "trio program" else "asyncio") == 7
 
 
 @app.task(retry=NO_RETRY, timeout=0.2)

@@ -36,7 +36,8 @@ if TYPE_CHECKING:
     from quorker_sim.custom.on_hosts import Hosts
     from quorker_sim.custom.on_programs import Programs
     from quorker_sim.custom.parts import CustomFault, Oracle, Workload
-    from quorker_sim.custom.simulation import Search, Simulation, SimulationRun
+    from quorker_sim.custom.simulation import Search, Simulation
+    from quorker_sim.custom.simulation_run import SimulationRun
     from quorker_sim.experiments.experiment import Moment, Run, run
     from quorker_sim.oracles.checks import Violation
     from quorker_sim.world.randomness import Stream
@@ -72,7 +73,8 @@ _MODULES: Final = {
     "custom.on_hosts": ("Hosts",),
     "custom.on_programs": ("Programs",),
     "custom.parts": ("CustomFault", "Oracle", "Workload"),
-    "custom.simulation": ("Search", "Simulation", "SimulationRun"),
+    "custom.simulation": ("Search", "Simulation"),
+    "custom.simulation_run": ("SimulationRun",),
     "experiments.experiment": ("Moment", "Run", "run"),
     "oracles.checks": ("Violation",),
     "world.randomness": ("Stream",),

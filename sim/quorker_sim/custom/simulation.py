@@ -8,14 +8,11 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
-from functools import cached_property
-from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.member.state_machine import StateMachine
-from quorker_sim.campaign.shrink import describe, shrink
 from quorker_sim.cases.case import (
     DRAW_MAX,
     NODES_MAX,
@@ -24,24 +21,20 @@ from quorker_sim.cases.case import (
     RunReport,
     by_time,
 )
-from quorker_sim.cases.course import found_in, warn_of_another_course
+from quorker_sim.cases.course import warn_of_another_course
 from quorker_sim.cases.limits import check_case, checked_seed
-from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.cases.replay import PREFIX, case_of, replay_line, token_of
-from quorker_sim.cases.scenario import Scenario, load, save
+from quorker_sim.cases.replay import PREFIX, case_of
+from quorker_sim.cases.scenario import load
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.custom.director import Part, named
-from quorker_sim.custom.handles import ClientCall, SimulatedCluster, fault_kind
+from quorker_sim.custom.handles import SimulatedCluster, fault_kind
 from quorker_sim.custom.on_machine import MachineSubject
 from quorker_sim.custom.other_process import repeat_elsewhere, rerun_elsewhere
 from quorker_sim.custom.parts import CustomFault, Workload
+from quorker_sim.custom.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun
 from quorker_sim.custom.subjects import Subject
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
-from quorker_sim.pictures.methods import Pictures
-from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.explain import EVENTS_MAX, explain
-from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
@@ -52,10 +45,7 @@ if TYPE_CHECKING:
     from quorker import App
 
 SEEDS: Final = 100
-SHRINK_RUNS: Final = 150
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
-DETERMINISTIC: Final = "runs are deterministic"
-UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
 
 
 class Simulation:
@@ -256,121 +246,3 @@ class Search:
         outcomes = ", ".join(f"{self.calls[each]} {each}" for each in ("ok", "failed", "unknown"))
         undecided = f"; Linearizable is undecided in {self.undecided} runs" if self.undecided else ""
         return f"{self.runs} runs, {self.faults} faults, {self.calls.total()} calls ({outcomes}){undecided}"
-
-
-class SimulationRun(Pictures):
-    """Holds one finished run of a `Simulation`."""
-
-    history: list[ClientCall]
-    """All calls of the clients."""
-
-    def __init__(
-        self,
-        simulation: Simulation,
-        report: RunReport,
-        history: list[ClientCall],
-        journal: Journal | None = None,
-        undecided: int = 0,
-    ) -> None:
-        self.journal, self.undecided = journal, undecided
-        self.is_repeated = False
-        self._simulation, self.report, self.history = simulation, report, history
-
-    def __repr__(self) -> str:
-        verdict = f"breaks {self.violation}" if self.violation else "keeps every guarantee"
-        return f"<run of seed {self.case.seed}: {verdict}>"
-
-    @property
-    def title(self) -> str:
-        return f"seed {self.case.seed}"
-
-    @property
-    def case(self) -> Case:
-        """Return the settings, faults and requests, which decide the run."""
-        return self.report.case
-
-    @property
-    def violation(self) -> Violation | None:
-        """Return the broken guarantee, with its `oracle` and its `detail`, or None."""
-        return self.report.violation
-
-    @property
-    def replay(self) -> str:
-        """Return the command or the call that repeats this run."""
-        is_named = self.case.simulation != UNNAMED
-        return replay_line(self.case) if is_named else f"simulation.run({token_of(self.case)!r})"
-
-    def check(self) -> SimulationRun:
-        """Return this run if it passed. Otherwise raise its `Violation`, with the story."""
-        __tracebackhide__ = True
-        if self.violation is None:
-            return self
-        story = "\n".join([self.outline(), *consequences_of(self.violation.oracle)])
-        self.violation.__notes__ = [f"\n{describe(self.case)}:\n{story}\n", f"Again: {self.replay}"]
-        raise self.violation.with_traceback(None)
-
-    def repeated(self) -> SimulationRun:
-        """Run the case again. Return this run if both runs agree, and otherwise a run that reports
-        where they differ."""
-        self.is_repeated, simulation = True, self._simulation
-        stories = Story(), Story()
-        again = simulation.report(self.case, Trace())
-        if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
-            return self
-        for story in stories:
-            simulation.report(self.case, Trace(story))
-        lines = zip_longest(*(map(line_of, story.events) for story in stories), fillvalue="nothing")
-        pairs = (
-            f"one run has `{one.strip()}`, and the next `{other.strip()}`"
-            for one, other in lines
-            if one != other
-        )
-        detail = next(pairs, "two runs of one seed differ")
-        advice = "look for state that outlives a run, a real clock, or the address of an object"
-        first = f" (the first run broke {self.violation})" if self.violation else ""
-        violation = Violation(DETERMINISTIC, f"{detail}: {advice}{first}")
-        return SimulationRun(simulation, replace(self.report, violation=violation), self.history)
-
-    def shrink(self, runs: int = SHRINK_RUNS) -> SimulationRun:
-        """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""
-        case = self.case
-        if self.violation is not None and self.violation.oracle == DETERMINISTIC:
-            return self
-
-        def run_alike(candidate: Case) -> RunReport:
-            """Run a smaller case, but skip it if it changes the number of voters or the heartbeat
-            interval. Faster heartbeats would clutter the report."""
-            if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
-                return RunReport(candidate, "", None, 0, 0, 0)
-            return self._simulation.report(candidate, Trace())
-
-        smallest = shrink(case, run_alike, runs_max=runs, reseeds=1).case
-        return self._simulation.run(replace(smallest, events_max=case.events_max))
-
-    @cached_property
-    def story(self) -> Story:
-        """Return all events with their causes. The first access runs the case again."""
-        story = Story()
-        if self._simulation.report(self.case, Trace(story)).digest != self.report.digest:
-            text = "this differs from the first run: use no real clock, `random` or state from earlier runs"
-            story.add(RUN, EventKind.OPERATION, text)
-        return story
-
-    def outline(self) -> str:
-        """Return the short story of the run: faults, leaders, calls and applied commands."""
-        return self._simulation.subject.outline(self.story)
-
-    def explain(self, limit: int = EVENTS_MAX) -> str:
-        """Return the events that led to the violation, with messages and disk writes."""
-        return "\n".join(explain(self.story, limit=limit))
-
-    def save_timeline(self, path: str | Path) -> None:
-        """Write the run as a space-time diagram into an HTML file."""
-        page = page_of(self.story, self.title, str(self.violation or "keeps every guarantee"))
-        Path(path).write_text(page, encoding="utf-8")
-
-    def save_scenario(self, path: str | Path) -> None:
-        """Write the case as a scenario file that expects the run to pass. The file of a failure
-        records its version and its course."""
-        broke = f"This case broke {self.violation}" if self.violation else ""
-        save(Scenario(Path(path).stem, self.case, broke, found=found_in(self.report)), Path(path))

@@ -339,7 +339,7 @@ class NetworkKnobs:
     """The network between members during the chaos phase, in which faults happen."""
 
     latency: str = one_of(*LATENCIES, default="uniform")
-    median_ns: int = within(MS, 0, 10 * SECOND)
+    median_ns: int = within(MS, 0, 10 * SECOND)  # one way, so half a round trip; it also delays clients
     loss_ppm: int = chance()
     duplicate_ppm: int = chance()
     late_ppm: int = chance()  # the share of messages that arrive up to `late_max` later

@@ -7,12 +7,12 @@ allowed values.
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from enum import StrEnum
 from pathlib import Path
-from typing import Final, cast
+from typing import Final, SupportsIndex, cast
 
 import tomli_w
 
@@ -25,6 +25,7 @@ from quorker_sim.cases.data import Table, from_table, slots_of, to_table
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.simulation_files import moved
+from quorker_sim.cases.timing import with_timing
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
 from quorker_sim.world.violation import plain_name
 
@@ -87,6 +88,7 @@ class Heading:
     expect: Expect = field(default_factory=Expect)
     guarantees: tuple[str, ...] = ()  # the oracles that the scenario is about; its story ends with them
     found: Found = field(default_factory=Found)
+    timing: str = ""  # "default" or "fast": timeouts that are not given are those of this real profile
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,15 +153,33 @@ def _moved(scenario: Scenario, source: Path, target: Path) -> Scenario:
     return replace(scenario, case=replace(case, simulation=moved(case.simulation, source, target)))
 
 
-def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario:
-    """Return the scenario in a TOML text. Each error message starts with `where`. The scenario gets
-    `name` if the text has no name."""
+def _table_of(source: object, where: str) -> Table:
     try:
-        table = tomllib.loads(text)
+        table = tomllib.loads(source) if isinstance(source, str) else _as_toml(source)
     except ValueError as error:  # also for a number with thousands of digits
         raise InvalidInput(f"{where}: not TOML: {error}") from None
     except RecursionError:
         raise InvalidInput(f"{where}: its lists or tables are nested too deeply") from None
+    if not isinstance(table, dict):
+        raise InvalidInput(f"{where}: {source!r:.80} is neither TOML text nor a dict")
+    return cast("Table", table)
+
+
+def _as_toml(value: object) -> object:
+    """Return a copy with the types that TOML has, also for tuples and the numbers of NumPy."""
+    if isinstance(value, Mapping):
+        return {key: _as_toml(each) for key, each in cast("Table", value).items()}
+    if isinstance(value, list | tuple):
+        return [*map(_as_toml, cast("list[object]", value))]
+    if isinstance(value, SupportsIndex) and not isinstance(value, bool):
+        return value.__index__()
+    return float(value) if isinstance(value, float) else value
+
+
+def parse(text: str | Mapping[str, object], where: str = "scenario", name: str = "unnamed") -> Scenario:
+    """Return the scenario in a TOML text, or in a dict with the same keys. Each error message
+    starts with `where`. The scenario gets `name` if it has no name."""
+    table = _table_of(text, where)
     of_heading, of_case = ([slot.key for slot in slots_of(cls)] for cls in (Heading, Case))
     for key in table:
         if key not in (allowed := of_heading + of_case):
@@ -171,6 +191,8 @@ def parse(text: str, where: str = "scenario", name: str = "unnamed") -> Scenario
         body.setdefault("jobs", {})
     heading = from_table(Heading, {"name": name, **given}, where)
     case = from_table(Case, {"seed": heading.seeds.first, **body}, where)
+    if heading.timing:
+        case = with_timing(case, heading.timing, body, where)
     if case.changes_versions and "supports" not in body.get("jobs", {}):
         case = at_level(case, FIRST_LEVEL)  # members at the newest level could not be upgraded
     if "first" in given.get("seeds", {}) and case.seed != heading.seeds.first:

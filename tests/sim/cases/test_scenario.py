@@ -325,7 +325,12 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     Those for users' programs are in docs/choose-a-simulation.md, and `programs/` breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())
     ours -= {ROOT / "sim/quorker_sim/oracles/machines.py", ROOT / "sim/quorker_sim/custom/other_process.py"}
-    of_programs = ("custom/on_hosts.py", "custom/simulation.py", "real/programs/process.py")
+    of_programs = (
+        "custom/on_hosts.py",
+        "custom/simulation.py",
+        "custom/simulation_run.py",
+        "real/programs/process.py",
+    )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}
     assert raised == set(ORACLES)

@@ -1,0 +1,40 @@
+"""Gives a scenario the timeouts of one of the timing profiles of real members."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import HOUR_NS, Case, with_jobs
+from quorker_sim.cases.data import Table
+from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY
+from quorker_sim.world.kernel import MS
+
+
+def with_timing(case: Case, profile: str, written: Table, where: str) -> Case:
+    """Return the case with the profile's value for each timeout that is not in `written`, the table
+    from which the case was read. Raises `InvalidInput`."""
+    # These are imported late, because the playground has no trio.
+    from quorker_transport.client.client import STUCK_MS
+    from quorker_transport.member.config import HEARTBEATS_PER_ELECTION, TIMINGS
+
+    timing = next((each for name, each in TIMINGS.items() if name == profile), None)
+    if timing is None:
+        raise InvalidInput(f"{where}.timing: {profile!r} is not allowed; one of: {', '.join(TIMINGS)}")
+    if case.real and profile != "fast":
+        raise InvalidInput(f'{where}.timing: with `real`, members use "fast", not {profile!r}; leave one out')
+
+    def unwritten(section: str, **values: int) -> Table:
+        return {f"{key}_ms": ms for key, ms in values.items() if key not in written.get(section, {})}
+
+    if case.jobs is not None:
+        case = with_jobs(case, **unwritten("jobs", ttl=timing.session_ttl_ms))
+    if not case.real:
+        raft = replace(case.raft, **unwritten("raft", election=timing.election_ms))
+        heartbeat_ms = max(1, raft.election_ms // HEARTBEATS_PER_ELECTION)
+        case = replace(case, raft=replace(raft, **unwritten("raft", heartbeat=heartbeat_ms)))
+    if case.jobs is not None and not case.real:
+        case = with_jobs(case, **unwritten("jobs", retransmit=timing.retransmit_ms, stuck=STUCK_MS))
+    # A new leader renews all sessions, so that of a dead client may last twice its time to live.
+    needed_ms = ELECTIONS_IN_RECOVERY * case.raft.election_ms + (2 * case.jobs.ttl_ms if case.jobs else 0)
+    return case if "calm" in written else replace(case, calm_ns=min(HOUR_NS, case.calm_ns + needed_ms * MS))

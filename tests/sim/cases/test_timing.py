@@ -1,0 +1,40 @@
+"""A scenario can be a dict, and can name the timing profile of real members."""
+
+from copy import deepcopy
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.scenario import dump, parse
+from quorker_transport.member.config import TIMINGS, NodeConfig
+
+
+def test_dict_is_read_like_text_and_is_not_changed():
+    table = {"jobs": {}, "plan": ({"kind": "split", "at": "1ms", "for": "5ms", "amount": (1, 2)},)}
+    before = deepcopy(table)
+    text = 'jobs = {}\nplan = [{kind = "split", at = "1ms", for = "5ms", amount = [1, 2]}]'
+    assert (parse(table), table) == (parse(text), before)
+
+
+@pytest.mark.parametrize("profile", TIMINGS)
+@pytest.mark.parametrize("election", [None, 0.7])
+def test_timing_profile_gives_the_timeouts_of_a_real_member(profile, election, tmp_path):
+    real = NodeConfig(data_dir=tmp_path, profile=profile, election_timeout=election).timing
+    scenario = parse({"timing": profile, "jobs": {}, "raft": {"election": "0.7s"} if election else {}})
+    raft, jobs = scenario.case.raft, scenario.case.jobs
+    assert (raft.election_ms, raft.heartbeat_ms) == (real.election_ms, real.heartbeat_ms)
+    assert (jobs.ttl_ms, jobs.retransmit_ms) == (real.session_ttl_ms, real.retransmit_ms)
+    assert parse(dump(scenario)) == scenario
+
+
+@pytest.mark.parametrize(
+    ("source", "problem"),
+    [
+        ({"timing": "slow"}, "'slow' is not allowed; one of: default, fast"),
+        ({"timing": "default", "real": True, "jobs": {}}, 'members use "fast"'),
+        ([1], "is neither TOML text nor a dict"),
+    ],
+)
+def test_unusable_scenario_is_refused(source, problem):
+    with pytest.raises(InvalidInput, match=problem):
+        parse(source)

@@ -28,6 +28,8 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 
+# Seeds drew these plans, and the files must keep their exact course.
+pytestmark = pytest.mark.filterwarnings(r"ignore:.*toml\.plan:quorker_sim.world.warning.SimulationWarning")
 FILES = sorted((Path(__file__).parent / "regressions").glob("*.toml"))
 made = JobOracles.on_made
 MISTAKES = {

@@ -33,7 +33,8 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.expansion_settings import SMALL
-from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import OF_BARE_MEMBERS, VOTERS_MIN
 from quorker_sim.cases.numbered_ops import parts_of
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP

@@ -14,7 +14,7 @@ from typing import Any
 
 import trio
 
-from quorker_transport.assumptions import assumption
+from quorker_transport.assumptions import assumption, in_own_thread
 
 
 def tasks_ordered_by(generator: object) -> AbstractContextManager[None]:
@@ -46,4 +46,4 @@ def _trio_asks_the_generator() -> bool:
         return trio.lowlevel.current_task() in shuffled
 
     with _replacing(Noting(0)):
-        return trio.run(is_shuffled)
+        return in_own_thread(lambda: trio.run(is_shuffled))

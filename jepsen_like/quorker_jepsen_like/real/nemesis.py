@@ -25,8 +25,9 @@ from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.workers import SupervisedWorker
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
+from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, US
@@ -77,8 +78,10 @@ class RealNemesis:
 
     async def _strike(self, fault: Fault, started: float) -> None:
         await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(fault.at_ns))
-        fault = replace(fault, for_ns=max(0, min(fault.for_ns, self._case.chaos_ns - fault.at_ns)))
-        had_effect = await self.handlers[fault.kind](await self._target(fault), fault)
+        fault = replace(fault, for_ns=length_of(fault, self._case))
+        is_in_member = self._case.jobs is not None and 0 < fault.client <= self._case.jobs.colocated
+        kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
+        had_effect = await self.handlers[kind](fault.client or await self._target(fault), fault)
         (self.missed if had_effect is False else self.struck)[fault.kind] += 1
 
     async def _target(self, fault: Fault) -> int:

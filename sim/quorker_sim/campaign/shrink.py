@@ -25,9 +25,9 @@ from quorker_sim.cases.case import (
     RunReport,
     Trap,
 )
+from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.limits import is_meaningful
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
@@ -240,7 +240,7 @@ class _Shrinker:
 
     def _cut_short(self) -> Case:
         """Return the case without the faults and operations that come after the violation."""
-        end = self.report.true_ns
+        end = self.report.true_ns - self.report.setup_ns
         if end >= self.case.chaos_ns or self.case.store:
             return self.case
         return replace(
@@ -420,6 +420,7 @@ def _fewer_clients(case: Case) -> Candidates[Case]:
                 jobs=fewer,
                 clocks=case.clocks[: len(case.nodes) + clients],
                 ops=tuple(_within(case.ops, clients, is_of_member=False, jobs=fewer)),
+                plan=tuple(replace(fault, client=min(fault.client, clients)) for fault in case.plan),
                 custom=tuple(replace(step, client=min(step.client, clients)) for step in case.custom),
             )
             yield smaller, f"{clients} clients, {colocated} of them in members"
@@ -490,4 +491,5 @@ def _description(what: Fault | Trap) -> str:
         return f"a crash at {what.point} number {what.nth} {lasts}"
     whom = what.host or (what.target if what.target != "any" else f"n{what.node}")
     name = what.kind if what.kind in OF_NO_MEMBER else f"{what.kind} of {whom}"
+    name = f"{what.kind} of c{what.client}" if what.client else name
     return f"{name} at {what.at_ns / MS:g} ms {lasts}"

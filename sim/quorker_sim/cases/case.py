@@ -22,6 +22,7 @@ FieldValues: TypeAlias = dict[str, Any]
 """Holds values for the fields of a record by name. Each value has the type of its field."""
 HOUR_MS: Final = 3_600_000
 HOUR_NS: Final = HOUR_MS * MS
+DURATION_MAX_NS: Final = 600 * SECOND  # the longest that a fault makes the chaos phase last
 FASTEST_PPM: Final = 90_000  # the largest rate error of any clock, at the start of a run or later
 LATENCIES: Final = ("constant", "exponential", "heavy", "normal", "uniform")
 QUEUES: Final = ("default", "other")
@@ -58,57 +59,57 @@ class FaultKind(StrEnum):
     """The kinds of faults. The target of a fault is a node, which is chosen when the fault
     begins."""
 
-    CRASH = "crash"  # the process dies, and starts again after `for`
-    STOP = "stop"  # a graceful stop: the process closes its sessions, hands leadership over and ends
-    POWER_CUT = "power-cut"  # all nodes crash at once
-    PAUSE = "pause"  # the process is frozen; its disk and the network go on
-    ISOLATE = "isolate"  # the target neither sends nor receives
-    DEAF = "deaf"  # the target sends, but receives nothing
-    MUTE = "mute"  # the target receives, but nothing it sends arrives
-    SPLIT = "split"  # the network splits in two; `amount` has the nodes of one side
-    BRIDGE = "bridge"  # like split, but both sides still reach the target
-    LINK = "link"  # one direction is cut, from the target to `peer`
-    CLOG = "clog"  # all messages to and from the target are held until the fault ends
-    RING = "ring"  # each node reaches a different majority; `amount` seeds the order
-    FLAPPING = "flapping"  # the target is isolated and reconnected every `amount`
-    SWIZZLE = "swizzle"  # half of the nodes are clogged at random times, and unclogged in another order
-    FILTER = "filter"  # one kind of message to and from the target is lost
-    THROTTLE = "throttle"  # the target's links carry `amount` bytes a second
-    SLOW_PAIR = "slow-pair"  # messages between the target and `peer` take `amount` longer
-    CONNECTION_RESET = "connection-reset"  # messages under way to and from the target are lost
-    DISK_STALL = "disk-stall"  # nothing that the target writes becomes durable until the fault ends
-    DISK_SLOW = "disk-slow"  # writes take `amount` times as long
-    FSYNC_ERROR = "fsync-error"  # the next fsync fails, and the process ends
-    WALL_JUMP = "wall-jump"  # the wall clock jumps by `amount`, for good
-    CLOCK_RATE = "clock-rate"  # the monotonic clock is `amount` too fast, for good
-    WALL_STEP = "wall-step"  # like wall-jump, but so small that other members accept the time
-    CLOCK_WRONG_FOR_GOOD = "clock-wrong-for-good"  # the wall clock is off by `amount` throughout
-    WALL_STROBE = "wall-strobe"  # the wall clock jumps forth and back by `amount`, again and again
-    WALL_SLEW = "wall-slew"  # the wall clock runs too fast by `amount`
-    WALL_FREEZE = "wall-freeze"  # the wall clock stands still
-    SLOW_NODE = "slow-node"  # the process needs `amount` to handle each event
-    SLOW_APPLIER = "slow-applier"  # each batch takes `amount` to apply
-    TRANSFER = "transfer"  # node `amount` (0: the leader) is asked to transfer leadership to the target
-    CAMPAIGN = "campaign"  # the target campaigns at once
-    SNAPSHOT = "snapshot"  # the target saves a snapshot now
-    CLIENT_CRASH = "client-crash"  # a client's process dies, and another one starts after `for`
-    CLIENT_PAUSE = "client-pause"  # a client's process is frozen
-    CLIENT_CLOCK_RATE = "client-clock-rate"  # a client's monotonic clock stays `amount` too fast
-    CLIENT_WALL_JUMP = "client-wall-jump"  # a client's wall clock jumps by `amount`, for good
-    LINE_RESET = "line-reset"  # the target's connections to clients break
-    LINE_STALL = "line-stall"  # the target's connections to clients deliver nothing until the fault ends
-    LOSE_SUFFIX = "lose-suffix"  # the target crashes, and its disk has lost the last `amount` entries
-    SPOIL_SNAPSHOT = "spoil-snapshot"  # the target crashes, and loses snapshot and log but not its vote
-    WIPE = "wipe"  # the target crashes and comes back with an empty disk
-    ROLL_BACK = "roll-back"  # a crash undoes all writes made during the fault; unnoticed if `amount` is 1
-    UPGRADE = "upgrade"  # the target stops (or crashes, if `amount` is 1) and starts with the next version
-    DOWNGRADE = "downgrade"  # like upgrade, but to the previous version, if the disk allows that
-    FILE_ROT = "file-rot"  # one durable bit flips; all `file-` faults need disk.files = true
-    FILE_STALE = "file-stale"  # a durable sector is as it was before its last write
-    FILE_MISDIRECTED = "file-misdirected"  # a durable sector was written to the place of another
-    FILE_ERROR = "file-error"  # the next write fails
-    FILE_FULL = "file-full"  # the disk has space for `amount` more bytes
-    DISK_LOW = "disk-low"  # the disk reports that it is nearly full, but every write succeeds
+    CRASH = "crash"
+    STOP = "stop"
+    POWER_CUT = "power-cut"
+    PAUSE = "pause"
+    ISOLATE = "isolate"
+    DEAF = "deaf"
+    MUTE = "mute"
+    SPLIT = "split"
+    BRIDGE = "bridge"
+    LINK = "link"
+    CLOG = "clog"
+    RING = "ring"
+    FLAPPING = "flapping"
+    SWIZZLE = "swizzle"
+    FILTER = "filter"
+    THROTTLE = "throttle"
+    SLOW_PAIR = "slow-pair"
+    CONNECTION_RESET = "connection-reset"
+    DISK_STALL = "disk-stall"
+    DISK_SLOW = "disk-slow"
+    FSYNC_ERROR = "fsync-error"
+    WALL_JUMP = "wall-jump"
+    CLOCK_RATE = "clock-rate"
+    WALL_STEP = "wall-step"
+    CLOCK_WRONG_FOR_GOOD = "clock-wrong-for-good"
+    WALL_STROBE = "wall-strobe"
+    WALL_SLEW = "wall-slew"
+    WALL_FREEZE = "wall-freeze"
+    SLOW_NODE = "slow-node"
+    SLOW_APPLIER = "slow-applier"
+    TRANSFER = "transfer"
+    CAMPAIGN = "campaign"
+    SNAPSHOT = "snapshot"
+    CLIENT_CRASH = "client-crash"
+    CLIENT_PAUSE = "client-pause"
+    CLIENT_CLOCK_RATE = "client-clock-rate"
+    CLIENT_WALL_JUMP = "client-wall-jump"
+    LINE_RESET = "line-reset"
+    LINE_STALL = "line-stall"
+    LOSE_SUFFIX = "lose-suffix"
+    SPOIL_SNAPSHOT = "spoil-snapshot"
+    WIPE = "wipe"
+    ROLL_BACK = "roll-back"
+    UPGRADE = "upgrade"
+    DOWNGRADE = "downgrade"
+    FILE_ROT = "file-rot"
+    FILE_STALE = "file-stale"
+    FILE_MISDIRECTED = "file-misdirected"
+    FILE_ERROR = "file-error"
+    FILE_FULL = "file-full"
+    DISK_LOW = "disk-low"
 
 
 class Target(StrEnum):
@@ -154,12 +155,14 @@ class Fault:
 
     at_ns: int
     kind: FaultKind
-    for_ns: int
+    for_ns: int  # a kind that has no duration does not need it
     target: Target = Target.ANY
     node: int = 1
     amount: int = 0  # its meaning depends on `kind`
     peer: int = 0  # the other node of `link` and `slow-pair`; if omitted, it is drawn from `amount`
     host: str = ""  # in a simulation of `Programs`: the host that the fault strikes instead of a node
+    client: int = 0  # the client that a `client-` fault strikes, from 1
+    others: tuple[str, ...] = ()  # in a simulation of `Programs`: the `peer`, or one side, by name
 
 
 @dataclass(frozen=True, slots=True)
@@ -241,9 +244,9 @@ class OpKind(StrEnum):
 class Op:
     """A request to the member `node` (0: the leader), or a request by the client with that number.
 
-    Each kind of operation takes some of the keys that follow `node`. The key `amount = N` of
-    version 0.1.0 encodes all these keys in one number. An operation without any of these keys is
-    read as `amount = 1`.
+    Each kind of operation takes some of the keys that follow `node`. The key `amount = N`
+    encodes all these keys in one number. An operation without any of these keys is read
+    as `amount = 1`, unless the scenario has `timing`.
     """
 
     at_ns: int
@@ -458,7 +461,7 @@ class Case:
     seed: int = within(0, 0, (1 << 63) - 1)  # decides every random draw; with several runs, the first seed
     voters: int = 3
     spares: int = 0  # nodes outside the first configuration, for changes of the membership
-    chaos_ns: int = within(SECOND, 1, HOUR_NS)  # how long things go wrong; then all faults end
+    chaos_ns: int = within(SECOND, 1, HOUR_NS)  # how long things go wrong; if omitted, it fits the plan
     calm_ns: int = within(10 * SECOND, 1, HOUR_NS)  # how long the cluster may take to recover
     events_max: int = within(60_000, 1, 1_000_000_000)
     raft: RaftKnobs = field(default_factory=RaftKnobs)
@@ -497,7 +500,13 @@ class Case:
         """Return the rate errors that the members' monotonic clocks have during the run, including
         0. A positive error means too fast."""
         members = (clock.rate_ppm for clock in self.clocks[: len(self.nodes)])
-        changes = (fault.amount for fault in self.plan if fault.kind is FaultKind.CLOCK_RATE)
+        colocated = self.jobs.colocated if self.jobs else 0
+        changes = (
+            fault.amount
+            for fault in self.plan
+            if fault.kind is FaultKind.CLOCK_RATE
+            or (fault.kind is FaultKind.CLIENT_CLOCK_RATE and 0 < fault.client <= colocated)
+        )
         return (0, *members, *changes)
 
 
@@ -535,3 +544,4 @@ class RunReport:
     true_ns: int
     committed: int
     sometimes: dict[str, int] = field(default_factory=dict[str, int])
+    setup_ns: int = 0  # when the setup of a `Simulation` ended; the times of its case count from then

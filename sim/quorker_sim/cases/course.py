@@ -7,21 +7,13 @@ saved failure records its version and its digest, in the table `[found]`.
 
 from __future__ import annotations
 
-import re
 import warnings
-from typing import Final
 
 from quorker_core.version import VERSION
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import code_hash
-from quorker_sim.cases.scenario import Found, Scenario
+from quorker_sim.cases.scenario import DESCRIPTION_OF_0_4, Found, Scenario
 from quorker_sim.world.violation import plain_name
-
-DESCRIPTION_OF_0_4: Final = re.compile(
-    r"This case broke |Breaks a guarantee: |Seed \d+ of profile \S+ breaks "
-)
-"""Failures that were saved up to version 0.4.0 have no `[found]`, and their description begins like
-this."""
 
 
 class CourseChanged(UserWarning):

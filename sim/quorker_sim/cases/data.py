@@ -13,12 +13,23 @@ from collections.abc import Mapping, Sequence
 from dataclasses import MISSING, Field, dataclass, fields, is_dataclass
 from enum import Enum
 from functools import cache
-from typing import Any, Final, TypeAlias, TypeVar, cast, get_args, get_origin, get_type_hints
+from typing import Any, Final, SupportsIndex, TypeAlias, TypeVar, cast, get_args, get_origin, get_type_hints
 
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import Decoded
-from quorker_sim.cases.case import DRAW_MAX, ClockKnobs, FieldValues, JobsKnobs, Op, OpKind, StoreKnobs
-from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.case import (
+    DRAW_MAX,
+    ClockKnobs,
+    Fault,
+    FaultKind,
+    FieldValues,
+    JobsKnobs,
+    Op,
+    OpKind,
+    StoreKnobs,
+    Target,
+)
+from quorker_sim.cases.fault_table import OF_SIDES, rule_of
 from quorker_sim.cases.numbered_ops import FORMER_KEYS, op_from_number, parts_of
 from quorker_sim.cases.units import (
     CHANCE,
@@ -124,6 +135,17 @@ def _write(value: Any, unit: Unit, form: bool) -> object:
 # ---------------------------------------------------------------------- from tables
 
 
+def as_toml(value: object) -> object:
+    """Return a copy with the types that TOML has, also for tuples and the numbers of NumPy."""
+    if isinstance(value, Mapping):
+        return {key: as_toml(each) for key, each in cast("Table", value).items()}
+    if isinstance(value, list | tuple | set | range):
+        return [*map(as_toml, cast("list[object]", value))]
+    if isinstance(value, SupportsIndex) and not isinstance(value, bool):
+        return value.__index__()
+    return float(value) if isinstance(value, float) else value
+
+
 def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -> T:
     """Return the object that a table describes. Raises `InvalidInput`, whose message names the bad
     key with `where` as its prefix."""
@@ -135,6 +157,8 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     if cls is Op and given.get("kind") in list(OpKind):
         kind = OpKind(given["kind"])
         given = _with_names(given, kind, where, form)
+    if cls is Fault and form is READABLE and given.get("kind") in list(FaultKind):
+        given = _spelled_out(given, FaultKind(given["kind"]))
     slots = _slots_for(cls, kind, form)
     allowed = [slot.key for slot in slots]
     for key in given:
@@ -148,6 +172,21 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
         elif slot.default is MISSING:
             raise InvalidInput(f"{where}: {slot.key!r} is missing")
     return cls(**values)
+
+
+def _spelled_out(given: Table, kind: FaultKind) -> Table:
+    """Return a fault's table with a duration, and with each name under the key that holds names."""
+    if not rule_of(kind).lasts:
+        given.setdefault("for", "0s")
+    if isinstance(node := given.get("node"), str):
+        key = "target" if node in list(Target) else "host"
+        if key not in given:
+            given[key] = given.pop("node")
+    if isinstance(given.get("peer"), str) and kind not in OF_SIDES:
+        given["others"] = [given.pop("peer")]
+    if kind in OF_SIDES and is_list(side := given.get("amount")) and side and {*map(type, side)} == {str}:
+        given["others"] = given.pop("amount")
+    return given
 
 
 def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:

@@ -11,7 +11,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.upgrade import CHECK_MS
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time, with_jobs, with_ops
 from quorker_sim.cases.expansion_faults import with_plan
-from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream

@@ -21,7 +21,8 @@ from quorker_sim.cases.case import (
     by_time,
     with_ops,
 )
-from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 

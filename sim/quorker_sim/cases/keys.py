@@ -12,7 +12,7 @@ from typing import Final, get_args, get_origin
 
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Target
 from quorker_sim.cases.data import FieldSpec, slots_of, slots_of_op
-from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.scenario import Heading
 from quorker_sim.cases.units import WHOLE, Unit
 
@@ -89,7 +89,8 @@ def _default(slot: FieldSpec) -> str:
 def _rows_of_words(words: type[Enum]) -> Iterator[tuple[str, ...]]:
     comments = dict(_COMMENT.findall(inspect.getsource(words)))
     for word in words:
-        yield str(word.value), _keys_of(word), comments.get(word.name, "")
+        meaning = rule_of(word).effect if isinstance(word, FaultKind) else comments.get(word.name, "")
+        yield str(word.value), _keys_of(word), meaning
 
 
 def _keys_of(word: Enum) -> str:

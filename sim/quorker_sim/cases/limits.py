@@ -27,7 +27,8 @@ from quorker_sim.cases.case import (
     Trap,
 )
 from quorker_sim.cases.data import slots_of
-from quorker_sim.cases.fault_rules import rule_of, why_idle
+from quorker_sim.cases.fault_rules import why_idle
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
 from quorker_sim.cases.units import FRACTION, duration_text

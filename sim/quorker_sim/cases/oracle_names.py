@@ -12,7 +12,7 @@ from typing import Final
 
 from quorker_sim.world.violation import plain_name
 
-ORACLES: Final[dict[str, str]] = {
+OF_RAFT: Final = {
     # Raft
     "election safety": "a term has at most one leader",
     "one vote": "a member votes for one candidate in a term, across restarts",
@@ -52,6 +52,8 @@ ORACLES: Final[dict[str, str]] = {
     "the mark survives": "a member that may have forgotten promises knows it after every crash, until it votes again",
     "undamaged disks lose nothing": "no member calls an undamaged disk outdated",
     "disk lane": "the storage accepts every valid call",
+}
+OF_JOBS: Final = {
     # jobs, leases, locks, time
     "acknowledged is not lost [J1]": "every acknowledged job is in the store",
     "acknowledged is not lost [D1]": "the disks of a majority return everything committed",
@@ -133,6 +135,10 @@ ORACLES: Final[dict[str, str]] = {
     "acknowledged calls are accounted for": "each acknowledged call runs with its arguments, or ends for a reason",
     "calls keep their order [F3]": "no call of an ordered key starts while an earlier call is unfinished",
     "a drained store holds nothing": "when all jobs have gone, every table is empty and every count is zero",
+}
+ORACLES: Final[dict[str, str]] = {
+    **OF_RAFT,
+    **OF_JOBS,
     # promptness
     "elections only when needed": "a member campaigns, votes, steps down and hands over exactly when it should",
     "replication keeps pace": "a leader sends and commits entries as soon as it can",

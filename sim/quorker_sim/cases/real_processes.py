@@ -14,20 +14,11 @@ from typing import Any, Final, cast
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
+from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
 
 F, K = FaultKind, OpKind
-FAULTS: Final = frozenset(
-    {
-        *(F.CRASH, F.POWER_CUT, F.PAUSE, F.SLOW_NODE, F.TRANSFER),
-        *(F.ISOLATE, F.DEAF, F.MUTE, F.SPLIT, F.BRIDGE, F.LINK, F.RING, F.FLAPPING, F.CLOG, F.SWIZZLE),
-        *(F.THROTTLE, F.CONNECTION_RESET, F.LINE_RESET, F.LINE_STALL),
-        *(F.DISK_STALL, F.DISK_SLOW, F.FSYNC_ERROR, F.FILE_ERROR, F.FILE_FULL),
-        *(F.WIPE, F.ROLL_BACK, F.LOSE_SUFFIX, F.SPOIL_SNAPSHOT, F.FILE_ROT, F.FILE_STALE, F.FILE_MISDIRECTED),
-        *(F.CLOCK_RATE, F.WALL_JUMP, F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE),
-        *(F.CLIENT_CRASH, F.CLIENT_PAUSE, F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP),
-    }
-)
+FAULTS: Final = frozenset(kinds_on(On.PROCESSES))
 OPS: Final = {
     K.PROPOSE: "count",
     K.READ: "",
@@ -78,7 +69,11 @@ HONOURED: Final = frozenset(
         *_keys("disk", "files segment_bytes"),
         *_keys("machine", "snapshot_every keep_entries"),
         *_keys("jobs", "clients colocated work max_lost_deliveries"),
-        *(key for kind in FAULTS for key in _keys(f"plan.{kind}", "at kind for target node amount peer")),
+        *(
+            key
+            for kind in FAULTS
+            for key in _keys(f"plan.{kind}", "at kind for target node amount peer client")
+        ),
         *(key for kind, names in OPS.items() for key in _keys(f"ops.{kind}", f"at kind node {names}")),
     ]
 )

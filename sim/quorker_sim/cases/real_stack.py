@@ -20,7 +20,8 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.data import slots_of
-from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
+from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
@@ -33,8 +34,7 @@ FAULTS: Final = (
     F.WALL_STEP, F.WALL_STROBE, F.WALL_SLEW, F.WALL_FREEZE, F.CLOCK_WRONG_FOR_GOOD, F.CLIENT_CRASH, F.CLIENT_PAUSE,
     F.CLIENT_CLOCK_RATE, F.CLIENT_WALL_JUMP,
 )  # fmt: skip
-# The real stack supports these faults too, but the profile `real` does not draw them.
-FURTHER_FAULTS: Final = (F.DISK_STALL, F.UPGRADE, F.DOWNGRADE, F.WIPE)
+"""The profile `real` draws these faults. Their order decides the case of each seed."""
 LIKELY_FAULTS: Final = (F.CRASH, F.POWER_CUT, F.ISOLATE, F.LINE_RESET, F.LINE_STALL, F.FILE_FULL)
 LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
 FURTHER_OPS: Final = (
@@ -95,7 +95,7 @@ def problems(case: Case) -> Iterator[str]:
     if case.jobs and case.jobs.colocated and _removes_members(case):
         yield "jobs.colocated: a real client would end with its removed member; set it to 0"
     ops = (*(OF_APPLICATIONS if case.application else (*OPS, K.USE)), *OF_MEMBERSHIP)
-    for name, kinds in (("plan", FAULTS + FURTHER_FAULTS), ("ops", ops)):
+    for name, kinds in (("plan", kinds_on(On.APP)), ("ops", ops)):
         for number, item in enumerate(getattr(case, name)):
             if item.kind not in kinds:
                 yield _refusal(f"{name}[{number}].kind", item.kind)

@@ -6,28 +6,33 @@ allowed values.
 
 from __future__ import annotations
 
+import re
 import tomllib
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from difflib import get_close_matches
 from enum import StrEnum
 from pathlib import Path
-from typing import Final, SupportsIndex, cast
+from typing import Final, cast
 
 import tomli_w
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.text_files import decode_text
-from quorker_sim.cases.case import Case, RunReport, at_level, within
+from quorker_sim.cases.case import DURATION_MAX_NS, Case, RunReport, at_level, within
 from quorker_sim.cases.coverage import NOTED
-from quorker_sim.cases.data import Table, from_table, slots_of, to_table
-from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.data import Table, as_toml, from_table, slots_of, to_table
+from quorker_sim.cases.doubts import doubts_of, idle_guarantees
+from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.limits import AFTER_CHAOS_NS, check_case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.simulation_files import moved
 from quorker_sim.cases.timing import with_timing
 from quorker_sim.cases.units import BadValue, duration_ns, duration_text, is_list
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.violation import plain_name
+from quorker_sim.world.warning import warn
 
 SUFFIX: Final = ".toml"
 REPEATED: Final = ("plan", "ops", "custom")
@@ -36,6 +41,11 @@ SAYS_NOTHING: Final = frozenset({"name", "description", "seed", "seeds", "guaran
 REPEATS_MAX: Final = 10_000
 COPIES_MAX: Final = 100_000  # the most items that `times` may add to one list
 SHIPPED: Final = Path(__file__).parents[1] / "scenarios"
+DESCRIPTION_OF_0_4: Final = re.compile(
+    r"This case broke |Breaks a guarantee: |Seed \d+ of profile \S+ breaks "
+)
+"""Failures that were saved up to version 0.4.0 have no `[found]`, and their description begins like
+this."""
 
 
 class ExpectedOutcome(StrEnum):
@@ -155,7 +165,7 @@ def _moved(scenario: Scenario, source: Path, target: Path) -> Scenario:
 
 def _table_of(source: object, where: str) -> Table:
     try:
-        table = tomllib.loads(source) if isinstance(source, str) else _as_toml(source)
+        table = tomllib.loads(source) if isinstance(source, str) else as_toml(source)
     except ValueError as error:  # also for a number with thousands of digits
         raise InvalidInput(f"{where}: not TOML: {error}") from None
     except RecursionError:
@@ -165,20 +175,10 @@ def _table_of(source: object, where: str) -> Table:
     return cast("Table", table)
 
 
-def _as_toml(value: object) -> object:
-    """Return a copy with the types that TOML has, also for tuples and the numbers of NumPy."""
-    if isinstance(value, Mapping):
-        return {key: _as_toml(each) for key, each in cast("Table", value).items()}
-    if isinstance(value, list | tuple):
-        return [*map(_as_toml, cast("list[object]", value))]
-    if isinstance(value, SupportsIndex) and not isinstance(value, bool):
-        return value.__index__()
-    return float(value) if isinstance(value, float) else value
-
-
 def parse(text: str | Mapping[str, object], where: str = "scenario", name: str = "unnamed") -> Scenario:
     """Return the scenario in a TOML text, or in a dict with the same keys. Each error message
-    starts with `where`. The scenario gets `name` if it has no name."""
+    starts with `where`. The scenario gets `name` if it has no name. A part that will not do what
+    it seems to say causes a `SimulationWarning`."""
     table = _table_of(text, where)
     of_heading, of_case = ([slot.key for slot in slots_of(cls)] for cls in (Heading, Case))
     for key in table:
@@ -191,6 +191,9 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
         body.setdefault("jobs", {})
     heading = from_table(Heading, {"name": name, **given}, where)
     case = from_table(Case, {"seed": heading.seeds.first, **body}, where)
+    is_drawn = is_saved_failure(heading)
+    if "chaos" not in body and not is_drawn:
+        case = _with_room(case, has_budget="events_max" in body)
     if heading.timing:
         case = with_timing(case, heading.timing, body, where)
     if case.changes_versions and "supports" not in body.get("jobs", {}):
@@ -202,6 +205,10 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
         raise InvalidInput(f"{where}.{problem}")
     if not {*table} - SAYS_NOTHING:
         raise InvalidInput(f"{where}: this scenario tests nothing: add `[[plan]]`, `[[ops]]` or other keys")
+    for doubt in () if is_drawn else doubts_of(case):
+        warn(f"{where}.{doubt}")
+    for idle in idle_guarantees(heading.guarantees, case):
+        warn(f"{where}.guarantees: {idle!r} is never checked, because this scenario has no job store")
     count, expect = heading.seeds.count, heading.expect
     return Scenario(
         heading.name,
@@ -213,6 +220,24 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
         heading.guarantees,
         heading.found,
     )
+
+
+def is_saved_failure(scenario: Scenario | Heading) -> bool:
+    """Return whether a search wrote this scenario, and not a person."""
+    return bool(scenario.found.digest or DESCRIPTION_OF_0_4.match(scenario.description))
+
+
+def _with_room(case: Case, *, has_budget: bool) -> Case:
+    """Return the case with a chaos phase in which all its faults end and all its requests begin."""
+    times = [
+        *(fault.at_ns for fault in case.plan),
+        *(fault.at_ns + fault.for_ns for fault in case.plan if rule_of(fault.kind).lasts),
+        *(op.at_ns for op in case.ops if op.at_ns > case.chaos_ns + AFTER_CHAOS_NS),
+        *(step.at_ns for step in case.custom),
+    ]
+    chaos_ns = max((ns + MS for ns in times if case.chaos_ns < ns <= DURATION_MAX_NS), default=case.chaos_ns)
+    events_max = case.events_max if has_budget else case.events_max * chaos_ns // case.chaos_ns
+    return replace(case, chaos_ns=chaos_ns, events_max=events_max)
 
 
 def dump(scenario: Scenario) -> str:
@@ -228,6 +253,8 @@ def dump(scenario: Scenario) -> str:
         scenario.found,
     )
     table = {**to_table(heading), **to_table(scenario.case)}
+    if _with_room(scenario.case, has_budget=True) != scenario.case:
+        table["chaos"] = duration_text(scenario.case.chaos_ns)  # even if that is the default
     return tomli_w.dumps(dict(sorted(table.items(), key=_shape)), multiline_strings=True)
 
 
@@ -258,7 +285,7 @@ def _problems(heading: Heading, *, has_own_oracles: bool) -> Iterator[str]:
         if name not in names:
             yield f"guarantees: {name!r} is not allowed; one of: {', '.join(names)}"
     for what in heading.sometimes:
-        if what not in NOTED:
+        if what not in NOTED and not has_own_oracles:
             near = ", ".join(sorted(get_close_matches(what, NOTED, n=3, cutoff=0.4))) or "nothing"
             yield f"sometimes: no run can come to {what!r}; near to it: {near}"
     if not 1 <= count <= REPEATS_MAX:

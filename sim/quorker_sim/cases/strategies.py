@@ -24,7 +24,8 @@ from quorker_sim.cases.case import (
     Target,
     by_time,
 )
-from quorker_sim.cases.fault_rules import DAMAGE, rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import UNNOTICED
 from quorker_sim.world.kernel import MS
 
@@ -59,7 +60,7 @@ def custom_cases(
     for name, most in counts.items():
         step = st.builds(CustomStep, instants(chaos_ms), st.just(name), clients, numbers)
         steps += draw(st.lists(step, max_size=most))
-    lasting = st.builds(_lasting, faults(kinds, like.voters, chaos_ms), _LONG_DURATIONS)
+    lasting = st.builds(_lasting, faults(kinds, like.voters, chaos_ms), _long_durations(chaos_ms))
     case = Case(
         seed=draw(st.integers(0, SEED_MAX)),
         voters=like.voters,
@@ -90,8 +91,12 @@ def instants(chaos_ms: int) -> st.SearchStrategy[int]:
 
 
 DURATIONS: Final = st.integers(0, 9).map(lambda power: MS << power)
-_LONG_DURATIONS: Final = st.integers(4, 11).map(lambda power: MS << power)
 _TARGETS: Final = st.sampled_from((Target.ANY, Target.LEADER, Target.FOLLOWER))
+
+
+@cache
+def _long_durations(chaos_ms: int) -> st.SearchStrategy[int]:
+    return st.integers(4, max(11, chaos_ms.bit_length() - 1)).map(lambda power: MS << power)
 
 
 @cache

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import HOUR_NS, Case, with_jobs
+from quorker_sim.cases.case import HOUR_NS, Case, Op, with_jobs
 from quorker_sim.cases.data import Table
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY
 from quorker_sim.world.kernel import MS
+
+BARE: Final = {"at", "kind", "node"}
 
 
 def with_timing(case: Case, profile: str, written: Table, where: str) -> Case:
@@ -35,6 +38,11 @@ def with_timing(case: Case, profile: str, written: Table, where: str) -> Case:
         case = replace(case, raft=replace(raft, **unwritten("raft", heartbeat=heartbeat_ms)))
     if case.jobs is not None and not case.real:
         case = with_jobs(case, **unwritten("jobs", retransmit=timing.retransmit_ms, stuck=STUCK_MS))
+    # An operation without options means `amount = 1`, whose patience suits only fast timeouts.
+    ops = zip(case.ops, written.get("ops", ()), strict=True)
+    case = replace(
+        case, ops=tuple(Op(op.at_ns, op.kind, op.node) if {*keys} == BARE else op for op, keys in ops)
+    )
     # A new leader renews all sessions, so that of a dead client may last twice its time to live.
     needed_ms = ELECTIONS_IN_RECOVERY * case.raft.election_ms + (2 * case.jobs.ttl_ms if case.jobs else 0)
     return case if "calm" in written else replace(case, calm_ns=min(HOUR_NS, case.calm_ns + needed_ms * MS))

@@ -68,6 +68,10 @@ class Linearizable(Oracle):
             for key in keys
         ]
         judgement = judge(operations, model, steps_max=STEPS_MAX)
+        self.cluster.evidence.proofs.expect(
+            "Linearizable never reached a verdict: pass `key`, or make fewer requests",
+            met=judgement.verdict is not Verdict.UNKNOWN,
+        )
         if judgement.verdict is Verdict.UNKNOWN:
             self.cluster.undecided += 1
             self.cluster.log(f"Linearizable is undecided on {len(calls)} calls: pass `key`, or make fewer")
@@ -192,6 +196,10 @@ class ExactlyOnce(Oracle):
         for call in self.cluster.history:
             if (value := self._written(call)) is not None:
                 writes.setdefault(value, []).append(call)
+        self.cluster.evidence.proofs.expect(
+            "ExactlyOnce never saw an acknowledged write: check what its `written` returns",
+            met=any(call.ok for calls in writes.values() for call in calls),
+        )
         found = Counter(self._found(self.cluster))
         for value in (*writes, *found):
             calls = writes.get(value, [])

@@ -7,7 +7,6 @@ import inspect
 from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
-from dataclasses import dataclass
 from traceback import extract_tb
 from typing import Final, TypeAlias, cast
 
@@ -20,7 +19,7 @@ from quorker_sim.cases.case import CustomStep
 from quorker_sim.custom.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
 from quorker_sim.custom.parts import CustomFault, Oracle, Workload
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind, Story
+from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.randomness import Stream
 
 Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
@@ -80,9 +79,9 @@ class Director:
     """Drives a user's workloads, oracles and faults through one run. Call `setup`, then `start`,
     and finally `check` once all requests have ended."""
 
-    def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster, story: Story | None) -> None:
+    def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster) -> None:
         self.cluster = cluster
-        self._story = story
+        self._story = cluster.story
         self._oracles: dict[str, Oracle] = {}
         self._background: dict[str, Background] = {}
         self._requests: dict[simpy.Process, CustomStep] = {}
@@ -110,7 +109,8 @@ class Director:
         self.cluster.timeout_ms = TIMEOUT_MS
 
     def start(self) -> None:
-        """Start a process for each request and fault of the case, and the background processes."""
+        """Start a process for each request and fault of the case, and the background processes.
+        Their times count from now."""
         env = self.cluster.env
         for step in self.cluster.case.custom:
             process = env.process(self._perform(step))
@@ -121,7 +121,7 @@ class Director:
 
     def _perform(self, step: CustomStep) -> ProcessGenerator:
         cluster, part, draw = self.cluster, self._oracles[step.name], Stream(step.draw, step.name)
-        yield cluster.env.until(step.at_ns)
+        yield cluster.env.timeout(step.at_ns)
         if self._story is not None:
             self._story.follow(NOTHING)
         if isinstance(part, Workload):
@@ -139,8 +139,23 @@ class Director:
     def check(self) -> ProcessGenerator:
         """Run the final checks. Workloads come first, so that the oracles see their last calls."""
         self.cluster.timeout_ms = PATIENT_MS
+        self._expect_use()
         for name, oracle in sorted(self._oracles.items(), key=lambda item: not isinstance(item[1], Workload)):
             yield from _as_process(name, oracle.check, self.cluster.clients[0])
+
+    def _expect_use(self) -> None:
+        """Record which parts have had something to do."""
+        proofs, used = self.cluster.evidence.proofs, {step.name for step in self.cluster.case.custom}
+        for name, part in self._oracles.items():
+            if isinstance(part, Workload | CustomFault):
+                count = "requests" if isinstance(part, Workload) else "strikes"
+                if getattr(part, count):
+                    proofs.expect(
+                        f"{name} never ran: raise its `{count}`, or run more seeds", met=name in used
+                    )
+            if _overrides(type(part), "on_applied"):
+                warning = f"{name}.on_applied was never called, because it needs a state machine: use `check`"
+                proofs.expect(warning, met=self.cluster.journal is not None)
 
     def on_applied(self, machine: object) -> None:
         for name, oracle in self._oracles.items():
@@ -151,18 +166,6 @@ class Director:
         for name, oracle in self._oracles.items():
             with _blaming(name):
                 oracle.on_returned(call)
-
-
-@dataclass(frozen=True, slots=True)
-class Hooks:
-    """Makes a phase wait until the method `name` of every workload, oracle and fault has
-    finished."""
-
-    name: str
-    watch: Callable[[], ProcessGenerator]
-
-    def verdict(self) -> Violation:
-        return Violation("liveness", f"a `{self.name}` method does not end")
 
 
 def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> ProcessGenerator:
@@ -185,8 +188,13 @@ def _blaming(name: str) -> Generator[None]:
     except AssertionError as error:
         raise Violation(name, str(error) or extract_tb(error.__traceback__)[-1].line or "") from error
     except Exception as error:
-        is_event = isinstance(error, AttributeError) and (
-            isinstance(error.obj, simpy.Event) or "is not yet available" in str(error)
-        )
-        hint = ": a `yield` is missing, as in `call = yield client.submit(...)`" if is_event else ""
-        raise Violation("exception", f"{type(error).__name__} in {name}: {error}{hint}") from error
+        raise Violation("exception", f"{type(error).__name__} in {name}: {error}{_hint(error)}") from error
+
+
+def _hint(error: Exception) -> str:
+    if not isinstance(error, AttributeError):
+        return ""
+    if isinstance(error.obj, Stream):
+        return f": `draw` has {', '.join(name for name in vars(Stream) if not name.startswith('_'))}"
+    is_event = isinstance(error.obj, simpy.Event) or "is not yet available" in str(error)
+    return ": a `yield` is missing, as in `call = yield client.submit(...)`" if is_event else ""

@@ -4,18 +4,19 @@ history of their calls."""
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import partial
-from typing import Final, Literal, TypeAlias
+from typing import Final, Literal, TypeAlias, cast
 
 import simpy
 
 from quorker_core.errors import InvalidInput, NotApplied, Unknown
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.packing import UserValue
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs
-from quorker_sim.cases.limits import check_fault
+from quorker_sim.cases.case import Case, Fault, JobsKnobs
+from quorker_sim.custom.evidence import Evidence
+from quorker_sim.custom.injection import Duration, Injection
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.stories.story import NOTHING, RUN, Detail, EventKind, Story
 from quorker_sim.stories.words import value_words
@@ -114,8 +115,10 @@ class SimulatedCluster(ABC):
         self.timeout_ms = PATIENT_MS
         self.journal: Journal | None = None
         self.undecided = 0  # how many oracles have reached no verdict
-        self.require: Callable[[Fault], None] = refuse_named_host
-        self._story = story
+        self.evidence = Evidence()
+        self.resolve: Callable[[Fault], Fault]
+        self.on_inject: Callable[[Fault, str], None]
+        self.story = story
 
     @property
     def members(self) -> list[int]:
@@ -147,25 +150,46 @@ class SimulatedCluster(ABC):
         return self.env.timeout(round(ms * MS))
 
     def inject(
-        self, kind: str, member: int | str = 1, *, ms: float, amount: int = 0, peer: int = 0
+        self,
+        kind: str,
+        member: int | str = 1,
+        *,
+        duration: Duration | None = None,
+        ms: float | None = None,
+        amount: Duration | Sequence[int] | Sequence[str] = 0,
+        peer: int | str = 0,
     ) -> simpy.Timeout:
-        """Begin a built-in fault, and return the event of its end. Once all faults have ended, this
-        has no effect.
+        """Begin a built-in fault, and return the event of its end. The run waits for that end.
+        After the simulation's `duration`, no fault begins.
 
         Args:
             kind: The fault, such as "crash" or "isolate". `quorker sim keys` lists them.
-            member: The number of the member or host that it strikes, or a name in `Programs`.
-            ms: Its duration in milliseconds.
-            amount: Its size, if this kind has one, such as the milliseconds of a "wall-jump".
-            peer: The other member of a "link" or a "slow-pair".
+            member: Whom it strikes: the number of a member or host, "leader", "follower", or a name
+                in `Programs`. For a fault of clients, it is the number of the client.
+            duration: How long it lasts: seconds, a `timedelta`, or a text such as "400ms".
+            ms: The same in milliseconds.
+            amount: Its size, as in a scenario file: "5s" for a "wall-jump", 0.05 for a
+                "clock-rate", or one side of a "split", such as `[1, 2]` or `["a", "b"]`.
+            peer: The number or the name of the other end of a "link" or a "slow-pair".
         """
-        node, host = (1, member) if isinstance(member, str) else (member, "")
-        fault = Fault(0, fault_kind(kind), round(ms * MS), node=node, amount=amount, peer=peer, host=host)
-        self.require(fault)
-        check_fault(fault, self.case, f"inject({kind!r}, {member!r})")
-        if not self.is_calm:
-            self._strike(replace(fault, at_ns=self.env.now))
-        return self.sleep(ms)
+        injection = Injection(self.case, kind, member)
+        fault = injection.fault(injection.length_ns(ms, duration), amount, peer, self.resolve)
+        for doubt in injection.doubts:
+            self.evidence.orders.expect(f"{injection.call}: {doubt}")
+        self.on_inject(fault, injection.call)
+        return self.env.timeout(fault.for_ns)
+
+    def sometimes(self, name: str, condition: object = True) -> None:
+        """Demand that a situation occurs in at least one run of a search.
+
+        Args:
+            name: The situation, such as "a swap loses a race". If this call itself may never be
+                reached, list the name in the `sometimes` of the `Simulation` too.
+            condition: Whether the situation has occurred now.
+        """
+        if not isinstance(cast("object", name), str):
+            raise InvalidInput(f"sometimes({name!r}, ...): pass the name first, and then the condition")
+        self.evidence.sometimes[name] += bool(condition)
 
     def upgrade(self, machine: type[StateMachine]) -> simpy.Process:
         """Restart the members one by one with a new class of the state machine, and let the cluster
@@ -175,13 +199,10 @@ class SimulatedCluster(ABC):
 
     def log(self, text: str) -> None:
         """Add a line to the run's story, which is the list of its events."""
-        if self._story is not None:
-            self._story.begin(RUN, EventKind.OPERATION, text)
+        if self.story is not None:
+            self.story.begin(RUN, EventKind.OPERATION, text)
 
     # ------------------------------------------------------------------ for the simulators
-
-    @abstractmethod
-    def _strike(self, fault: Fault) -> None: ...
 
     @abstractmethod
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
@@ -213,7 +234,7 @@ class SimulatedCluster(ABC):
     def _tell(self, call: ClientCall, began: int) -> int:
         """Add the start or the return of a call to the story (the run's list of events), and return
         the event's number."""
-        if self._story is None:
+        if self.story is None:
             return NOTHING
         request = _request_words(call)
         text = f"gets {_outcome_words(call)} for {request}" if began else f"{VERBS[call.verb]} {request}"
@@ -221,7 +242,7 @@ class SimulatedCluster(ABC):
         if began:
             outcome = "ok" if call.ok else "failed" if call.failed else "unknown"
             details |= {"began": began, "outcome": outcome, "result": _outcome_words(call)}
-        return self._story.begin(f"c{call.client}", EventKind.OPERATION, text, (began,), **details)
+        return self.story.begin(f"c{call.client}", EventKind.OPERATION, text, (began,), **details)
 
 
 class SimulatedClient:
@@ -271,15 +292,3 @@ class SimulatedClient:
             timeout_ms: How long the client waits for the reply.
         """
         return self._cluster.start_call(self.id, "ask", request, timeout_ms, host)
-
-
-def refuse_named_host(fault: Fault) -> None:
-    if fault.host:
-        raise InvalidInput(f"host is {fault.host!r}, but only Programs have names: give the number instead")
-
-
-def fault_kind(name: str) -> FaultKind:
-    """Return the built-in fault of this name, or raise `InvalidInput`."""
-    if name not in list(FaultKind):
-        raise InvalidInput(f"{name!r} is not a built-in fault; one of: {', '.join(FaultKind)}")
-    return FaultKind(name)

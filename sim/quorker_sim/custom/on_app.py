@@ -30,11 +30,12 @@ from quorker_sim.cases.expansion import REAL, expand
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.real_stack import draw_fault
 from quorker_sim.custom.app_process import open_app_process, simulating
-from quorker_sim.custom.director import Director, Part
+from quorker_sim.custom.director import Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.custom.subjects import Subject
+from quorker_sim.custom.timeline import Resolve, Timeline
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.cluster import POLL_SECONDS, Deploy, RealCluster
+from quorker_sim.real.cluster import Deploy, RealCluster
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import RealWorkload
@@ -65,8 +66,8 @@ class AppSubject(Subject):
         return app_case(seed, members)
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
-        run = AppRun(case, trace, self._app, parts)
-        return report_of_real(run), run.director.cluster
+        run = AppRun(case, trace, self._app, parts, self.resolved)
+        return run.timeline.concluded(report_of_real(run))
 
 
 class Caller(Protocol):
@@ -79,11 +80,16 @@ class Caller(Protocol):
 
 
 class RealRun(RealCluster, ABC):
-    """Adds two phases to a run of the real stack: the user's `setup` methods run before the faults,
-    and the `check` methods after the recovery."""
+    """Implements `Stage` on the real stack, and replaces the phases of quorker's own runs by a
+    timeline."""
 
     def __init__(
-        self, case: Case, trace: Trace, parts: Mapping[str, Part], deploy: Deploy = Deployment
+        self,
+        case: Case,
+        trace: Trace,
+        parts: Mapping[str, Part],
+        resolve: Resolve,
+        deploy: Deploy = Deployment,
     ) -> None:
         if not case.real:
             raise InvalidInput("real: an App needs real members, and so do Programs; add real = true")
@@ -92,8 +98,10 @@ class RealRun(RealCluster, ABC):
         super().__init__(case, trace, MockClock(autojump_threshold=0), deploy)
         self.kernel = SimKernel()
         self.processes: dict[int, Caller] = {}
-        self.faults: trio.Nursery | None = None
-        self.director = Director(parts, _AppHandle(self), trace.story)
+        self.timeline = Timeline(self, _AppHandle(self), parts, resolve)
+        self._settled = self.kernel.event()
+        self._faults: trio.Nursery
+        self._operations: trio.Nursery
         self._idle = trio.CancelScope()
 
     @abstractmethod
@@ -109,7 +117,7 @@ class RealRun(RealCluster, ABC):
         for number, each in self.processes.items():
             if not each.is_running:
                 return f"c{number} does not start"
-        return self.director.owed()
+        return self.timeline.director.owed()
 
     @contextmanager
     def _workload(self) -> Generator[None]:
@@ -117,39 +125,62 @@ class RealRun(RealCluster, ABC):
         with self._simulating():
             yield
 
-    async def _chaos(self) -> None:
-        async with trio.open_nursery() as self.faults:
-            self.post(self.director.start)
-            await super()._chaos()
-            self.faults.cancel_scope.cancel()
+    # ------------------------------------------------------------------ the stage
 
-    async def _prepare(self) -> None:
-        self.site.nursery.start_soon(self._process_events)
-        while not self._is_ready():  # noqa: ASYNC110
-            await trio.sleep(POLL_SECONDS)
-        await self.finish("setup", self.director.setup)
+    async def _phases(self) -> None:
+        self.deployment.start_all()
+        self._operator.start()
+        await self._follow_timeline()
+        self.deployment.log.general.finish()
 
-    def _is_ready(self) -> bool:
-        return self.deployment.leader is not None and len(self.processes) >= self.deployment.knobs.clients
-
-    async def finish(self, name: str, hooks: Callable[[], ProcessGenerator]) -> None:
-        """Run `hooks`, which calls the method `name` of every workload, oracle and fault, and wait
-        until all of those calls finish."""
+    async def _follow_timeline(self) -> None:
+        """Run the timeline, and hold the tasks of its faults and operations until `recover`."""
         ended = trio.Event()
-        self.post(lambda: when_processed(self.kernel.process(hooks()), ended.set))
-        with trio.move_on_after(self.site.case.calm_ns / SECOND):
-            await ended.wait()
-        if not ended.is_set():
-            raise Violation("liveness", f"a `{name}` method does not end")
+        self.site.nursery.start_soon(self._process_events)
+        async with trio.open_nursery() as self._operations, trio.open_nursery() as self._faults:
+            self.post(lambda: when_processed(self.kernel.process(self.timeline.run()), ended.set))
+            await trio.sleep_forever()
+        self.site.is_calm = True
+        await self._settle()
+        self.post(self._settled.succeed)
+        await ended.wait()
 
-    def post(self, act: Callable[[], None]) -> None:
+    async def _settle(self) -> None:
+        await self._wait_for_recovery("all faults end")
+        self._common_store()
+
+    def unready(self) -> str:
+        if self.deployment.leader is None:
+            return "no member leads"
+        return "a client does not start" if len(self.processes) < self.deployment.knobs.clients else ""
+
+    def begin_chaos(self) -> None:
+        self._operations.start_soon(self._ask_all, self.kernel.now)
+
+    def begin_fault(self, fault: Fault) -> None:
+        if not self.site.is_over:
+            self._faults.start_soon(self.strike(fault).perform, fault.for_ns)
+
+    def recover(self) -> ProcessGenerator:
+        self._faults.cancel_scope.cancel()
+        yield self._settled
+
+    # ------------------------------------------------------------------ simpy on trio
+
+    def post(self, act: Callable[[], object]) -> None:
         """Call `act` in an event of the simpy environment, at trio's current time."""
-        self.kernel.after(self.site.now_ns() - self.kernel.now, lambda _: act())
+
+        def call(_: object) -> None:
+            act()
+
+        self.kernel.after(self.site.now_ns() - self.kernel.now, call)
         self._idle.cancel()
 
     async def _process_events(self) -> None:
-        site = self.site
+        site, renewed_ns = self.site, 0
         while not site.is_over:
+            if site.now_ns() - renewed_ns >= SECOND:
+                renewed_ns, site.events_max = site.now_ns(), site.trace.events + site.case.events_max
             with trio.CancelScope() as self._idle:
                 try:
                     self._process_due_events()
@@ -171,8 +202,10 @@ class RealRun(RealCluster, ABC):
 
 
 class AppRun(RealRun):
-    def __init__(self, case: Case, trace: Trace, app: App, parts: Mapping[str, Part]) -> None:
-        super().__init__(case, trace, parts)
+    def __init__(
+        self, case: Case, trace: Trace, app: App, parts: Mapping[str, Part], resolve: Resolve
+    ) -> None:
+        super().__init__(case, trace, parts, resolve)
         self._app = app
 
     def _simulating(self) -> AbstractContextManager[None]:
@@ -210,7 +243,7 @@ class _AppWorkload(RealWorkload):
         return self._run.owed() or "; ".join(jobs[:3])
 
     async def judge(self, store: JobStore) -> None:
-        await self._run.finish("check", self._run.director.check)
+        """Do nothing, because the timeline runs the user's checks."""
 
 
 class _AppHandle(SimulatedCluster):
@@ -232,10 +265,6 @@ class _AppHandle(SimulatedCluster):
         raise InvalidInput(
             "an App or a program has no state machine: check your own fakes, or use `client.call`"
         )
-
-    def _strike(self, fault: Fault) -> None:
-        nursery = self._run.faults or self._run.site.nursery
-        nursery.start_soon(self._run.strike(fault).perform)
 
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         if call.verb != "call":

@@ -27,15 +27,18 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.expansion import Profile, expand
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.custom.director import Director, Hooks, Part
+from quorker_sim.cases.fault_table import On, kinds_on
+from quorker_sim.custom.director import Part
+from quorker_sim.custom.fast_stage import FastStage
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.custom.hosts import CLIENT, Host, ServiceMachine, send
 from quorker_sim.custom.subjects import Subject
+from quorker_sim.custom.timeline import Timeline
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import report_of
-from quorker_sim.runs.phases import HEALTHY_NETWORK, Phases, Recovery
+from quorker_sim.runs.phases import HEALTHY_NETWORK, Recovery
 from quorker_sim.stories.explain import explain, outline
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.stories.trace import Trace, What
@@ -48,10 +51,7 @@ POLL_NS: Final = 10 * MS
 SIMULATOR: Final = Path(__file__).parents[1]
 ONE_CLIENT: Final = JobsKnobs(clients=1, colocated=0)
 K = FaultKind
-FAULTS: Final = (
-    K.CRASH, K.POWER_CUT, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.SPLIT, K.BRIDGE, K.LINK, K.CLOG, K.RING,
-    K.FLAPPING, K.SWIZZLE, K.THROTTLE, K.SLOW_PAIR, K.CONNECTION_RESET, K.FSYNC_ERROR, K.CLOCK_RATE,
-)  # fmt: skip
+FAULTS: Final = kinds_on(On.HOSTS)
 """Lists the kinds of faults that strike hosts of any protocol."""
 
 
@@ -66,6 +66,7 @@ class Hosts(Subject):
 
     faults: Sequence[FaultKind] | None = FAULTS
     is_repeated = True
+    roles = ()
 
     def __init__(self, *classes: type[Host], connections: bool = True) -> None:
         if not 1 <= len(classes) <= NODES_MAX or not all(map(_is_host, classes)):
@@ -95,8 +96,7 @@ class Hosts(Subject):
                 f"voters: this case has {len(case.nodes)}; set it to {len(self.classes)}, for the hosts"
             )
         run = HostRun(self, case, trace, parts)
-        run.handle.require = self.require
-        return replace(report_of(run), case=case), run.handle
+        return run.timeline.concluded(replace(report_of(run), case=case))
 
     def outline(self, story: Story) -> str:
         """Return the events that led to a violation. A protocol makes no sense without messages."""
@@ -126,7 +126,7 @@ def drawn(hosts: int, kinds: Sequence[FaultKind], seed: int) -> Case:
     )
 
 
-class HostRun(Phases[Any]):
+class HostRun(FastStage[Any]):
     """Runs one case of a protocol, with a `ServiceMachine` for each host."""
 
     empty_state = 0
@@ -139,7 +139,8 @@ class HostRun(Phases[Any]):
             self.healthy_network = replace(HEALTHY_NETWORK, in_order=True)
         super().__init__(case, trace)
         self.handle = HostHandle(self)
-        self._director = Director(parts, self.handle, trace.story)
+        self.timeline = Timeline(self, self.handle, parts, hosts.resolved)
+        self._director = self.timeline.director
 
     def prepare(self) -> None:
         self.world.network.size_of = lambda item: len(repr(item[0].said))
@@ -158,19 +159,18 @@ class HostRun(Phases[Any]):
         and line that raised the error."""
         try:
             self.live()
-            self.phase("check", self.case.calm_ns, Hooks("check", self._director.check))
         except (Violation, InvalidInput):
             raise
         except Exception as error:
             raise violation_of(error) from error
 
     def begin(self) -> None:
-        armed = self.world.traps.armed
-        traps = armed.copy()
-        armed.clear()
-        self.phase("setup", self.case.calm_ns, Hooks("setup", self._director.setup))
-        armed.update(traps)
-        self._director.start()
+        """Do nothing, because the client has no process."""
+
+    def unready(self) -> str:
+        return next(
+            (f"n{node.id} does not start" for node in self.nodes.values() if node.process is None), ""
+        )
 
     def recovery(self, core: list[int]) -> Recovery:
         return self
@@ -229,9 +229,6 @@ class HostHandle(SimulatedCluster):
     @property
     def hosts(self) -> dict[int, UserValue]:
         return {number: node.process for number, node in self.run.nodes.items() if node.process is not None}
-
-    def _strike(self, fault: Fault) -> None:
-        self.run.nemesis.schedule(fault)
 
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         if call.verb != "ask":

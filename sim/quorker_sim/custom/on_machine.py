@@ -13,12 +13,15 @@ from quorker_core.errors import InvalidInput
 from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import Case, Fault, RunReport
+from quorker_core.session import SessionState
+from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.custom.director import Director, Hooks, Part
+from quorker_sim.custom.director import Part
+from quorker_sim.custom.fast_stage import FastStage
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.custom.subjects import Subject
+from quorker_sim.custom.timeline import Resolve, Timeline
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.machine_node import MachineNode
 from quorker_sim.runs.cluster import report_of
@@ -66,37 +69,44 @@ class MachineSubject(Subject):
         return machine_case(seed, members)
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
-        run = MachineRun(case, trace, self._machine, parts)
-        return report_of(run), run.director.cluster
+        run = MachineRun(case, trace, self._machine, parts, self.resolved)
+        return run.timeline.concluded(report_of(run))
 
 
-class MachineRun(MachineCluster):
-    """Adds two phases to a run: the user's `setup` methods run before the faults, and the `check`
-    methods after the recovery."""
+class MachineRun(MachineCluster, FastStage[MachineNode]):
+    """Runs one case of a state machine."""
 
     def __init__(
-        self, case: Case, trace: Trace, machine: type[StateMachine], parts: Mapping[str, Part]
+        self,
+        case: Case,
+        trace: Trace,
+        machine: type[StateMachine],
+        parts: Mapping[str, Part],
+        resolve: Resolve,
     ) -> None:
         if case.real:
             raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
         super().__init__(case, trace, machine)
-        self.director = Director(parts, _MachineHandle(self), trace.story)
+        self.timeline = Timeline(self, _MachineHandle(self), parts, resolve)
+        self.director = self.timeline.director
 
-    def start(self) -> None:
-        for node in self.nodes.values():
-            node.start()
-        armed = self.world.traps.armed
-        traps = armed.copy()
-        armed.clear()
-        self.begin()
-        self.phase("setup", self.case.calm_ns, Hooks("setup", self.director.setup))
-        armed.update(traps)
-        self.director.start()
-        self.nemesis.start()
+    def begin(self) -> None:
+        self.hire_clients()
+
+    def unready(self) -> str:
+        if leader_of(self.nodes) is None:
+            return "no member leads"
+        clients = self.clients.values()
+        waiting = (each for each in clients if not each.alive or each.session.state is not SessionState.OPEN)
+        return next((f"c{each.id} has no session" for each in waiting), "")
+
+    def begin_chaos(self) -> None:
+        super().begin_chaos()
+        for op in self.case.ops:
+            self.schedule(replace(op, at_ns=self.world.kernel.now + op.at_ns))
 
     def live(self) -> None:
         super().live()
-        self.phase("check", self.case.calm_ns, Hooks("check", self.director.check))
         self.journal.saved = self._final_state()
 
     def _final_state(self) -> bytes:
@@ -157,9 +167,6 @@ class _MachineHandle(SimulatedCluster):
                 return
             if all(version in hosted.classes for hosted in running) and (leader := leader_of(nodes)):
                 leader.propose_switch(version)
-
-    def _strike(self, fault: Fault) -> None:
-        self._run.nemesis.schedule(fault)
 
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         client = self._run.clients[call.client]

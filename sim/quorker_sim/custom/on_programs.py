@@ -12,28 +12,29 @@ from pathlib import Path
 from typing import Any, Final, Literal
 
 import trio
+from simpy.events import ProcessGenerator
 
 from quorker import App
 from quorker.client.gateway import LoopGateway
 from quorker.connection_context import OpenConnection
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.cases.case import NODES_MAX, Case, Fault, FaultKind, JobsKnobs, RunReport, Target, by_time
-from quorker_sim.cases.fault_rules import OF_PAIRS, rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, OF_SIDES, On, kinds_on, rule_of
 from quorker_sim.cases.real_stack import draw_fault
+from quorker_sim.cases.units import NODES
 from quorker_sim.custom.app_process import connecting, simulating_app, working
 from quorker_sim.custom.director import Part
 from quorker_sim.custom.handles import Done, SimulatedCluster
 from quorker_sim.custom.on_app import AppSubject, RealRun, app_case
 from quorker_sim.custom.subjects import Subject
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.cluster import POLL_SECONDS
+from quorker_sim.custom.timeline import Resolve
 from quorker_sim.real.devices import Process
-from quorker_sim.real.faults import OF_CLIENTS, Strike
+from quorker_sim.real.faults import Strike
 from quorker_sim.real.programs import asyncio_loop
 from quorker_sim.real.programs.hosts import (
     OF_DISKS,
     OF_ONE_HOST,
-    OF_SEVERAL_HOSTS,
     HostStrike,
     Installation,
     ProgramDeployment,
@@ -51,7 +52,8 @@ from quorker_transport.member.node import Node
 
 K = FaultKind
 HOST_NAME: Final = re.compile(rf"(?!([ncd]\d+|localhost|{RUN}|{LOG}|{NEMESIS})$)[a-z][a-z0-9._-]*")
-STARTUP_SECONDS: Final = 0.1  # for servers to begin to listen
+STARTUP_NS: Final = 100 * MS  # for servers to begin to listen
+CLIENTS: Final = 2
 FAULTS_MAX: Final = 6
 AIMED_MAX: Final = 3
 LIKELY: Final = (K.CRASH, K.CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.CONNECTION_RESET, K.CONNECTION_RESET)
@@ -89,30 +91,33 @@ class Programs(Subject):
         self._installation = Installation(
             dict(hosts), runs_in, str(Path(data_dir).absolute()), app is not None
         )
-        self._kinds = OF_ONE_HOST if app is not None else (*OF_ONE_HOST, *OF_SEVERAL_HOSTS, *OF_CLIENTS)
+        self._possible = OF_ONE_HOST if app is not None else kinds_on(On.PROGRAMS)
+        self._kinds = tuple(kind for kind in self._possible if kind not in OF_DISKS)
+        self.roles = () if app is None else [role for role in Subject.roles if role not in hosts]
         self.faults = None if app is not None else self._kinds
 
     def case(self, seed: int, members: int) -> Case:
         case = app_case(seed, len(self._hosts) if self._app is None else members)
-        jobs = JobsKnobs(clients=2, colocated=0)
+        jobs = JobsKnobs(clients=CLIENTS, colocated=0)
         if self._app is not None:
             return replace(case, jobs=jobs)
         kept = {name: getattr(case, name) for name in ("chaos_ns", "calm_ns", "network", "clocks")}
         return Case(seed, case.voters, jobs=jobs, real=True, **kept)
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
-        possible = (*self._kinds, *OF_DISKS)
         if self._app is not None:
             case = AppSubject(self._app).with_faults(case, kinds)
         else:
             case = case if kinds is None else replace(case, clocks=())
             for kind in kinds or ():
                 self.require(Fault(0, kind, 0))
-                if kind in OF_SEVERAL_HOSTS and len(self._hosts) < (needed := rule_of(kind).members):
+                if kind not in OF_ONE_HOST and len(self._hosts) < (needed := rule_of(kind).members):
                     raise InvalidInput(
                         f"faults: {kind} takes {needed} hosts, and there are {len(self._hosts)}"
                     )
-        usable = (*self._kinds, *LIKELY) if kinds is None else [each for each in kinds if each in possible]
+        usable = (
+            (*self._kinds, *LIKELY) if kinds is None else [each for each in kinds if each in self._possible]
+        )
         faults = [*self._draw_faults(case, usable)] if usable else []
         return without_idle_faults(replace(case, plan=by_time((*case.plan, *faults))))
 
@@ -134,27 +139,39 @@ class Programs(Subject):
             others = [number for number, name in enumerate(self._hosts, 1) if name != host]
             peer = draw.choice(others) if fault.kind in OF_PAIRS and others else 0
             if fault.kind in OF_CLIENTS:
-                yield replace(fault, target=Target.ANY)
-            else:
+                yield replace(fault, target=Target.ANY, client=draw.between(1, CLIENTS))
+            elif fault.kind not in OF_PAIRS or others:
                 node = self._hosts.index(host) + 1 if self._app is None else 1
                 yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)
 
+    def resolved(self, fault: Fault) -> Fault:
+        fault = super().resolved(fault)
+        if self._app is None and not fault.host and fault.kind not in OF_CLIENTS:
+            fault = replace(fault, host=self._hosts[fault.node - 1])
+        if not (numbers := [self._hosts.index(name) + 1 for name in fault.others]):
+            return fault
+        if fault.kind in OF_SIDES:
+            return replace(fault, amount=NODES.read(numbers), others=())
+        return replace(fault, peer=numbers[0], others=())
+
     def require(self, fault: Fault) -> None:
-        if fault.host and fault.host not in self._hosts:
-            raise InvalidInput(f"there is no host {fault.host!r}; one of: {', '.join(self._hosts)}")
+        for name in (fault.host, *fault.others) if fault.host else fault.others:
+            if name not in self._hosts:
+                raise InvalidInput(f"there is no host {name!r}; one of: {', '.join(self._hosts)}")
+        if fault.others and self._app is not None:
+            raise InvalidInput(f"beside an App, {fault.kind} strikes only members: give their numbers")
         if fault.host and fault.kind in OF_CLIENTS:
             raise InvalidInput(f"{fault.kind} strikes a client: give its number instead of {fault.host!r}")
-        if (fault.host or self._app is None) and fault.kind not in (kinds := (*self._kinds, *OF_DISKS)):
-            raise InvalidInput(f"{fault.kind} cannot strike a program; one of: {', '.join(kinds)}")
+        if (fault.host or self._app is None) and fault.kind not in self._possible:
+            raise InvalidInput(f"{fault.kind} cannot strike a program; one of: {', '.join(self._possible)}")
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         if self._app is None and len(case.nodes) != len(self._hosts):
             raise InvalidInput(
                 f"voters: this case has {len(case.nodes)}; set it to {len(self._hosts)}, for the hosts"
             )
-        run = ProgramRun(case, trace, self._installation, self._app, parts)
-        run.director.cluster.require = self.require
-        return report_of_real(run), run.director.cluster
+        run = ProgramRun(case, trace, self._installation, self._app, parts, self.resolved)
+        return run.timeline.concluded(report_of_real(run))
 
 
 def _refuse_unusable(hosts: Mapping[str, object]) -> None:
@@ -184,8 +201,9 @@ class ProgramRun(RealRun):
         installation: Installation,
         app: App | None,
         parts: Mapping[str, Part],
+        resolve: Resolve,
     ) -> None:
-        super().__init__(case, trace, parts, partial(ProgramDeployment, installation, self.serve))
+        super().__init__(case, trace, parts, resolve, partial(ProgramDeployment, installation, self.serve))
         self._app = app
         self._gateways: dict[Process, LoopGateway] = {}
 
@@ -259,25 +277,26 @@ class ProgramRun(RealRun):
         if self._app is not None:
             return await super()._phases()
         self.deployment.start_all()
-        await self._prepare()
-        await self._chaos()
-        self.site.tell(RUN, EventKind.PHASE, "all faults end")
-        deadline_ns = self.site.now_ns() + self.site.case.calm_ns
-        while missing := self.owed():
-            if self.site.now_ns() > deadline_ns:
-                raise Violation("liveness", f"all faults end, but {missing}")
-            await trio.sleep(POLL_SECONDS)
-        return await self.finish("check", self.director.check)
+        return await self._follow_timeline()
 
-    def _is_ready(self) -> bool:
-        return self._app is None or super()._is_ready()
+    async def _settle(self) -> None:
+        if self._app is None:
+            self.site.tell(RUN, EventKind.PHASE, "all faults end")
+        else:
+            await super()._settle()
+
+    def unready(self) -> str:
+        if self.kernel.now < STARTUP_NS:
+            return "the programs are starting"
+        return "" if self._app is None else super().unready()
 
     def owed(self) -> str:
         return self.deployment.restarting() or super().owed()
 
-    async def finish(self, name: str, hooks: Any) -> None:
-        await trio.sleep(STARTUP_SECONDS)
-        await super().finish(name, hooks)
+    def recover(self) -> ProcessGenerator:
+        yield from super().recover()
+        yield from self.timeline.wait_for(self.owed, "all faults end")
+        yield self.kernel.timeout(STARTUP_NS)
 
     def _end_processes(self) -> None:
         if self._app is None:

@@ -5,16 +5,18 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections import Counter
+import time
 from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_core.member.state_machine import StateMachine
 from quorker_sim.cases.case import (
     DRAW_MAX,
+    DURATION_MAX_NS,
     NODES_MAX,
     Case,
     CustomStep,
@@ -22,30 +24,34 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.course import warn_of_another_course
+from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of
-from quorker_sim.cases.scenario import load
+from quorker_sim.cases.scenario import is_saved_failure, load
 from quorker_sim.cases.simulation_files import import_variable, reference_to
+from quorker_sim.cases.units import duration_text
 from quorker_sim.custom.director import Part, named
-from quorker_sim.custom.handles import SimulatedCluster, fault_kind
+from quorker_sim.custom.durations import DURATION_MIN_NS, as_it_happens, stretched, with_long_faults
+from quorker_sim.custom.evidence import Evidence
+from quorker_sim.custom.handles import SimulatedCluster
+from quorker_sim.custom.injection import Duration, fault_kind, read_duration
 from quorker_sim.custom.on_machine import MachineSubject
-from quorker_sim.custom.other_process import repeat_elsewhere, rerun_elsewhere
 from quorker_sim.custom.parts import CustomFault, Workload
-from quorker_sim.custom.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun
+from quorker_sim.custom.search import REPEATED_EVERY, REPEATED_FIRST, SEEDS, Search
+from quorker_sim.custom.simulation_run import UNNAMED, SimulationRun
 from quorker_sim.custom.subjects import Subject
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.machine_journal import Journal
+from quorker_sim.custom.timeline import no_effect_words
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.warning import warn
 
 if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy
 
     from quorker import App
 
-SEEDS: Final = 100
-REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
+PROGRESS_SECONDS: Final = 10  # of CPU time, between two lines about a long search
 
 
 class Simulation:
@@ -57,7 +63,12 @@ class Simulation:
     a class, or an instance that each run copies. `faults` names the built-in faults that seeds may
     draw. By default they draw all kinds that suit the target, and also a bad network and crashes at
     particular steps. `wait_seconds` is the simulated time that requests get after the faults have
-    ended; raise it if a workload waits for a long lease. Raises `InvalidInput`.
+    ended; raise it if a workload waits for a long lease.
+
+    `duration` is the simulated time in which requests and faults begin: seconds, a `timedelta`, or
+    a text such as "2m", from 0.1 seconds to 10 minutes. Drawn faults grow with it. By default it is
+    at most 3 seconds. `sometimes` names situations that must occur in at least one run of `check`;
+    see `SimulatedCluster.sometimes`. Raises `InvalidInput`.
     """
 
     def __init__(
@@ -67,18 +78,26 @@ class Simulation:
         members: int = 3,
         faults: Iterable[str] | None = None,
         wait_seconds: int | None = None,
+        duration: Duration | None = None,
+        sometimes: Iterable[str] = (),
     ) -> None:
         self.subject = _subject_of(target)
         if type(members) is not int or not 1 <= members <= NODES_MAX:
             raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
-        if isinstance(faults, str):
-            raise InvalidInput(f"faults is the text {faults!r}: pass a list, such as [{faults!r}]")
+        for name, names in (("faults", faults), ("sometimes", sometimes)):
+            if isinstance(names, str):
+                raise InvalidInput(f"{name} is the text {names!r}: pass a list, such as [{names!r}]")
+        self._duration_ns = 0 if duration is None else read_duration(duration, "duration")
+        if duration is not None and not DURATION_MIN_NS <= self._duration_ns <= DURATION_MAX_NS:
+            given, least, most = map(duration_text, (self._duration_ns, DURATION_MIN_NS, DURATION_MAX_NS))
+            raise InvalidInput(f"duration is {given}: it must be from {least} to {most}")
         if wait_seconds is not None and (type(wait_seconds) is not int or wait_seconds < 1):
             raise InvalidInput(f"wait_seconds is {wait_seconds!r}: it must be a whole number from 1")
         if not parts:
             raise InvalidInput("this simulation tests nothing: pass a Workload after the code to test")
         self._parts, self._members = named(parts), members
         self._faults = None if faults is None else tuple(map(fault_kind, faults))
+        self._sometimes = tuple(sometimes)
         self._wait_ns = (wait_seconds or 0) * SECOND
         self._globals = sys._getframe(1).f_globals  # pyright: ignore[reportPrivateUsage]
 
@@ -88,11 +107,12 @@ class Simulation:
         """Return the settings, faults and requests that a seed draws."""
         seed = checked_seed(seed, "seed")
         case = self.subject.case(seed, self._members)
-        if self._wait_ns > case.calm_ns:
-            factor = 1 + self._wait_ns // case.calm_ns
-            case = replace(case, calm_ns=self._wait_ns, events_max=factor * case.events_max)
+        case = replace(
+            stretched(case, self._duration_ns or case.chaos_ns), calm_ns=max(case.calm_ns, self._wait_ns)
+        )
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
-        return self.subject.with_faults(case, self._faults)
+        case = self.subject.with_faults(case, self._faults)
+        return as_it_happens(with_long_faults(case) if self._duration_ns else case)
 
     def cases(self) -> SearchStrategy[Case]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
@@ -128,7 +148,8 @@ class Simulation:
 
     def run(self, what: int | Case | str | Path = 0) -> SimulationRun:
         """Run a seed, a case, a replay token or a scenario file once. A violation is stored in the
-        returned run, and is not raised. A saved failure may warn with `CourseChanged`."""
+        returned run, and is not raised. A saved failure may warn with `CourseChanged`. A run that
+        passes warns with `SimulationWarning` if a fault did not strike as it was asked to."""
         saved = None
         if isinstance(what, str) and what.startswith(PREFIX):
             case = case_of(what)[0]
@@ -137,12 +158,27 @@ class Simulation:
             case = saved.case
         else:
             case = what if isinstance(what, Case) else self.case(what)
+        run, evidence = self._observe(case)
+        if saved is not None:
+            warn_of_another_course(saved, run.report)
+            for kind in () if is_saved_failure(saved) else unstruck([run.report]):
+                evidence.orders.expect(no_effect_words(kind))
+        for warning in () if run.violation else evidence.orders.unmet():
+            warn(warning)
+        return run
+
+    def _observe(self, case: Case) -> tuple[SimulationRun, Evidence]:
         case = replace(case, simulation=self._reference())
         check_case(case, "case")
         report, cluster = self._run(case, Trace())
-        if saved is not None:
-            warn_of_another_course(saved, report)
-        return SimulationRun(self, report, cluster.history, cluster.journal, cluster.undecided)
+        evidence = cluster.evidence
+        if self._faults is None:
+            evidence.proofs.expect("no fault struck: run more seeds", met=bool(evidence.struck))
+        for kind in self._faults or ():
+            evidence.proofs.expect(no_effect_words(kind), met=kind in evidence.struck)
+        for name in self._sometimes:
+            evidence.sometimes[name] = report.sometimes.get(name, 0)
+        return SimulationRun(self, report, cluster.history, cluster.journal, cluster.undecided), evidence
 
     def report(self, case: Case, trace: Trace) -> RunReport:
         """Run a case and return its report. `run_case` calls this method for a case that names a
@@ -150,35 +186,50 @@ class Simulation:
         return self._run(case, trace)[0]
 
     def _run(self, case: Case, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
-        for fault in case.plan:
-            self.subject.require(fault)
-        return self.subject.run(case, trace, self._parts)
+        with self_checks.switched(on=True):
+            return self.subject.run(case, trace, self._parts)
 
     def search(self, seeds: int | Iterable[int] = SEEDS) -> Search:
         """Run seeds until one breaks a guarantee. `seeds` lists them, or is the number of seeds to
-        try from 0 on."""
-        search = Search()
+        try from 0 on. A long search prints its progress to stderr. A search that passes, but has
+        proved little, warns with `SimulationWarning`."""
+        search = self._search(seeds)
+        for warning in search.warnings:
+            warn(warning)
+        return search
+
+    def _search(self, seeds: int | Iterable[int]) -> Search:
+        search, shown = Search(), time.process_time()
         for seed in range(seeds) if isinstance(seeds, int) else seeds:
-            run = self.run(seed)
+            run, evidence = self._observe(self.case(seed))
             is_due = (
                 run.violation is not None or search.runs < REPEATED_FIRST or not search.runs % REPEATED_EVERY
             )
             search.add(run.repeated() if is_due and self.subject.is_repeated else run)
+            search.weigh(evidence)
             if search.failure is not None:
                 break
+            if time.process_time() - shown >= PROGRESS_SECONDS:
+                shown = time.process_time()
+                sys.stderr.write(f"no failure up to seed {seed}: {search}\n")
+                sys.stderr.flush()
         if not search.runs:
             raise InvalidInput(f"seeds is {seeds!r}: run at least 1")
         return search
 
     def check(self, seeds: int | Iterable[int] = SEEDS) -> Search:
         """Search like `search`. If a guarantee breaks, shrink the run, and raise its `Violation`
-        with the story as a note. Raise `InvalidInput` if no call has ever succeeded."""
+        with the story as a note. A situation of `sometimes` that no run reaches is a `Violation`
+        too. Raise `InvalidInput` if no call has ever succeeded."""
         __tracebackhide__ = True
-        search = self.search(seeds)
+        search = self._search(seeds)
         if search.failure is not None:
             search.failure.shrink().check()
         search.require_success()
         search.repeat_in_other_processes()
+        search.require_situations()
+        for warning in search.warnings:
+            warn(warning)
         return search
 
 
@@ -200,49 +251,3 @@ def simulation_at(reference: str) -> Simulation:
     if not isinstance(found, Simulation):
         raise InvalidInput(f"simulation {reference!r} is {found!r}: it must be a quorker_sim.Simulation")
     return found
-
-
-@dataclass(slots=True)
-class Search:
-    """Sums up the runs of a search. Its text is one line."""
-
-    runs: int = 0
-    """The number of runs."""
-    faults: int = 0
-    """The number of built-in faults that struck."""
-    calls: Counter[str] = field(default_factory=Counter[str])
-    """The number of calls by outcome: "ok", "failed" and "unknown"."""
-    failure: SimulationRun | None = None
-    """The run that broke a guarantee, if any."""
-    undecided: int = 0
-    """The number of runs in which `Linearizable` reached no verdict."""
-    _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
-    _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
-
-    def add(self, run: SimulationRun) -> None:
-        self.runs += 1
-        self.faults += sum(count for what, count in run.report.sometimes.items() if what.startswith("fault "))
-        self.calls.update("ok" if call.ok else "failed" if call.failed else "unknown" for call in run.history)
-        self.failure = run if run.violation is not None else None
-        self.undecided += bool(run.undecided)
-        if run.journal is not None and run.journal.saved and len(self._journals) < SEEDS:
-            self._journals[run.case.seed] = run.journal
-        if run.is_repeated and len(self._reports) < REPEATED_FIRST and run.case.simulation != UNNAMED:
-            self._reports.append(run.report)
-
-    def repeat_in_other_processes(self) -> None:
-        """Repeat some runs, or the commands of a state machine, in processes with other hash seeds.
-        Raises a `Violation` if anything differs."""
-        repeat_elsewhere(self._journals)
-        if seed := rerun_elsewhere(self._reports):
-            advice = "do not let hash() or the order of a set decide, or set PYTHONHASHSEED"
-            raise Violation(DETERMINISTIC, f"{seed} takes another course in another process: {advice}")
-
-    def require_success(self) -> None:
-        if not self.calls["ok"]:
-            raise InvalidInput(f"nothing was tested, because no call succeeded ({self}): check the requests")
-
-    def __str__(self) -> str:
-        outcomes = ", ".join(f"{self.calls[each]} {each}" for each in ("ok", "failed", "unknown"))
-        undecided = f"; Linearizable is undecided in {self.undecided} runs" if self.undecided else ""
-        return f"{self.runs} runs, {self.faults} faults, {self.calls.total()} calls ({outcomes}){undecided}"

@@ -7,12 +7,14 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, RunReport, Target, by_time
 from quorker_sim.cases.expansion_faults import draw_fault
-from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
 from quorker_sim.cases.limits import check_fault
 from quorker_sim.custom.director import Part
-from quorker_sim.custom.handles import SimulatedCluster, refuse_named_host
+from quorker_sim.custom.handles import SimulatedCluster
 from quorker_sim.stories.explain import outline
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
@@ -32,6 +34,8 @@ class Subject(ABC):
     """The kinds of faults that seeds draw by default, or None for all that members have."""
     is_repeated = False
     """Whether a search repeats some runs, to see that they are deterministic."""
+    roles: Sequence[str] = (Target.LEADER, Target.FOLLOWER)
+    """The words that choose a member by its role."""
 
     @abstractmethod
     def case(self, seed: int, members: int) -> Case:
@@ -44,7 +48,15 @@ class Subject(ABC):
 
     def require(self, fault: Fault) -> None:
         """Raise `InvalidInput` if the fault cannot strike this code."""
-        refuse_named_host(fault)
+        for name in filter(None, (fault.host, *fault.others)):
+            raise InvalidInput(f"host is {name!r}, but only Programs have names: give the number instead")
+
+    def resolved(self, fault: Fault) -> Fault:
+        """Return the fault as the engine takes it. Raises `InvalidInput`."""
+        if fault.host in self.roles and fault.kind not in OF_CLIENTS:
+            fault = replace(fault, host="", target=Target(fault.host))
+        self.require(fault)
+        return fault
 
     def outline(self, story: Story) -> str:
         return "\n".join(outline(story))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from typing import Final
 
 from simpy.events import ProcessGenerator
@@ -10,9 +11,12 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.fault_words import fault_words
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed, peer_of
+from quorker_sim.faults.overlaps import Overlaps
 from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.world import SimWorld
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
@@ -22,13 +26,6 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 K = FaultKind
-OF_NO_MEMBER: Final = frozenset(
-    {
-        *(K.POWER_CUT, K.SPLIT, K.RING, K.SWIZZLE),
-        *(K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP),
-    }
-)
-"""These faults have no single member as their target, whichever member the plan names."""
 STRIKE_LATE: Final = frozenset({K.ROLL_BACK})
 """These faults take effect late or not at all, so they count for coverage only when the effect
 happens."""
@@ -50,6 +47,7 @@ class Nemesis:
         self._client_of = client_of
         self._world = world
         self._nodes = nodes
+        self._overlaps = Overlaps(world.case)
         damage = FileFaults if world.case.disk.files else LogDamage
         self._faults = [kind(world, nodes) for kind in (NetworkFaults, HostFaults, damage)]
         self._strikes: dict[FaultKind, Strike] = {}
@@ -58,10 +56,10 @@ class Nemesis:
 
     def start(self) -> None:
         for fault in self._world.case.plan:
-            self.schedule(fault)
+            self._world.kernel.process(self._perform(fault, length_of(fault, self._world.case)))
 
     def schedule(self, fault: Fault) -> None:
-        self._world.kernel.process(self._perform(fault))
+        self._world.kernel.process(self._perform(fault, fault.for_ns))
 
     def end_all(self) -> None:
         """Heals disks, resumes frozen processes and restarts dead ones."""
@@ -79,15 +77,17 @@ class Nemesis:
         for faults in self._faults:
             faults.scan()
 
-    def _perform(self, fault: Fault) -> ProcessGenerator:
-        """Wait for the fault's time, inject it, wait for its duration, and heal it."""
+    def _perform(self, fault: Fault, length_ns: int) -> ProcessGenerator:
+        """Wait for the fault's time, inject it, wait for its duration, and heal it. The story
+        tells `length_ns`, which is shorter if the chaos phase ends first."""
         world = self._world
         yield world.kernel.until(fault.at_ns)
         node = self._target(fault)
-        event = self._record(fault, node)
+        event = self._record(fault, node, length_ns)
         end = self._strike(fault, node)
         if end is None:
             return
+        end = self._overlaps.begin(fault.kind, self._name_of(fault, node), end)
         yield world.kernel.timeout(fault.for_ns)
         if world.calm:
             return
@@ -95,15 +95,18 @@ class Nemesis:
             world.trace.story.fault_ends(event)
         end()
 
-    def _record(self, fault: Fault, node: MemberHost) -> int:
+    def _name_of(self, fault: Fault, node: MemberHost) -> str:
+        return self._client_of(fault) if fault.kind in OF_NO_MEMBER else f"n{node.id}"
+
+    def _record(self, fault: Fault, node: MemberHost, length_ns: int) -> int:
         """Record that the fault begins, and return the number of its event in the story."""
         trace = self._world.trace
         trace.record(self._world.kernel.now, What.FAULT, node.id, len(fault.kind), fault.for_ns)
         if trace.story is None:
             return NOTHING
         target, nodes = 0 if fault.kind in OF_NO_MEMBER else node.id, list(self._nodes)
-        who = f"n{target}" if target else self._client_of(fault)
-        text, details = fault_words(fault, who, peer_of(fault, len(nodes)), nodes)
+        told, who = replace(fault, for_ns=length_ns), self._name_of(fault, node)
+        text, details = fault_words(told, who, peer_of(fault, len(nodes)), nodes)
         return trace.story.enter(NEMESIS, EventKind.FAULT, text, node=target, **details)
 
     def _strike(self, fault: Fault, node: MemberHost) -> End | None:
@@ -114,7 +117,7 @@ class Nemesis:
             if self._world.trace.story is not None:
                 self._world.trace.story.events[-1].details["missed"] = 1
             return None
-        if fault.kind not in STRIKE_LATE:
+        if fault.kind not in STRIKE_LATE and (fault.kind is not K.PAUSE or node.paused):
             self._world.note(f"fault {fault.kind}")
         return end
 

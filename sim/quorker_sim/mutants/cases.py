@@ -41,7 +41,7 @@ from quorker_sim.cases.expansion import (
     Profile,
     expand_plain,
 )
-from quorker_sim.cases.fault_rules import HOUR_MS, YEAR_MS
+from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.store_moves import store_case
 from quorker_sim.world.kernel import MS

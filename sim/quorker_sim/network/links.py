@@ -198,12 +198,18 @@ class Network:
             link.held.clear()
 
     def heal(self, knobs: NetworkKnobs) -> None:
-        """Ends all faults for good."""
+        """End all faults, and use these settings."""
         self.set_knobs(knobs)
         for link in self._links.values():
             link.cuts = link.clogs = 0
             link.hardship = None
             self._release(link)
+
+    def degrade(self, knobs: NetworkKnobs) -> None:
+        """Give a healed network these settings, including their bandwidth."""
+        self.set_knobs(knobs)
+        for hardship in self.hardships(self._links) if knobs.bytes_per_s else ():
+            hardship.widths.append(knobs.bytes_per_s)
 
     def _endure(self, hardship: Hardship, kind: int, item: object) -> int:
         """Return the extra delay of a message; -1 if it is lost."""

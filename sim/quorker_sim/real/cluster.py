@@ -9,9 +9,11 @@ from typing import Final, TypeAlias
 
 import trio
 
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
+from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.commands import CommandWorkload
@@ -43,6 +45,11 @@ class RealCluster:
             trace.story.now = self.site.run_ns
 
     def run(self) -> None:
+        if trio.lowlevel.in_trio_run():
+            raise InvalidInput(
+                "this simulation runs a trio loop of its own, so it cannot start inside `trio.run` or an "
+                "async test: call it from a sync test, with `def` instead of `async def`"
+            )
         with self.site.scratch_directory(), self._workload():
             run_loop(self.site, self._main)
             self.site.violation = self.site.violation or self._replay_recordings()
@@ -91,7 +98,6 @@ class RealCluster:
     async def _phases(self) -> None:
         self.deployment.start_all()
         self._operator.start()
-        await self._prepare()
         async with trio.open_nursery() as operations:
             operations.start_soon(self._ask_all)
             await self._chaos()
@@ -100,26 +106,28 @@ class RealCluster:
             self.site.note("final restore")
             await self._recover("the cluster is restored from a backup")
 
-    async def _prepare(self) -> None:
-        """Let a subclass prepare the run before the first operation and fault."""
-
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:
             for fault in self.site.case.plan:
-                faults.start_soon(self.strike(fault).perform)
+                faults.start_soon(self.strike(fault).perform, length_of(fault, self.site.case))
             await trio.sleep(self.site.case.chaos_ns / SECOND)
             faults.cancel_scope.cancel()
         self.site.is_calm = True
 
-    async def _ask_all(self) -> None:
+    async def _ask_all(self, origin_ns: int = 0) -> None:
         for op in by_time(self.site.case.ops):
-            if op.at_ns > self.site.now_ns():
-                await trio.sleep_until(op.at_ns / SECOND)
+            if origin_ns + op.at_ns > self.site.now_ns():
+                await trio.sleep_until((origin_ns + op.at_ns) / SECOND)
             if not self._operator.takes(op):
                 self.deployment.workload.perform(op)
 
     async def _recover(self, text: str) -> None:
-        """Wait until each client is served and all jobs have ended, and then judge the cluster."""
+        await self._wait_for_recovery(text)
+        await self.deployment.workload.judge(self._common_store())
+        self.deployment.log.general.finish()
+
+    async def _wait_for_recovery(self, text: str) -> None:
+        """Wait until each client is served and all jobs have ended."""
         site, deployment = self.site, self.deployment
         site.tell(RUN, EventKind.PHASE, text)
         deadline_ns = site.now_ns() + site.case.calm_ns
@@ -131,8 +139,6 @@ class RealCluster:
             await trio.sleep(POLL_SECONDS)
             if deployment.workload.latest_wt() > self._wall_ms() + 1_000:
                 self._set_wall_clocks()
-        await deployment.workload.judge(self._common_store())
-        deployment.log.general.finish()
 
     def _wall_ms(self) -> int:
         return max(each.clock.wall_ms(self.site.now_ns()) for each in self.deployment.computers.values())

@@ -25,6 +25,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
+from quorker_sim.faults.overlaps import Overlaps
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.history_disk import HistoryDisk
 from quorker_sim.real.wiretap import Description, Wiretap
@@ -67,6 +68,8 @@ class Site:
         self.delays: dict[Link, tuple[float, float]] = {}  # seconds for each packet and each byte
         self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
         self.frozen: set[Process] = set()
+        self.overlaps = Overlaps(case)
+        self.events_max = case.events_max  # a `Simulation` renews this budget as time passes
         self.sometimes = Counter[str]()
         self.violation: Violation | None = None
         self.is_calm = self.is_over = False
@@ -426,7 +429,7 @@ class Socket(trio.abc.Stream):
         if data:
             site.trace.record(site.now_ns(), What.DELIVERED, 0, len(data), crc32(data))
             self.other.arrive(bytes(data), self._tell_sent(data))
-        if site.trace.events > site.case.events_max:
+        if site.trace.events > site.events_max:
             site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
         return len(data)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 from collections.abc import Generator, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import permutations
 from typing import Any, Final
@@ -12,9 +13,10 @@ from typing import Any, Final
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
+from quorker_sim.cases.fault_rules import struck_client
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS
 from quorker_sim.cases.fault_words import fault_words
 from quorker_sim.disks.crash_states import UNLIMITED
-from quorker_sim.faults.nemesis import OF_NO_MEMBER
 from quorker_sim.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Link, Process
@@ -26,7 +28,10 @@ from quorker_sim.world.randomness import MILLION
 K = FaultKind
 SYNC_WAIT_SECONDS: Final = 0.05
 RESTART_SECONDS: Final = 0.1  # the restart delay of a member whose disk has failed
-OF_CLIENTS: Final = (K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE, K.CLIENT_WALL_JUMP)
+OF_PROCESSES: Final = (
+    K.CRASH, K.STOP, K.PAUSE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CAMPAIGN, K.SNAPSHOT, K.FILE_FULL, K.FILE_ERROR,
+    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET,
+)  # fmt: skip
 
 
 class Strike:
@@ -35,6 +40,7 @@ class Strike:
     cancelled."""
 
     _process: Process  # the process that the fault strikes
+    _length_ns: int
 
     def __init__(self, deployment: Deployment, fault: Fault) -> None:
         self._deployment, self._site, self._members = deployment, deployment.site, deployment.members
@@ -42,9 +48,10 @@ class Strike:
         self._draw = draws_of(fault, self._site.case.seed)
         self._undo = ExitStack()
 
-    async def perform(self) -> None:
-        """Start the fault at its time, and end it after its duration or when cancelled."""
-        site, fault = self._site, self._fault
+    async def perform(self, length_ns: int) -> None:
+        """Start the fault at its time, and end it after its duration or when cancelled. `length_ns`
+        is the time until the first of the two."""
+        site, fault, self._length_ns = self._site, self._fault, length_ns
         await trio.sleep_until(fault.at_ns / SECOND)
         if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
             await self._wait_for_write()
@@ -53,14 +60,25 @@ class Strike:
             return
         self._process = self._deployment.processes[name]
         text, details = self._words(name)
+        if self._misses():
+            details["missed"] = 1
+        else:
+            site.note(f"fault {fault.kind}")
         began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
-        site.note(f"fault {fault.kind}")
-        with self._undo, trio.move_on_after(fault.for_ns / SECOND):
+        target = frozenset(self._pair()) if fault.kind in OF_PAIRS else name
+        with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
+            ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
             self._undo.callback(
                 site.tell, NEMESIS, EventKind.FAULT_END, end_words(details), began, began=began
             )
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
+
+    def _misses(self) -> bool:
+        """Return whether the fault needs a process that is down, or links a node to itself."""
+        if self._fault.kind in OF_PAIRS:
+            return len({*self._pair()}) == 1
+        return self._process.is_dead and self._fault.kind in OF_PROCESSES
 
     async def _wait_for_write(self) -> None:
         """Wait briefly until the leader writes to its log. A fault that has the time of an action
@@ -73,7 +91,7 @@ class Strike:
 
     def _words(self, name: str) -> tuple[str, dict[str, Any]]:
         """Return the text and the details of the event with which the fault begins."""
-        fault, nodes = self._fault, self._site.case.nodes
+        fault, nodes = replace(self._fault, for_ns=self._length_ns), self._site.case.nodes
         text, details = fault_words(fault, name, peer_of(fault, len(nodes)), nodes)
         is_member = fault.kind not in OF_NO_MEMBER and name in self._deployment.members
         return text, {"node": int(name[1:]) if is_member else 0, **details}
@@ -81,8 +99,7 @@ class Strike:
     def _target(self) -> str:
         fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients
         if fault.kind in OF_CLIENTS:
-            later = hosts[fault.node % len(hosts) :]
-            return next((name for name in later if name.startswith("c")), hosts[-1])
+            return hosts[struck_client(fault, self._deployment.knobs) - 1]
         other = self._members[fault.node % len(self._members)]
         if leader is not None and fault.target is Target.LEADER:
             return f"n{leader.node_id}"
@@ -121,7 +138,7 @@ class Strike:
         self._undo.callback(deployment.start, computer.name)
 
     async def stop(self) -> None:
-        self._process.stop(min(self._fault.for_ns, self._site.case.chaos_ns - self._fault.at_ns) / SECOND)
+        self._process.stop(self._length_ns / SECOND)
 
     async def upgrade(self) -> None:
         """Restart the target with the next version, or with the former one if the log allows it."""

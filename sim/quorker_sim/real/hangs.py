@@ -14,6 +14,7 @@ from typing import Any, Final
 import trio
 from trio.lowlevel import Task
 
+from quorker_sim.cases.case import DURATION_MAX_NS
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Site
 from quorker_sim.world.kernel import SECOND
@@ -37,6 +38,8 @@ class HangDetector:
 
     def __init__(self, site: Site) -> None:
         chaos_ns = max([site.case.chaos_ns, *(op.at_ns for op in site.case.ops)])
+        if site.case.simulation:
+            chaos_ns += 2 * DURATION_MAX_NS  # for a long setup, and for long injected faults
         self._deadline = (chaos_ns + RECOVERIES * site.case.calm_ns) / SECOND + SPARE_SECONDS
         self.scope = trio.CancelScope(deadline=self._deadline)
         self._site = site

@@ -12,6 +12,7 @@ from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import ClockKnobs, Fault, FaultKind, JobsKnobs, Op
+from quorker_sim.cases.fault_rules import struck_client
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.faults.network import End, Strike, missed
 from quorker_sim.members.host import MemberHost, leader_of
@@ -55,13 +56,16 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         return client
 
     def begin(self) -> None:
+        self.hire_clients()
+        for op in self.case.ops:
+            self.schedule(op)
+
+    def hire_clients(self) -> None:
         self._dialer = Dialer(self.world, list(self.nodes.values()))
         for number in range(1, self.knobs.clients + 1):
             self.clients[number] = self._hire(
                 number, self.nodes[number] if number <= self.knobs.colocated else None
             )
-        for op in self.case.ops:
-            self.schedule(op)
 
     def schedule(self, op: Op) -> None:
         self.world.kernel.process(self._perform(op))
@@ -111,39 +115,41 @@ class ClientCluster(Phases[NodeT], Generic[NodeT, ClientT]):
         self._jump(node.clock, fault.amount)
 
     def client_of(self, fault: Fault) -> str:
-        return f"c{self._client(fault).id}"
+        return f"c{struck_client(fault, self.knobs)}"
 
-    def _client(self, fault: Fault) -> ClientT:
-        """Return the client that a fault targets, preferring one that has its own process."""
-        clients = list(self.clients.values())
-        return clients[max(fault.node % len(clients), min(self.knobs.colocated, len(clients) - 1))]
+    def _process_of(self, fault: Fault) -> SessionClient | MemberNode | None:
+        """Return the process that a fault of clients strikes. That of a member is struck only if
+        the fault names a client that lives there."""
+        client = self.clients[struck_client(fault, self.knobs)]
+        return client if client.home is None else client.home if fault.client else None
+
+    def _is_alive(self, fault: Fault) -> bool:
+        return self.clients[struck_client(fault, self.knobs)].alive
 
     def _client_crash(self, _: MemberHost, fault: Fault) -> End | None:
-        client = self._client(fault)
-        if client.home is not None or not client.alive:
+        process = self._process_of(fault)
+        if process is None or not self._is_alive(fault):
             return missed
-        client.crash(fault.for_ns)
+        process.crash(fault.for_ns)
         return None
 
     def _client_pause(self, _: MemberHost, fault: Fault) -> End:
-        client = self._client(fault)
-        if client.home is not None:
+        process = self._process_of(fault)
+        if process is None or (fault.client and not self._is_alive(fault)):
             return missed
-        client.pause()
-        return client.resume
+        process.pause()
+        return process.resume
 
     def _client_clock_rate(self, _: MemberHost, fault: Fault) -> End | None:
-        client = self._client(fault)
-        if client.home is not None:
+        if (process := self._process_of(fault)) is None:
             return missed
-        client.clock.set_rate(self.world.kernel.now, fault.amount)
+        process.clock.set_rate(self.world.kernel.now, fault.amount)
         return None
 
     def _client_wall_jump(self, _: MemberHost, fault: Fault) -> End | None:
-        client = self._client(fault)
-        if client.home is not None:
+        if (process := self._process_of(fault)) is None:
             return missed
-        self._jump(client.clock, fault.amount)
+        self._jump(process.clock, fault.amount)
         return None
 
     def _line_reset(self, node: MemberHost, _: Fault) -> None:

@@ -119,7 +119,7 @@ class Phases(ABC, Generic[HostT]):
     def live(self) -> None:
         """Runs all phases and leaves the members running. Raises Violation."""
         self.suffer()
-        self.phase("calm", self.case.calm_ns, self._begin_recovery())
+        self.phase("calm", self.case.calm_ns, self.begin_recovery())
         self._demand_steadiness()
 
     def _check_disks(self) -> None:
@@ -195,15 +195,19 @@ class Phases(ABC, Generic[HostT]):
         if phase.is_alive:
             raise goal.verdict()
 
-    def _begin_recovery(self) -> Recovery:
+    def heal(self) -> None:
+        """Disarm the traps, and make the network and the disks fast and reliable."""
+        self.world.traps.armed.clear()
+        self.world.network.heal(replace(self.healthy_network, wire_bytes=self.case.network.wire_bytes))
+        for node in self.nodes.values():
+            node.disk.knobs = HEALTHY_DISK
+
+    def begin_recovery(self) -> Recovery:
         """End all faults. Some members may stay down permanently."""
         world, case = self.world, self.case
         if world.trace.story is not None:
             world.trace.story.enter(RUN, EventKind.PHASE, "all faults end")
-        world.traps.armed.clear()
-        world.network.heal(replace(self.healthy_network, wire_bytes=case.network.wire_bytes))
-        for node in self.nodes.values():
-            node.disk.knobs = HEALTHY_DISK
+        self.heal()
         self.nemesis.end_all()
         draw = Stream(case.seed, "calm")
         lost = draw.sample(list(self.nodes), case.dead_in_calm)

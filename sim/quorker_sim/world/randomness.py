@@ -11,6 +11,8 @@ from hashlib import blake2b
 from random import Random
 from typing import Final, TypeVar
 
+from quorker_sim.world.warning import warn
+
 MILLION: Final = 1_000_000
 WORD: Final = (1 << 64) - 1
 
@@ -46,9 +48,15 @@ class Stream:
 
     def between(self, low: int, high: int) -> int:
         """Return an integer in low..high, both included."""
+        if low % 1 or high % 1:
+            warn(f"between({low}, {high}) draws only in steps of 1: use a smaller unit, such as milliseconds")
         return low + self._bits(64) * (high - low + 1) // (WORD + 1)
 
-    def chance(self, per_million: int) -> bool:
+    def chance(self, per_million: float) -> bool:
+        """Return True with a probability: a float from 0 to 1, such as 0.25, or a whole number of
+        times in a million, such as 250_000."""
+        if per_million <= 1 and not isinstance(per_million, int):
+            per_million *= MILLION
         return self._bits(32) * MILLION >> 32 < per_million
 
     def choice(self, options: Sequence[T]) -> T:

@@ -166,7 +166,7 @@ def test_job_store_with_default_settings_survives_writing_and_reading() -> None:
         ('spares=1\ndisk={files=true}\n' + FAULT + 'kind="wipe"', r"plan\[0\].kind: wipe strikes no files where the"),
         (FAULT + 'kind="client-crash"', r"plan\[0\].kind: client-crash is about clients of a job store; add \[jobs\]"),
         (FAULT + 'kind="line-reset"', r"plan\[0\].kind: line-reset is about clients of a job store; add \[jobs\]"),
-        ('[[plan]]\nat="2s"\nfor="1ms"\nkind="crash"', r"plan\[0\].at: 2s is after the chaos of 1s; strike earlier, or"),
+        ('chaos="1s"\n[[plan]]\nat="2s"\nfor="1ms"\nkind="crash"', r"plan\[0\].at: 2s is after the chaos of 1s; strike earlier, or"),
         (FAULT + 'kind="crash"\npeer=2', r"plan\[0\].peer: only link and slow-pair have one; leave it out"),
         (FAULT + 'kind="link"\npeer=4', r"plan\[0\].peer: 4 must be one of the nodes 1 to 3"),
         (FAULT + 'kind="link"\npeer=1', r"plan\[0\].peer: 1 is the target itself; name another node"),
@@ -327,7 +327,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     ours -= {ROOT / "sim/quorker_sim/oracles/machines.py", ROOT / "sim/quorker_sim/custom/other_process.py"}
     of_programs = (
         "custom/on_hosts.py",
-        "custom/simulation.py",
+        "custom/search.py",
         "custom/simulation_run.py",
         "real/programs/process.py",
     )

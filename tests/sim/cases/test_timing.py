@@ -38,3 +38,8 @@ def test_timing_profile_gives_the_timeouts_of_a_real_member(profile, election, t
 def test_unusable_scenario_is_refused(source, problem):
     with pytest.raises(InvalidInput, match=problem):
         parse(source)
+
+
+def test_bare_operation_has_its_documented_patience_under_a_timing_profile():
+    scenario = parse({"timing": "fast", "jobs": {}, "ops": [{"at": "1s", "kind": "enqueue", "node": 1}]})
+    assert parse(dump(scenario)).case.ops[0].patience_ms == 10_000

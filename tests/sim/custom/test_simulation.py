@@ -25,6 +25,7 @@ from quorker_sim.cases.case import Case, CustomStep, JobsKnobs
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import token_of
 from quorker_sim.cases.scenario import parse
+from quorker_sim.custom.evidence import Evidence
 from quorker_sim.stories.diagram import read_story
 from quorker_sim.world.kernel import MS
 
@@ -114,7 +115,12 @@ def test_linearizable_oracle_finds_a_wrong_result_only_with_a_correct_reference_
 def test_exactly_once_oracle_considers_whether_each_call_succeeded(errors, found, problem):
     checker = ExactlyOnce(written=lambda call: call.request, found=lambda _: found)
     checker.cluster = type(
-        "Cluster", (), {"history": [ClientCall(1, "submit", 7, 0, 1, None, each) for each in errors]}
+        "Cluster",
+        (),
+        {
+            "evidence": Evidence(),
+            "history": [ClientCall(1, "submit", 7, 0, 1, None, each) for each in errors],
+        },
     )
     if problem:
         with pytest.raises(AssertionError, match=problem):
@@ -239,6 +245,9 @@ class Awaiting(Workload):
         ((print,), {}, "is no Workload"),
         ((Puts, ExactlyOnce), {}, "ExactlyOnce needs arguments"),
         ((Puts,), {"faults": "crash"}, "pass a list"),
+        ((Puts,), {"sometimes": "a retry"}, "pass a list"),
+        ((Puts,), {"duration": 30_000}, "duration is 30000s: it must be from 100ms to 600s"),
+        ((Puts,), {"duration": "long"}, "'long' is not a duration"),
         ((Puts,), {"members": 0}, "members is 0"),
     ],
 )

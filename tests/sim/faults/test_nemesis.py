@@ -14,7 +14,7 @@ from quorker_core.raft.messages import RequestVote, VoteResponse
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Point, Target, Trap
 from quorker_sim.cases.expansion import JOBS_CHURN, LONG_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import OF_CLIENTS, OF_HOSTS
-from quorker_sim.cases.fault_rules import rule_of
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace

@@ -13,7 +13,8 @@ from quorker_core.jobs.commands.wire_form import to_columns
 from quorker_core.wire import notices
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, MachineKnobs, Op, OpKind, Point, Trap
-from quorker_sim.cases.fault_rules import rule_of, without_idle_faults
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import FAULTS, OPS, converted
 from quorker_sim.cases.replay import case_of, token_of

@@ -14,10 +14,12 @@ from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.custom.simulation import SEEDS, simulation_at
+from quorker_sim.custom.search import SEEDS
+from quorker_sim.custom.simulation import simulation_at
 from quorker_sim.custom.simulation_run import SHRINK_RUNS, SimulationRun
 from quorker_sim.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.warning import printed_warnings
 
 COUNT_MAX: Final = 7
 """The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
@@ -36,12 +38,15 @@ def run_tests(
 ) -> int:
     """Test your state machine, App or programs under faults. Exit code 1 means a broken guarantee.
 
-    The first failing run is shrunk, printed as a story, and saved as a scenario file.
+    The first failing run is shrunk, printed as a story, and saved as a scenario file. A pass says
+    what was tested. The exit code is also 1 if no run reaches a situation of `sometimes`.
     """
     check_range("--seeds", seeds, 1)
     check_writable(to)
-    found = simulation_at(simulation).search(range(first, first + seeds))
+    with printed_warnings() as warnings:
+        found = simulation_at(simulation).search(range(first, first + seeds))
     document = {"runs": found.runs, "faults": found.faults, "calls": dict(found.calls), "wrong": ""}
+    document |= {"struck": dict(found.struck), "sometimes": dict(found.sometimes), "warnings": warnings}
     if found.failure is None:
         found.require_success()
         try:
@@ -49,7 +54,14 @@ def run_tests(
         except Violation as violation:
             print_result(output, {**document, "wrong": str(violation)}, f"another process breaks {violation}")
             return EXIT_REFUSED
-        print_result(output, document, f"every guarantee held: {found}")
+        try:
+            found.require_situations()
+        except Violation as violation:
+            print_result(
+                output, {**document, "wrong": str(violation)}, f"too little was tested: {found.evidence()}"
+            )
+            return EXIT_REFUSED
+        print_result(output, document, f"every guarantee held: {found.evidence()}")
         return EXIT_OK
     seed, smallest = found.failure.case.seed, found.failure.shrink(runs)
     with writing(to):

@@ -12,11 +12,12 @@ from typing import Any, Final, TypeAlias
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, JobsKnobs
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.network import links_across
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Link, Process, Site
-from quorker_sim.real.faults import OF_CLIENTS, Strike
+from quorker_sim.real.faults import Strike
 from quorker_sim.real.programs.asyncio_loop import ProgramLoop
 from quorker_sim.real.programs.process import ProgramProcess, in_thread
 from quorker_sim.world.kernel import SECOND
@@ -24,12 +25,10 @@ from quorker_sim.world.kernel import SECOND
 Serve: TypeAlias = Callable[[int, Process], Awaitable[None]]
 """Runs a host or a client that has no cluster to connect to."""
 K = FaultKind
-OF_ONE_HOST: Final = (
-    K.CRASH, K.STOP, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET, K.LINE_RESET,
-    K.LINE_STALL, K.CLOCK_RATE, K.WALL_JUMP, K.WALL_STEP, K.WALL_STROBE, K.WALL_SLEW, K.WALL_FREEZE,
-)  # fmt: skip
-OF_SEVERAL_HOSTS: Final = (K.POWER_CUT, K.LINK, K.SLOW_PAIR, K.SPLIT, K.BRIDGE, K.SWIZZLE)
 OF_DISKS: Final = (K.FSYNC_ERROR, K.FILE_ERROR, K.FILE_FULL)
+OF_ONE_HOST: Final = tuple(
+    kind for kind in kinds_on(On.PROGRAMS) if rule_of(kind).strikes is Strikes.NODE and kind not in OF_SIDES
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,7 +92,8 @@ class ProgramDeployment(Deployment):
 
     def restarting(self) -> str:
         """Return a message about the first host that is about to restart, or ""."""
-        names = (name for name in self.hosts if self.processes[name].restart_seconds is not None)
+        ending = (name for name in self.hosts if not self.processes[name].is_running)
+        names = (name for name in ending if self.processes[name].restart_seconds is not None)
         return next((f"{name} does not restart" for name in names), "")
 
     def unwind(self) -> None:
@@ -114,7 +114,7 @@ class HostStrike(Strike):
 
     def _target(self) -> str:
         names = self._clients() if self._fault.kind in OF_CLIENTS else self._members
-        return self._fault.host or names[(self._fault.node - 1) % len(names)]
+        return self._fault.host or names[((self._fault.client or self._fault.node) - 1) % len(names)]
 
     def _words(self, name: str) -> tuple[str, dict[str, Any]]:
         def named(text: str) -> str:

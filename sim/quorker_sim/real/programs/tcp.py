@@ -97,7 +97,7 @@ class Connection(Socket):
             site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
         )
         self.other.arrive(data, self._tell_sent(data))
-        if site.trace.events > site.case.events_max:
+        if site.trace.events > site.events_max:
             site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
         return len(data)
 

@@ -1,0 +1,81 @@
+"""Finds the parts of a valid case that probably do not do what their author meant.
+
+Released versions accept these cases, so each doubt is a warning. `limits` has the refusals.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final
+
+from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
+from quorker_sim.cases.fault_rules import struck_client
+from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
+from quorker_sim.cases.oracle_names import OF_JOBS, OF_RAFT
+from quorker_sim.cases.units import duration_text
+from quorker_sim.world.violation import plain_name
+
+K = FaultKind
+OF_SWITCHES: Final = frozenset({
+    K.PAUSE, K.CLIENT_PAUSE, K.DISK_STALL, K.DISK_SLOW, K.DISK_LOW, K.FILE_FULL, K.SLOW_APPLIER, K.WALL_SLEW,
+    K.WALL_FREEZE, K.LINE_STALL,
+})  # fmt: skip
+"""These faults switch something on, and their end switches it off. They do not add up."""
+
+
+def doubts_of(case: Case) -> Iterator[str]:
+    """Yield the doubts about the planned faults, each with its key and a remedy. Of the faults of
+    one kind, only the first with each problem is named."""
+    seen: set[tuple[str, str]] = set()
+    ends: dict[object, int] = {}
+    for number, fault in enumerate(case.plan):
+        found = [*doubts_of_amount(fault), *_of_client(fault, case), *_of_length(fault, case)]
+        if fault.kind in OF_SWITCHES and fault.target is Target.ANY and not case.simulation:
+            key = fault.kind, fault.node, fault.client
+            if fault.at_ns < ends.get(key, 0):
+                found.append(
+                    f"at: this {fault.kind} overlaps another, and the first end ends both; join them"
+                )
+            ends[key] = fault.at_ns + fault.for_ns
+        for doubt in found:
+            if (problem := (fault.kind, doubt.partition(":")[0])) not in seen:
+                seen.add(problem)
+                yield f"plan[{number}].{doubt}"
+
+
+def doubts_of_amount(fault: Fault) -> Iterator[str]:
+    rule = rule_of(fault.kind)
+    if rule.needs_amount and not fault.amount:
+        yield f"amount: {fault.kind} means that {rule.effect}, and the amount is 0; give a {rule.unit.hint}"
+
+
+def _of_client(fault: Fault, case: Case) -> Iterator[str]:
+    if fault.kind in OF_CLIENTS and not fault.client and case.jobs is not None:
+        struck = struck_client(fault, case.jobs)
+        whom = "may strike another client" if case.simulation else f"strikes client {struck} in the simulator"
+        yield f"node: {fault.kind} with node = {fault.node} {whom}; write `client = N` instead"
+
+
+def _of_length(fault: Fault, case: Case) -> Iterator[str]:
+    end_ns = fault.at_ns + fault.for_ns
+    if rule_of(fault.kind).lasts and end_ns > case.chaos_ns:
+        asked, left, chaos, end = map(
+            duration_text, (fault.for_ns, case.chaos_ns - fault.at_ns, case.chaos_ns, end_ns)
+        )
+        yield (
+            f"for: this {fault.kind} lasts {left} instead of {asked}, because all faults end at {chaos}; "
+            f'write chaos = "{end}", or shorten the fault'
+        )
+
+
+def idle_guarantees(names: Iterable[str], case: Case) -> list[str]:
+    """Return the named guarantees that are about jobs, if the case has no job store."""
+    has_store = case.store is not None or (case.jobs is not None and (case.real or not case.simulation))
+    of_jobs = {*map(plain_name, OF_JOBS)} - {*map(plain_name, OF_RAFT)}
+    return [] if has_store else [name for name in names if name in of_jobs]
+
+
+def unstruck(reports: Sequence[RunReport]) -> list[str]:
+    """Return the kinds of planned faults that had an effect in none of these runs."""
+    kinds = dict.fromkeys(fault.kind for report in reports for fault in report.case.plan)
+    return [str(kind) for kind in kinds if not any(f"fault {kind}" in each.sometimes for each in reports)]

@@ -1,0 +1,31 @@
+"""Records what runs have tested, so that a pass can say what it proves."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+
+
+class Demands(dict[str, bool]):
+    """Holds things that should happen at least once, each under the warning for its absence."""
+
+    def expect(self, warning: str, *, met: bool = False) -> None:
+        self[warning] = met or self.get(warning, False)
+
+    def add(self, other: Demands) -> None:
+        for warning, met in other.items():
+            self.expect(warning, met=met)
+
+    def unmet(self) -> list[str]:
+        return [warning for warning, met in self.items() if not met]
+
+
+@dataclass(slots=True)
+class Evidence:
+    """Holds what one run has tested."""
+
+    struck: Counter[str] = field(default_factory=Counter[str])  # the faults with an effect, by kind
+    sometimes: Counter[str] = field(default_factory=Counter[str])  # 0 if only declared
+    orders: Demands = field(default_factory=Demands)  # what even a single run should have done
+    proofs: Demands = field(default_factory=Demands)  # what at least one run of a search should do
+    has_late_fault: bool = False  # True if `inject` was called after the duration

@@ -1,0 +1,42 @@
+"""Defines the warning of a simulation that tests less than it was asked to."""
+
+from __future__ import annotations
+
+import sys
+import warnings
+from collections.abc import Generator
+from contextlib import contextmanager
+from traceback import walk_stack
+from typing import Any
+
+
+class SimulationWarning(UserWarning):
+    """Warns that a simulation does not do what it was told, or that its pass proves little."""
+
+
+def warn(text: str) -> None:
+    """Issue a `SimulationWarning` at the line that has called the simulator."""
+    frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
+    packages = (frame.f_globals.get("__name__", "").partition(".")[0] for frame, _ in frames)
+    level = next((level for level, package in enumerate(packages, 1) if package != "quorker_sim"), 1)
+    warnings.warn(text, SimulationWarning, stacklevel=level)
+
+
+@contextmanager
+def printed_warnings() -> Generator[list[str]]:
+    """Print each different `SimulationWarning` of the block as one line on stderr, as suits a
+    command. Yield the list of their texts."""
+    texts: list[str] = []
+    usual = warnings.showwarning
+
+    def show(message: Warning | str, category: type[Warning], *place: Any, **more: Any) -> None:
+        if category is not SimulationWarning:
+            usual(message, category, *place, **more)
+        elif str(message) not in texts:
+            texts.append(str(message))
+            sys.stderr.write(f"warning: {message}\n")
+
+    with warnings.catch_warnings():
+        warnings.simplefilter("always", SimulationWarning)
+        warnings.showwarning = show
+        yield texts

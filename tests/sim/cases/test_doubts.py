@@ -1,0 +1,69 @@
+"""A scenario does what it seems to say, or a warning names the key that does not."""
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim import run
+from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.scenario import Scenario, dump, parse
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.warning import SimulationWarning
+
+PAUSE = {"kind": "pause", "at": "500ms", "for": "2s"}
+CLIENT_PAUSE = {"kind": "client-pause", "at": "500ms", "for": "100ms"}
+
+
+def times_of(finished, kind):
+    return {event.lane: event.at_ns for event in finished.story.events if event.kind == kind}
+
+
+def test_fault_lasts_as_planned_if_the_scenario_does_not_limit_the_chaos():
+    assert times_of(run(parse({"plan": [PAUSE]})).check(), "resume") == {"n1": 2.5 * SECOND}
+
+
+def test_saved_case_keeps_its_chaos_of_one_second():
+    assert parse({"plan": [PAUSE], "found": {"digest": "00"}}).case.chaos_ns == SECOND
+    case = Case(plan=(Fault(0, FaultKind.PAUSE, 2 * SECOND),))
+    with pytest.warns(SimulationWarning, match="lasts 1s instead of 2s"):
+        assert parse(dump(Scenario("saved", case))).case == case
+
+
+@pytest.mark.parametrize(("client", "frozen"), [(1, {"n1", "c1"}), (2, {"c2"}), (5, {"c5"})])
+def test_fault_strikes_the_process_of_the_client_that_it_names(client, frozen):
+    scenario = parse({"jobs": {"clients": 6, "colocated": 1}, "plan": [{**CLIENT_PAUSE, "client": client}]})
+    assert {*times_of(run(scenario).check(), "pause")} == frozen
+
+
+def test_node_of_a_client_keeps_its_meaning_and_the_warning_tells_it():
+    with pytest.warns(SimulationWarning, match="node = 1 strikes client 2 in the simulator; write `client"):
+        scenario = parse({"jobs": {"colocated": 0}, "plan": [{**CLIENT_PAUSE, "node": 1}]})
+    assert {*times_of(run(scenario), "pause")} == {"c2"}
+
+
+@pytest.mark.parametrize(
+    ("table", "warning"),
+    [
+        ({"chaos": "1s", "plan": [PAUSE]}, 'lasts 500ms instead of 2s.*write chaos = "2.5s"'),
+        ({"plan": [{**PAUSE, "for": "1h"}]}, "lasts 500ms instead of 3600s"),
+        ({"plan": [PAUSE, {**PAUSE, "at": "1s"}]}, r"plan\[1\].at: this pause overlaps another"),
+        ({"jobs": {}, "plan": [{"kind": "wall-jump", "at": "1s"}]}, "the amount is 0; give a duration"),
+        ({"plan": [PAUSE], "guarantees": ["linearizable read", "fenced"]}, "'fenced' is never checked"),
+    ],
+)
+def test_doubtful_scenario_causes_one_warning_at_the_line_of_the_caller(table, warning):
+    with pytest.warns(SimulationWarning, match=warning) as caught:
+        parse(table)
+    assert [each.filename for each in caught] == [__file__]
+
+
+@pytest.mark.parametrize(
+    ("fault", "problem"),
+    [
+        ({**CLIENT_PAUSE, "client": 4}, "4 must be one of the clients 1 to 3"),
+        ({**PAUSE, "client": 1}, "pause strikes no client"),
+        ({**PAUSE, "kind": "link", "peer": "b"}, "only the Programs of a simulation have hosts"),
+    ],
+)
+def test_fault_without_its_target_is_refused(fault, problem):
+    with pytest.raises(InvalidInput, match=problem):
+        parse({"jobs": {}, "plan": [fault]})

@@ -22,9 +22,14 @@ class FastStage(Phases[HostT]):
     @abstractmethod
     def unready(self) -> str: ...
 
+    @property
+    def voters(self) -> list[HostT]:
+        """Return the nodes that run in the setup. A spare node would refuse each client's calls."""
+        return [*self.nodes.values()][: self.case.voters]
+
     def live(self) -> None:
         kernel, traps, budget = self.world.kernel, self.world.traps, self.case.events_max
-        for node in self.nodes.values():
+        for node in self.voters:
             node.start()  # A trap may strike here, because no other start finds an empty disk.
         self._traps = traps.armed.copy(), traps.reached.copy()
         self.heal()
@@ -44,6 +49,8 @@ class FastStage(Phases[HostT]):
         network.connect()  # so that an injected reset loses the messages in flight
         for node in self.nodes.values():
             node.disk.knobs = self.case.disk
+            if node not in self.voters:
+                node.start()
 
     def begin_fault(self, fault: Fault) -> None:
         self.nemesis.schedule(fault)

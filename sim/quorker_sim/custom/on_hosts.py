@@ -168,9 +168,7 @@ class HostRun(FastStage[Any]):
         """Do nothing, because the client has no process."""
 
     def unready(self) -> str:
-        return next(
-            (f"n{node.id} does not start" for node in self.nodes.values() if node.process is None), ""
-        )
+        return next((f"n{node.id} does not start" for node in self.voters if node.process is None), "")
 
     def recovery(self, core: list[int]) -> Recovery:
         return self

@@ -6,7 +6,7 @@ from datetime import timedelta
 import pytest
 
 from quorker_sim import Oracle, Simulation, Workload
-from quorker_sim.cases.case import CustomStep, Fault, FaultKind, NetworkKnobs, Point, Trap
+from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
 from quorker_sim.world.kernel import MS, SECOND
@@ -83,6 +83,16 @@ def test_bad_network_and_traps_wait_for_the_end_of_the_setup(name):
     (trapped,) = (event.at_ns for event in run.story.events if event.details.get("fault") == "trap")
     assert run.report.setup_ns <= min(SECOND, trapped)
     assert not run.history[-1].ok
+
+
+def test_no_client_waits_at_a_spare_node_in_the_setup():
+    class Everybody(Oracle):
+        def setup(self, client):
+            for each in self.cluster.clients:
+                yield TARGETS["machine"][1](each)
+
+    run = Simulation(TARGETS["machine"][0], Everybody).run(Case(spares=2, jobs=JobsKnobs(5, colocated=0)))
+    assert [call.ok for call in run.check().history] == 5 * [True]
 
 
 def test_setup_has_two_minutes_unless_wait_seconds_gives_it_more():

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import RunReport
+from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
 from quorker_sim.experiments.narration.summary import summary
 from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
@@ -29,15 +29,10 @@ WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
-def test_scenario_ends_as_expected_and_reaches_its_required_situations(path: Path) -> None:
+def test_scenario_ends_as_expected_and_reaches_its_situations_at_its_default_seed(path: Path) -> None:
     scenario = load(path)
-    reports: list[RunReport] = []
-    for case in scenario.cases():
-        reports.append(run_case(case))
-        if not unreached(scenario, reports):
-            break
-    assert [wrong for report in reports if (wrong := judge(scenario, report))] == []
-    assert unreached(scenario, reports) == []
+    report = run_case(scenario.case)
+    assert (judge(scenario, report), unreached(scenario, [report]), unstruck([report])) == ("", [], [])
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)

@@ -1,10 +1,15 @@
-"""Planted bugs for the store: each is a mistake that real databases have made."""
+"""Planted bugs for the store: each is a mistake that real databases have made.
+
+quorker sim test bugs.py:missing_fsync
+"""
 
 from __future__ import annotations
 
-from store import CLIENT, Backup, Log, Primary, Put, Stores
+from collections.abc import Callable
 
-from quorker_sim.protocol import check
+from store import Backup, FailingMachine, Log, Primary, Put, Writes
+
+from quorker_sim import Hosts, Simulation
 
 
 class LazyLog(Log):
@@ -15,13 +20,9 @@ class LazyLog(Log):
 
 
 class LazyBackup(Backup):
+    """Confirms records that are not on its disk."""
+
     open_log = LazyLog
-
-
-class MissingFsync(Stores):
-    """The backup confirms records that are not on its disk."""
-
-    hosts = (Primary, LazyBackup)
 
 
 class TrustingLog(Log):
@@ -33,27 +34,19 @@ class TrustingLog(Log):
 
 
 class TrustingPrimary(Primary):
+    """Trusts its log after a restart."""
+
     open_log = TrustingLog
 
 
-class TrustedRead(Stores):
-    """The primary trusts its log after a restart."""
-
-    hosts = (TrustingPrimary, Backup)
-
-
 class HastyPrimary(Primary):
-    def on_message(self, source: int, message: object) -> None:
-        super().on_message(source, message)
-        if isinstance(message, Put):
-            self.send(CLIENT, message)
+    """Replies before the backup has the record."""
+
+    def on_request(self, request: Put, reply: Callable[[object], None]) -> None:
+        super().on_request(request, reply)
+        self.waiting.pop(request)("stored")
 
 
-class EarlyAnswer(Stores):
-    """The primary answers before the backup has the record."""
-
-    hosts = (HastyPrimary, Backup)
-
-
-if __name__ == "__main__":
-    check(MissingFsync)
+missing_fsync = Simulation(Hosts(Primary, LazyBackup), Writes, FailingMachine)
+trusted_read = Simulation(Hosts(TrustingPrimary, Backup), Writes, FailingMachine)
+early_answer = Simulation(Hosts(HastyPrimary, Backup), Writes, FailingMachine)

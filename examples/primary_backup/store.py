@@ -1,25 +1,26 @@
 """A store with a primary and a backup. A write is acknowledged once both have it on disk.
 
-`quorker_sim.protocol` tests it under faults. `bugs.py` has versions with planted bugs.
+`quorker sim test store.py` tests it under faults. `bugs.py` has versions with planted bugs.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Callable
 from dataclasses import dataclass
 
-from quorker_core.disk.filesystem import SECTOR_BYTES, FileSystem
-from quorker_sim.protocol import Host, Service
-from quorker_sim.world.randomness import Stream
+from simpy.events import ProcessGenerator
 
-CLIENT, PRIMARY, BACKUP = 0, 1, 2
+from quorker_core.disk.filesystem import SECTOR_BYTES, FileSystem
+from quorker_sim import CustomFault, Host, Hosts, SimulatedClient, Simulation, Stream, Workload
+
+PRIMARY, BACKUP = 1, 2
 REPEAT_MS = 50
 
 
 @dataclass(frozen=True)
 class Put:
-    """The client asks for a write. The primary sends it back when it is safe."""
+    """The client asks for a write. The primary replies when the write is safe."""
 
     key: str
     value: int
@@ -75,19 +76,20 @@ class Primary(Host):
     def boot(self) -> None:
         self.log = self.open_log(self.files)
         self.copied = 0  # how many records the backup has
+        self.waiting: dict[Put, Callable[[object], None]] = {}
         self.repeat()
 
-    def on_message(self, source: int, message: Put | Have) -> None:
-        match message:
-            case Put() if message not in self.log.records:
-                self.log.append(message)
-                self.replicate()
-            case Put() if self.log.records.index(message) < self.copied:
-                self.send(CLIENT, message)  # the first answer was lost
-            case Have(count):
-                for record in self.log.records[self.copied : count]:
-                    self.send(CLIENT, record)
-                self.copied = count
+    def on_request(self, request: Put, reply: Callable[[object], None]) -> None:
+        self.waiting[request] = reply
+        if request not in self.log.records:  # The client repeats a request that got no reply.
+            self.log.append(request)
+        self.replicate()
+
+    def on_message(self, source: int, message: Have) -> None:
+        self.copied = message.count
+        for record in self.log.records[: self.copied]:
+            if reply := self.waiting.pop(record, None):
+                reply("stored")
 
     def replicate(self) -> None:
         self.send(BACKUP, Append(self.copied, self.log.records[self.copied :]))
@@ -110,32 +112,35 @@ class Backup(Host):
         self.send(PRIMARY, Have(len(self.log.records)))
 
 
-class Stores(Service):
-    """Checks the guarantee that every acknowledged write is on both disks."""
+class Writes(Workload):
+    """Checks the guarantee that both hosts have every acknowledged write."""
 
-    hosts = (Primary, Backup)
-
-    def begin(self) -> None:
+    def setup(self, client: SimulatedClient) -> None:
         self.asked = 0
         self.acknowledged: set[Put] = set()
 
-    def request(self, draw: Stream) -> None:
+    def request(self, client: SimulatedClient, draw: Stream) -> ProcessGenerator:
         self.asked += 1
-        self.put(Put(draw.choice("abc"), self.asked))
+        put = Put(draw.choice("abc"), self.asked)
+        while put not in self.acknowledged:
+            call = yield client.ask(PRIMARY, put, timeout_ms=2 * REPEAT_MS)
+            if call.ok:
+                self.acknowledged.add(put)
+        self.check(client)
 
-    def put(self, put: Put) -> None:
-        """Asks again until there is an answer."""
-        if put not in self.acknowledged:
-            self.send(PRIMARY, put)
-            self.after(REPEAT_MS, lambda: self.put(put))
-
-    def on_answer(self, source: int, message: Put) -> None:
-        self.acknowledged.add(message)
-
-    def has_recovered(self) -> bool:
-        return len(self.acknowledged) == self.asked
-
-    def judge(self, hosts: Mapping[int, Primary | Backup]) -> None:
-        for number, host in hosts.items():
+    def check(self, client: SimulatedClient) -> None:
+        for number, host in self.cluster.hosts.items():
             lost = self.acknowledged.difference(host.log.records)
-            assert not lost, f"n{number} lost {len(lost)} acknowledged writes, such as {min(lost, key=str)}"
+            assert not lost, f"n{number} lacks {len(lost)} acknowledged writes, such as {min(lost, key=str)}"
+
+
+class FailingMachine(CustomFault):
+    """An fsync fails, and the power fails a little later."""
+
+    def strike(self, draw: Stream) -> ProcessGenerator:
+        yield self.cluster.inject("fsync-error", draw.choice((PRIMARY, BACKUP)), ms=1)
+        yield self.cluster.sleep(draw.between(50, 300))
+        yield self.cluster.inject("power-cut", ms=5)
+
+
+simulation = Simulation(Hosts(Primary, Backup), Writes, FailingMachine)

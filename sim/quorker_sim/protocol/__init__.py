@@ -6,6 +6,7 @@ its steps separately: `find` returns the first failing run, `shrink` makes it sm
 it and `run` repeats it.
 
 This package is a thin layer on `Simulation(Hosts(...))`, with the `Service` as its only workload.
+It is kept for programs that use it. Write new simulations with `Hosts`.
 """
 
 from quorker_sim.custom.hosts import Host

@@ -7,9 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim.campaign.shrink import describe
-from quorker_sim.protocol import find, shrink, tell
-
 pytestmark = pytest.mark.slow
 
 EXAMPLE = Path(__file__).resolve().parents[3] / "examples/primary_backup"
@@ -25,21 +22,21 @@ def bugs(monkeypatch):
 
 
 def test_primary_backup_store_loses_no_acknowledged_write(bugs):
-    assert find(bugs.Stores, seeds=40) is None
+    search = sys.modules["store"].simulation.search(seeds=40)
+    assert search.failure is None
+    assert search.calls["ok"] >= 400
 
 
 @pytest.mark.sim_self_test
 @pytest.mark.parametrize(
-    ("name", "trouble", "shown"),
+    ("name", "shown"),
     [
-        ("MissingFsync", "1 operations", "n2      loses power, and unsynced changes of log"),
-        ("TrustedRead", "fsync-error of n1", "n1      fdatasync log fails"),
-        ("EarlyAnswer", "n2", "(the link is cut)"),
+        ("missing_fsync", "n2      loses power, and unsynced changes of log"),
+        ("trusted_read", "n1      fdatasync log fails"),
+        ("early_answer", "n2 lacks 1 acknowledged writes"),
     ],
 )
-def test_planted_bug_is_found_and_explained(bugs, name, trouble, shown):
-    service = getattr(bugs, name)
-    small = shrink(service, find(service, seeds=60).case)
-    assert len(small.case.ops) == 1
-    assert trouble in describe(small.case)
-    assert shown in tell(service, small.case)
+def test_planted_bug_is_found_and_explained(bugs, name, shown):
+    small = getattr(bugs, name).search(seeds=60).failure.shrink()
+    assert [step.name for step in small.case.custom].count("Writes") == 1
+    assert shown in small.explain()

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import re
-from pathlib import Path
-
 import pytest
 
 from quorker_core.errors import InvalidInput
@@ -15,7 +12,38 @@ from quorker_sim.protocol.search import drawn
 from quorker_sim.protocol.service import FAULTS
 from quorker_sim.world.kernel import MS
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/simulation.md"
+COUNTER = """
+from quorker_sim.protocol import Host, Service, check
+
+
+class Counter(Host):  # a new object at each start: a crash forgets all but self.files
+    def boot(self):
+        self.count = 0
+
+    def on_message(self, source, message):
+        self.count += 1
+        self.send(source, self.count)
+
+
+class Counting(Service):
+    hosts = (Counter,)  # host 1; the client is host 0
+
+    def begin(self):
+        self.highest = 0
+
+    def request(self, draw):  # called at random times during the faults
+        self.send(1, "count")
+
+    def on_answer(self, source, count):
+        assert count > self.highest, f"{count} after {self.highest}"
+        self.highest = count
+
+    def judge(self, hosts):  # after the faults, a power cut and a restart
+        pass
+
+
+check(Counting)  # raises the AssertionError, with the story of the smallest run
+"""
 
 
 class Quiet(Service):
@@ -206,12 +234,11 @@ def test_service_that_does_not_recover_is_reported_as_a_violation():
 
 
 @pytest.mark.slow
-def test_code_of_the_docs_page_finds_its_bug():
+def test_check_finds_the_bug_of_a_counter():
     """The error's note has a command that repeats the smallest run."""
-    code = re.findall(r"^```python\n(.*?)^```$", PAGE.read_text(), re.MULTILINE | re.DOTALL)[-1]
     names = {}
     with pytest.raises(AssertionError) as caught:
-        exec(compile(code, "page.py", "exec"), names)  # noqa: S102  # the code comes from our own docs
+        exec(compile(COUNTER, "page.py", "exec"), names)  # noqa: S102
     story, again = caught.value.__notes__
     assert "n1      crashes" in story or "n1      loses power" in story
     lines = []

@@ -1,9 +1,10 @@
 """A deterministic simulator that runs the real core on simulated clocks, networks and disks.
 
 A run is a function of its case (`cases`): the settings, a plan of faults, and the operations of the
-clients. A case comes from a seed, a scenario file or a replay token. A run uses no real clock,
-socket, thread or file, and every random draw is derived from the seed and the purpose of the draw.
-So a case takes the same course on every machine, and a failure can always be replayed.
+clients. A case comes from a seed, a scenario file or a replay token. A run uses no real clock or
+socket, and every random draw is derived from the seed and the purpose of the draw. Full-stack runs
+have real threads, which take turns, and SQLite files in a temporary folder. So a case takes the
+same course on every machine, and a failure can always be replayed.
 
 `world` has the simpy environment and the clocks. `network`, `disks` and `members` replace the parts
 of `quorker_transport`. `runs` builds a cluster from them and drives it through two main phases. In
@@ -36,11 +37,13 @@ if TYPE_CHECKING:
     from quorker_sim.custom.on_hosts import Hosts
     from quorker_sim.custom.on_programs import Programs
     from quorker_sim.custom.parts import CustomFault, Oracle, Workload
-    from quorker_sim.custom.simulation import Search, Simulation
+    from quorker_sim.custom.search import Search
+    from quorker_sim.custom.simulation import Simulation
     from quorker_sim.custom.simulation_run import SimulationRun
     from quorker_sim.experiments.experiment import Moment, Run, run
     from quorker_sim.oracles.checks import Violation
     from quorker_sim.world.randomness import Stream
+    from quorker_sim.world.warning import SimulationWarning
 
 __all__ = [
     "ClientCall",
@@ -59,6 +62,7 @@ __all__ = [
     "SimulatedCluster",
     "Simulation",
     "SimulationRun",
+    "SimulationWarning",
     "Stream",
     "Violation",
     "Workload",
@@ -73,11 +77,13 @@ _MODULES: Final = {
     "custom.on_hosts": ("Hosts",),
     "custom.on_programs": ("Programs",),
     "custom.parts": ("CustomFault", "Oracle", "Workload"),
-    "custom.simulation": ("Search", "Simulation"),
+    "custom.search": ("Search",),
+    "custom.simulation": ("Simulation",),
     "custom.simulation_run": ("SimulationRun",),
     "experiments.experiment": ("Moment", "Run", "run"),
     "oracles.checks": ("Violation",),
     "world.randomness": ("Stream",),
+    "world.warning": ("SimulationWarning",),
 }
 
 

@@ -36,7 +36,8 @@ from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.clients.ordering import RETRIES
 from quorker_sim.linearizability.histories import HistoryLine, LineKind
-from quorker_sim.world.kernel import MS
+from quorker_sim.stories.calls import FAILED, OK, UNKNOWN, CallRecord
+from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
 from quorker_transport.machine import REAL, running_on
@@ -49,6 +50,7 @@ PATIENCE_SECONDS: Final = 8.0
 DEFINITE_SECONDS: Final = 60.0  # long, because a client must learn whether it holds a lock
 SESSION_SECONDS: Final = 120.0  # longer than any run, so no lock expires
 BARE_JOB_MS: Final = 5
+OUTCOMES: Final = {LineKind.OK: OK, LineKind.FAIL: FAILED, LineKind.INFO: UNKNOWN}
 
 
 class ScenarioClient:
@@ -132,6 +134,17 @@ class CallLog:
 
     def number(self) -> int:
         return next(self._numbers)
+
+    def calls(self, began: float) -> list[CallRecord]:
+        """Return the calls in `timed`, with times that count from `began`."""
+        calls: dict[int, CallRecord] = {}
+        for moment, line in self.timed:
+            at_ns = round((moment - began) * SECOND)
+            if line.kind is LineKind.INVOKE:
+                calls[line.process] = CallRecord("", line.function, str(line.value), at_ns)
+            else:
+                calls[line.process].end(at_ns, OUTCOMES[line.kind], str(line.value))
+        return [*calls.values()]
 
     async def call(
         self, function: str, argument: object, key: Hashable, answer: Callable[[], Awaitable[object]]

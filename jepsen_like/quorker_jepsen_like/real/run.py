@@ -36,6 +36,8 @@ from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.cases.real_processes import left_out, require_possible
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.linearizability.histories import write_history
+from quorker_sim.stories.calls import CallRecord, experience
+from quorker_sim.world.warning import printed_warnings
 from quorker_transport.client.client import open_client
 
 
@@ -43,13 +45,15 @@ from quorker_transport.client.client import open_client
 class RealRun:
     """Holds the result of a run. `struck` and `missed` count by kind the faults and changes of the
     membership that had an effect, and those that had none. `applied` is the index that all members
-    reached, and `torn_bytes` is at least what power cuts have lost in the middle of a sync."""
+    reached, and `torn_bytes` is at least what power cuts have lost in the middle of a sync.
+    `calls` has the calls that created jobs, or used locks and registers."""
 
     struck: dict[str, int]
     applied: int
     verdict: RealVerdict
     missed: dict[str, int] = field(default_factory=dict[str, int])
     torn_bytes: int = 0
+    calls: list[CallRecord] = field(default_factory=list[CallRecord])
 
 
 def cluster_for(case: Case, directory: Path) -> LinkedCluster:
@@ -86,6 +90,7 @@ class ScenarioPlan:
         self.cluster = cluster_for(self._case, directory)
         self._workers = {each: SupervisedWorker(self.cluster, each) for each in separate_workers(self._case)}
         self.applied = 0
+        self.calls: list[CallRecord] = []
 
     @cached_property
     def _workload(self) -> FullWorkload:
@@ -113,6 +118,7 @@ class ScenarioPlan:
                 await healed.wait()
                 clients.cancel_scope.cancel()
         finally:
+            self.calls = self._workload.record.calls(began)  # before the probes of the recovery
             write_history(self.cluster.directory / "history.jsonl", self._workload.record.timed, began)
 
     async def _set_limits(self) -> None:
@@ -140,7 +146,9 @@ async def run_real(
     """Run the whole scenario in `directory`."""
     plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max)
     verdict, nemesis = await run_plan(plan), plan.nemesis
-    return RealRun(dict(nemesis.struck), plan.applied, verdict, dict(nemesis.missed), nemesis.torn_bytes)
+    return RealRun(
+        dict(nemesis.struck), plan.applied, verdict, dict(nemesis.missed), nemesis.torn_bytes, plan.calls
+    )
 
 
 async def judge_cluster(cluster: LinkedCluster, workload: ScenarioWorkload) -> RealVerdict:
@@ -175,6 +183,8 @@ def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float | None, say:
 
     async def run(directory: Path) -> RealVerdict:
         found = await run_real(scenario, seed, directory, chaos_seconds_max)
+        for line in experience(found.calls):
+            say(f"  {line}")
         rows = {
             "faults": _listed(found.struck),
             "without effect": _listed(found.missed),
@@ -211,6 +221,7 @@ def possible(say: Say) -> list[Scenario]:
     return found
 
 
+@printed_warnings()
 def main(arguments: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m quorker_jepsen_like.real.run", description=__doc__)
     parser.add_argument("scenario", nargs="*", help="a scenario file, or the name of a shipped one")

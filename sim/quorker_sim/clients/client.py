@@ -6,7 +6,7 @@ The client tells the oracle `Beliefs` which jobs and locks it believes that it h
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
@@ -24,6 +24,7 @@ from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, EnqueuingClient
+from quorker_sim.clients.recorder import CallRecorder
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
@@ -64,6 +65,7 @@ class SimClient(SessionClient, EnqueuingClient):
         super().__init__(number, clock, dialer, home)
         world = dialer.world
         self.oracles = jobs
+        self.recorder = CallRecorder(world.trace.story, number)
         self.worker: RunningJobs
         self.known_jobs: list[str] = []
         self.takes_jobs = False
@@ -164,9 +166,8 @@ class SimClient(SessionClient, EnqueuingClient):
         self._flush()
 
     def on_answer(self, number: int, index: int, value: Decoded) -> None:
-        del value  # The member has already checked the value.
         self._note_received()
-        self.store_requests.on_answer(number, index)
+        self.store_requests.on_answer(number, index, value)
 
     # ------------------------------------------------------------------ the session
 
@@ -198,14 +199,19 @@ class SimClient(SessionClient, EnqueuingClient):
             self._open_session()
         now, real_time = self.now_ms, self.oracles.real_time
         floor = real_time.newest
+        record = self.recorder.begin(type(command).__name__)
 
         def resolved(value: Decoded, error: QuorkerError | None) -> None:
+            record(value, error)
             if error is None:
                 self.seen = max(self.seen, real_time.on_answered(self.session.session_id, seq, floor))
             if resolve is not None:
                 resolve(value, error)
 
         seq = self.session.submit(command, now, now + patience_ms, resolved)
+
+    def later(self, wait_ms: int, act: Callable[[], object]) -> None:
+        super().later(wait_ms, self.recorder.continued(act))
 
     @property
     def _has_leases(self) -> bool:
@@ -299,6 +305,8 @@ class SimClient(SessionClient, EnqueuingClient):
 
     def _give_up(self) -> None:
         """Stop everything that depends on the session."""
+        if (story := self._world.trace.story) is not None and not self._leaving:
+            story.facts.given_up.update(self._executing, self._locks.values())
         for token in self.worker.give_up():
             self._stop(token)
         for resource, token in self._locks.items():
@@ -310,24 +318,27 @@ class SimClient(SessionClient, EnqueuingClient):
     def perform(self, op: Op) -> None:
         """Perform an operation of the case, if the process runs."""
         if not self.alive or self.paused:
+            self.recorder.skip(op.kind, f"the client was {'frozen' if self.alive else 'down'}")
             return
         self._world.trace.record(self._world.kernel.now, What.CLIENT, self.id, op.draw)
         if self._world.trace.story is not None:
             self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, f"is asked to {op.kind}")
         own = {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
         way = own.get(op.kind) or handler_of(self._requests, op.kind)
-        way(op)
+        self.recorder.perform(op.kind, partial(way, op))
         self._send_pending()
 
     def probe(self) -> Order:
         """Enqueue a job to check that the cluster makes progress."""
         order = self.enqueue(Op(0, OpKind.ENQUEUE, self.id, priority=-1))
+        self.recorder.on_probe(order)
         self._send_pending()
         return order
 
     def _lock(self, op: Op) -> None:
         resource = f"resource {op.resource}"
         if resource in self._wanted:
+            self.recorder.skip(op.kind, "the client had already asked for the lock")
             return
         self._wanted[resource] = 0
 

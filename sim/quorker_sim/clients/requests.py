@@ -10,13 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol, TypeAlias
 
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import NotApplied, QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.clients.recorder import CallRecorder
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.randomness import Stream
@@ -41,6 +42,7 @@ class Requester(Protocol):
 
     id: int
     oracles: JobOracles
+    recorder: CallRecorder
     connection: SimConnection | None
     store_requests: StoreRequests
     known_jobs: list[str]
@@ -111,8 +113,8 @@ class StoreRequests(Requests):
 
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
-        # Each open read, with the oldest log index that its answer may reflect.
-        self._reads: dict[int, tuple[SimQuery, int]] = {}
+        # Each open read, with the oldest log index that its answer may reflect, and its recorder.
+        self._reads: dict[int, tuple[SimQuery, int, Resolve]] = {}
         self._numbers = 0
         self._given_up: set[int] = set()  # the tickets of locks that the client no longer waits for
         self._reported: c.JobGrant | None = None
@@ -243,18 +245,21 @@ class StoreRequests(Requests):
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
         client, connection = self.client, self.client.connection
+        record = client.recorder.begin(f"{name} of {about}")
         if connection is None:
+            record(None, NotApplied("the client has no connection"))
             return
         self._numbers += 1
         query = SimQuery(self._numbers, name, about, linearizable, client.seen)
         floor = client.oracles.real_time.newest if linearizable else client.seen
-        self._reads[query.number] = (query, floor)
+        self._reads[query.number] = (query, floor, record)
         connection.to_member(connection.member.on_query, connection, query)
 
-    def on_answer(self, number: int, index: int) -> None:
+    def on_answer(self, number: int, index: int, value: Decoded) -> None:
         """Check that a read is recent enough. Its value was checked at the member."""
         if number in self._reads:
-            query, floor = self._reads.pop(number)
+            query, floor, record = self._reads.pop(number)
+            record(value, None)
             self.client.oracles.real_time.on_read(index, floor, linearizable=query.linearizable)
             self.client.seen = max(self.client.seen, index)
 

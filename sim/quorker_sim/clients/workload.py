@@ -14,6 +14,7 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Op, OpKind, by_time
+from quorker_sim.clients.raft_calls import RaftCalls
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.membership import CHANGES, drawn_change
 from quorker_sim.members.node import SimNode
@@ -27,6 +28,10 @@ MARK: Final = b"op"  # every payload begins with this, and no configuration entr
 SIZES: Final = (8, 8, 20, 100, 400)  # bytes of a payload
 
 
+def _name_of(payload: int) -> bytes:
+    return MARK + payload.to_bytes(6, "big")
+
+
 class RaftWorkload:
     """Performs the operations of a case as a simpy process, and tracks what happens to each
     proposed payload."""
@@ -38,6 +43,7 @@ class RaftWorkload:
         self._contexts = 0
         self._payloads = 0
         self._proposed: dict[int, tuple[NodeId, list[bytes]]] = {}
+        self._calls = None if world.trace.story is None else RaftCalls(world.trace.story, nodes.values())
         for node in nodes.values():
             node.on_dropped = self._on_dropped
 
@@ -72,6 +78,8 @@ class RaftWorkload:
 
     def _perform(self, op: Op) -> None:
         node = self._nodes[op.node] if op.node else leader_of(self._nodes)
+        if self._calls is not None and op.kind in (OpKind.PROPOSE, OpKind.READ):
+            self._calls.begin(op, node, self._contexts + 1, _name_of(self._payloads + op.count))
         if node is None:
             return
         if op.kind is OpKind.PROPOSE:
@@ -91,8 +99,7 @@ class RaftWorkload:
 
     def _payload(self) -> bytes:
         self._payloads += 1
-        name = MARK + self._payloads.to_bytes(6, "big")
-        return name.ljust(self._sizes.choice(SIZES), b".")
+        return _name_of(self._payloads).ljust(self._sizes.choice(SIZES), b".")
 
     def _on_dropped(self, context: int) -> None:
         node_id, names = self._proposed.pop(context, (0, []))

@@ -21,8 +21,7 @@ from quorker_sim.custom.handles import ClientCall
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.pictures.methods import Pictures
-from quorker_sim.stories.diagram import page_of
-from quorker_sim.stories.explain import EVENTS_MAX, explain
+from quorker_sim.stories.calls import experience
 from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
 
@@ -69,6 +68,11 @@ class SimulationRun(Pictures):
     def violation(self) -> Violation | None:
         """Return the broken guarantee, with its `oracle` and its `detail`, or None."""
         return self.report.violation
+
+    @property
+    def sometimes(self) -> dict[str, int]:
+        """Return the rare situations that the run reached, with their counts."""
+        return self.report.sometimes
 
     @property
     def replay(self) -> str:
@@ -136,14 +140,12 @@ class SimulationRun(Pictures):
         """Return the short story of the run: faults, leaders, calls and applied commands."""
         return self._simulation.subject.outline(self.story)
 
-    def explain(self, limit: int = EVENTS_MAX) -> str:
-        """Return the events that led to the violation, with messages and disk writes."""
-        return "\n".join(explain(self.story, limit=limit))
-
-    def save_timeline(self, path: str | Path) -> None:
-        """Write the run as a space-time diagram into an HTML file."""
-        page = page_of(self.story, self.title, str(self.violation or "keeps every guarantee"))
-        Path(path).write_text(page, encoding="utf-8")
+    def tell(self) -> str:
+        """Return the outline of the run, what its clients experienced, and the verdict."""
+        verdict = f"This run breaks {self.violation}" if self.violation else "Every guarantee held."
+        if self.undecided and not self.violation:
+            verdict = "No guarantee broke, but Linearizable reached no verdict."
+        return "\n".join([self.outline(), "", *experience(self.story.calls), verdict])
 
     def save_scenario(self, path: str | Path) -> None:
         """Write the case as a scenario file that expects the run to pass. The file of a failure

@@ -10,19 +10,22 @@
 from __future__ import annotations
 
 import warnings
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.effects import Role
+from quorker_sim.campaign.shrink import RUNS_MAX, ShrinkStep, shrink
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.course import warn_of_another_course
+from quorker_sim.cases.course import found_in, warn_of_another_course
+from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
-from quorker_sim.cases.scenario import Scenario, judge, load
+from quorker_sim.cases.scenario import SUFFIX, Found, Scenario, judge, load, parse, save
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import duration_text, instant_ns
 from quorker_sim.experiments.narration.summary import summary
@@ -30,9 +33,11 @@ from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.pictures.methods import Pictures
 from quorker_sim.runs.cluster import BUGS, build, collection_paused, run_case
-from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.explain import outline
+from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback
+from quorker_sim.world.warning import warn
 
 LAST: Final = 1 << 30  # An event of this rank runs after all others of its instant.
 COLUMNS: Final = (
@@ -40,24 +45,52 @@ COLUMNS: Final = (
 )  # fmt: skip
 
 
-def run(what: str | Path | Scenario | Case, seed: int | None = None) -> Run:
-    """Run a scenario file, a shipped scenario by name, or a case, and return the finished run. If
-    `seed` is given, it replaces the seed of the case.
+def run(what: str | Path | Mapping[str, object] | Scenario | Case, seed: int | None = None) -> Run:
+    """Run a scenario once, and return the finished run.
 
-    Raise `InvalidInput` for a bad file or seed. Violations are raised only by `Run.check`.
+    Raises `InvalidInput` for a bad scenario or seed. Violations are raised only by `Run.check`.
+
+    Args:
+        what: The name of a shipped scenario, a file, TOML text, a dict with the keys of a scenario
+            file, or the `case` of another run.
+        seed: The seed. The default is the first seed of the scenario.
     """
-    if isinstance(what, Case):
-        scenario = Scenario("case", what)
-    elif isinstance(what, Scenario):
-        scenario = what
-    else:
-        scenario = load(what)
+    scenario = _scenario_of(what)
     case = scenario.case if seed is None else replace(scenario.case, seed=checked_seed(seed, "seed"))
     return Run(scenario, run_case(case))
 
 
+def _scenario_of(what: str | Path | Mapping[str, object] | Scenario | Case) -> Scenario:
+    if isinstance(what, Case):
+        return Scenario("case", what)
+    if isinstance(what, Scenario):
+        return what
+    if isinstance(what, Mapping) or (isinstance(what, str) and _is_text(what)):
+        return parse(what)
+    if not (isinstance(what, str) or hasattr(what, "__fspath__")):
+        raise InvalidInput(f"the scenario is {what!r:.80}: give a name, a file, TOML text or a dict")
+    return load(what)
+
+
+def _is_text(what: str) -> bool:
+    """Return whether this is TOML text, and not a name or a path."""
+    with suppress(OSError):  # Text can be too long for the name of a file.
+        if Path(what).exists():
+            return False
+    return "\n" in what or ("=" in what and not what.endswith(SUFFIX))
+
+
+def warn_of_idle_faults(reports: Sequence[RunReport]) -> None:
+    """Warn if these runs passed, although a kind of fault in their plan never had an effect."""
+    if all(each.violation is None for each in reports) and (kinds := unstruck(reports)):
+        warn(f"these planned faults had no effect: {', '.join(kinds)}; change their time or their target")
+
+
 class Run(Pictures):
     """Holds a finished simulation for inspection."""
+
+    shrink_steps: Sequence[ShrinkStep] = ()
+    """If `shrink` has returned this run, the steps by which the case became smaller."""
 
     def __init__(self, scenario: Scenario, report: RunReport) -> None:
         self.scenario = scenario
@@ -72,6 +105,7 @@ class Run(Pictures):
 
     @property
     def case(self) -> Case:
+        """Return the settings, faults and operations, which decide the run."""
         return self.report.case
 
     @property
@@ -83,10 +117,6 @@ class Run(Pictures):
         """Return the rare situations that the run reached, with their counts."""
         return self.report.sometimes
 
-    def noted(self, *words: str) -> dict[str, int]:
-        """Return the counts of the situations that have one of these words in their name."""
-        return {what: count for what, count in self.sometimes.items() if any(word in what for word in words)}
-
     @property
     def replay(self) -> str:
         """Return the command that repeats this run on any machine."""
@@ -94,10 +124,11 @@ class Run(Pictures):
 
     def check(self) -> Run:
         """Return this run if it passed. Otherwise raise its error, with the command that repeats
-        it."""
+        it. Warn if a kind of fault in the plan has had no effect."""
         wrong = judge(self.scenario, self.report)
         warn_of_another_course(self.scenario, self.report)
         if not wrong:
+            warn_of_idle_faults([self.report])
             return self
         error = self.violation or AssertionError(f"{self.title}, {wrong}")
         note = f"repeat it: {self.replay}"
@@ -107,7 +138,8 @@ class Run(Pictures):
 
     def tell(self) -> str:
         """Return the story of the run in plain sentences, as `quorker sim replay` prints it."""
-        return "\n".join(summary(self.scenario, self.case))
+        verdict = [f"This run breaks {self.violation}"] if self.violation else []
+        return "\n".join([*summary(self.scenario, self.case), *verdict])
 
     @cached_property
     def story(self) -> Story:
@@ -128,18 +160,22 @@ class Run(Pictures):
                 stacklevel=3,
             )
 
-    @property
-    def events(self) -> list[StoryEvent]:
-        return self.story.events
+    def outline(self) -> str:
+        """Return the faults, leaders, operations and decisions of the run, one in each line."""
+        return "\n".join(outline(self.story))
 
-    def table(self, *kinds: EventKind | str) -> list[dict[str, object]]:
-        """Return the events of these kinds, or all, as rows for a data frame."""
-        wanted = [EventKind(kind) for kind in kinds] or list(EventKind)
-        return [
-            {**asdict(event), "kind": event.kind.value, "at_ms": event.at_ns / 1e6}
-            for event in self.events
-            if event.kind in wanted
-        ]
+    def shrink(self, runs: int = RUNS_MAX) -> Run:
+        """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""
+        shrunk = shrink(self.case, runs_max=runs)
+        smallest = run(replace(self.scenario, case=shrunk.case, sometimes=(), found=Found()))
+        smallest.shrink_steps = shrunk.steps
+        return smallest
+
+    def save_scenario(self, path: str | Path) -> None:
+        """Write this one run as a scenario file, with the same expected outcome. The file of a
+        failure records its version and its course."""
+        alone = replace(self.scenario, case=self.case, seeds=1, sometimes=(), found=found_in(self.report))
+        save(replace(alone, name=Path(path).stem), Path(path))
 
     def at(self, instant: str | int) -> Moment:
         """Return the cluster's state after all events of `instant`, which is a text such as "13.4s"

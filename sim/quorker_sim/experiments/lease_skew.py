@@ -84,7 +84,13 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
 
 def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]) -> Iterator[Overlap]:
     """Run the lease experiment for each clock skew with each seed. For each run, yield how long two
-    processes both believed that they held the same job."""
+    processes both believed that they held the same job.
+
+    Args:
+        lease_time: The clock by which leases expire.
+        skews_ms: How far the wall clock of the first holder is behind.
+        seeds: The seeds of the runs.
+    """
     for skew_ms, seed in product(skews_ms, seeds):
         yield measure_one(lease_time, skew_ms, seed)
 

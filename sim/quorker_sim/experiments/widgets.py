@@ -39,9 +39,13 @@ class Timeline:
 def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **start: int | str) -> Widget:
     """Return a widget that repeats a run and draws it whenever you move one of its controls.
 
-    `plot` draws the picture, for example `Run.plot_logs`. The controls set the seed, Raft's
-    timeouts and the first fault of the plan. `start` gives them other first values, by the names
-    `seed`, `election_ms`, `heartbeat_ms`, `fault`, `target`, `at_ms` and `for_ms`.
+    The controls set the seed, Raft's timeouts and the first fault of the plan.
+
+    Args:
+        original: The run of a scenario.
+        plot: Draws the picture, for example `Run.plot_logs`.
+        **start: Other first values of the controls, by the names `seed`, `election_ms`,
+            `heartbeat_ms`, `fault`, `target`, `at_ms` and `for_ms`.
     """
     controls = _controls(original.case)
     verdict, picture = _widgets.Label(), _widgets.Image()
@@ -115,4 +119,5 @@ def _changed(case: Case, values: FieldValues) -> Case:
     target = Target.ANY if kind in (FaultKind.POWER_CUT, *OF_WORKERS) else Target(values["target"])
     first, *others = case.plan
     first = replace(first, kind=kind, target=target, at_ns=values["at_ms"] * MS, for_ns=values["for_ms"] * MS)
+    first = first if kind in OF_WORKERS else replace(first, client=0)
     return replace(case, seed=values["seed"], raft=raft, plan=(first, *others))

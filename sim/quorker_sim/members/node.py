@@ -8,11 +8,20 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.core import Raft
-from quorker_core.raft.effects import Accepted, Apply, Dropped, InstallState, LeaderChanged, Truncated
+from quorker_core.raft.effects import (
+    Accepted,
+    Apply,
+    Dropped,
+    InstallState,
+    LeaderChanged,
+    ReadFailed,
+    ReadReady,
+    Truncated,
+)
 from quorker_core.raft.messages import NodeId, SnapshotMeta
 from quorker_sim.cases.case import AFTER_APPLY, BEFORE_APPLY, Point
 from quorker_sim.disks.disk import SimDisk
@@ -27,6 +36,8 @@ from quorker_sim.world.kernel import ignore
 
 APPLIED: Final = int(What.APPLIED)
 FEW_BYTES: Final = 200  # an append of this size carries one or two entries
+Answer: TypeAlias = Apply | Dropped | ReadFailed | ReadReady
+"""Ends a proposal or a read, as its caller sees it."""
 
 
 class SimNode(MemberHost):
@@ -37,6 +48,7 @@ class SimNode(MemberHost):
         super().__init__(world, node_id, clock, disk)
         self.state = 0
         self.on_dropped: Callable[[int], None] = ignore
+        self.on_answer: Callable[[Answer], None] = ignore
         self._core: Raft
         self._applied_index = 0
         self._applies: deque[Apply | InstallState] = deque()
@@ -53,6 +65,7 @@ class SimNode(MemberHost):
             Apply: self._apply,
             InstallState: self._apply,
             Dropped: self._dropped,
+            ReadFailed: self._read_failed,
             Truncated: self._truncated,
             Accepted: ignore,
             LeaderChanged: ignore,
@@ -99,6 +112,15 @@ class SimNode(MemberHost):
 
     def _dropped(self, effect: Dropped) -> None:
         self.on_dropped(effect.context)
+        self.on_answer(effect)
+
+    def _read_ready(self, effect: ReadReady) -> None:
+        self.on_answer(effect)
+        super()._read_ready(effect)
+
+    def _read_failed(self, effect: ReadFailed) -> None:
+        self.on_answer(effect)
+        self.observer.on_read_failed(effect)
 
     def _truncated(self, effect: Truncated) -> None:
         self.world.note("truncated" if effect.first == effect.last else "truncated several")
@@ -151,6 +173,7 @@ class SimNode(MemberHost):
         self.state = state
         self._applied_index += len(effect.entries)
         oracles.on_state(self.id, self._applied_index, state)
+        self.on_answer(effect)
 
     def _install(self, snapshot: SnapshotMeta) -> None:
         self.world.oracles.on_install(self.id, snapshot)

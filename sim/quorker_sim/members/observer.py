@@ -72,7 +72,8 @@ class Observer:
         self._oracles.on_started(self._id, raft, applied_index)
         self._record(What.STARTED, raft.term, raft.last_index)
         if self._story is not None:
-            text = f"starts in term {raft.term} with a log to {raft.last_index}"
+            vote = f"its vote for n{raft.voted_for}" if raft.voted_for else "no vote"
+            text = f"starts in term {raft.term} with a log to {raft.last_index} and {vote}"
             self._story.recovered(self._id, text, raft.term, raft.commit_index)
             self._story.facts.on_log(raft)
             if raft.rejoining is not None:

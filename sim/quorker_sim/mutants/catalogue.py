@@ -55,6 +55,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "promptness": ordinary.DELAYS,
 }
 MUTANTS: Final = {bug.name: replace(bug, area=area) for area, bugs in AREAS.items() for bug in bugs}
+"""Has all planted bugs by their names, which `quorker sim ls` lists."""
 
 FAST_RUNS: Final = 60
 

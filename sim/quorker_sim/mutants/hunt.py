@@ -56,8 +56,13 @@ class BugSearch:
 
 
 def hunt(mutant: Mutant, runs_max: int = 0, first_seed: int = 0) -> BugSearch:
-    """Run the bug's cases with rising seeds until one fails. If `runs_max` is 0, the bug's own
-    budget applies."""
+    """Run the bug's cases with rising seeds until one fails.
+
+    Args:
+        mutant: The planted bug.
+        runs_max: The highest number of runs. With 0, the bug's own budget applies.
+        first_seed: The seed of the first run.
+    """
     events = runs = 0
     with planted(mutant):
         for runs in range(1, (runs_max or mutant.budget) + 1):

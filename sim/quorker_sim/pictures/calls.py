@@ -1,4 +1,4 @@
-"""Draws the calls of a workload's clients over time, one in each row, between the faults and the
+"""Draws the calls of a run's clients over time, one in each row, between the faults and the
 lines that the workload has logged."""
 
 from __future__ import annotations
@@ -8,9 +8,11 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.pictures import canvas as c
+from quorker_sim.stories.calls import OK, CallRecord, made
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import RUN, EventKind, Story, StoryEvent
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import time_words
 
 ROWS_MAX: Final = 40
 NAME_CHARS_MAX: Final = 48
@@ -34,7 +36,7 @@ def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_n
     end_ns = last_ns if end_ns is None else end_ns
     calls = _calls(story, last_ns)
     if not calls:
-        raise InvalidInput("this run has no calls to draw: only the workloads of a Simulation make them")
+        raise InvalidInput("this run has no calls to draw: add `[[ops]]` or a workload")
     every = [row for row in (*calls, *_others(story)) if begin_ns <= row.from_ns <= end_ns]
     if not every:
         raise InvalidInput(
@@ -61,10 +63,18 @@ def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_n
 
 def _calls(story: Story, last_ns: int) -> list[_Row]:
     events = [event for event in story.events if "call" in event.details]
+    if not events:  # The calls of a scenario's operations are no events.
+        return [_operation(call, last_ns) for call in made(story.calls)]
     returns = {event.details["began"]: event for event in events if "outcome" in event.details}
     return [
         _call(event, returns.get(event.number), last_ns) for event in events if "outcome" not in event.details
     ]
+
+
+def _operation(call: CallRecord, last_ns: int) -> _Row:
+    to_ns = last_ns if call.returned_ns is None else call.returned_ns
+    result = time_words(to_ns - call.called_ns) if call.outcome == OK else call.result
+    return _Row(call.called_ns, 0, to_ns, call.outcome, f"{call.lane} {call.kind}", result)
 
 
 def _call(begin: StoryEvent, end: StoryEvent | None, last_ns: int) -> _Row:

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from abc import ABC, abstractmethod
-from functools import cached_property
-
 from quorker_sim.cases.units import instant_ns
 from quorker_sim.pictures.calls import draw_calls
 from quorker_sim.pictures.canvas import Picture
@@ -13,25 +10,15 @@ from quorker_sim.pictures.lease import draw_lease
 from quorker_sim.pictures.logs import draw_logs
 from quorker_sim.pictures.members import draw_members
 from quorker_sim.pictures.torn_write import draw_torn_write
-from quorker_sim.stories.story import Story
+from quorker_sim.stories.questions import Questions
 
 
-class Pictures(ABC):
+class Pictures(Questions):
     """Draws a run. `Run` and `SimulationRun` have these methods, which need matplotlib.
 
     An instant is a text such as "430ms", or a number of nanoseconds. Each method raises
     `InvalidInput` if the run has nothing that the picture could show.
     """
-
-    @cached_property
-    @abstractmethod
-    def story(self) -> Story:
-        """Return all events of the run."""
-
-    @property
-    @abstractmethod
-    def title(self) -> str:
-        """Return the name of the run in its pictures."""
 
     def plot_members(
         self, begin: str | int = 0, end: str | int | None = None, *, messages: bool = False
@@ -82,7 +69,7 @@ class Pictures(ABC):
         return picture
 
     def plot_calls(self, begin: str | int = 0, end: str | int | None = None) -> Picture:
-        """Draw each call of the workloads with its result, each fault, and each line of
+        """Draw each call of the clients with its result, each fault, and each line of
         `cluster.log`.
 
         Args:

@@ -26,6 +26,7 @@ from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
 from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import EnqueuingClient
+from quorker_sim.clients.recorder import CallRecorder, unrecorded
 from quorker_sim.clients.requests import StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -54,6 +55,7 @@ class RealClient(EnqueuingClient):
         self._knobs = case.jobs or JobsKnobs()
         self.connection: SimConnection | None = None  # always None on the real stack
         self.known_jobs = []
+        self.recorder = CallRecorder(process.site.trace.story, number, lambda: process.is_dead)
         self.seen = self.open_calls = 0
         self.takes_jobs = self._knobs.clients - number >= self._knobs.visitors
         self.declares_tasks = self._is_open = False
@@ -91,10 +93,14 @@ class RealClient(EnqueuingClient):
 
     def perform(self, op: Op) -> None:
         if not self.is_running or self._holder.paused:
+            self.recorder.skip(op.kind, f"the client was {'frozen' if self.is_running else 'down'}")
             return
         self._process.tell(f"is asked to {op.kind}")
+        self.recorder.perform(op.kind, partial(self._perform, op))
+
+    def _perform(self, op: Op) -> None:
         if op.kind is OpKind.LOCK:
-            self.call(partial(self._holder.lock, op))
+            self.call(partial(self._holder.lock, op, self.recorder.begin("AcquireLock")))
         elif op.kind is OpKind.CLOSE:
             self._process.stop(RESTART_SECONDS)
         else:
@@ -115,6 +121,8 @@ class RealClient(EnqueuingClient):
         self._process.site.note(what)
 
     def later(self, wait_ms: int, act: Callable[[], object]) -> None:
+        act = self.recorder.continued(act)
+
         async def act_later() -> None:
             await trio.sleep(wait_ms / 1000)
             act()
@@ -130,9 +138,12 @@ class RealClient(EnqueuingClient):
         self._session.on_grants([grant])
 
     def submit(self, command: Command, patience_ms: int, resolve: Resolve | None = None) -> None:
-        self.call(partial(self._submit, command, patience_ms, resolve))
+        record = self.recorder.begin(type(command).__name__)
+        self.call(partial(self._submit, command, patience_ms, resolve, record))
 
-    async def _submit(self, command: Command, patience_ms: int, resolve: Resolve | None) -> None:
+    async def _submit(
+        self, command: Command, patience_ms: int, resolve: Resolve | None, record: Resolve
+    ) -> None:
         value, error = None, None
         try:
             value = await self._cluster.submit(command, timeout=patience_ms / 1000)
@@ -141,6 +152,7 @@ class RealClient(EnqueuingClient):
         if not self._process.is_dead:
             self._process.on_io()
             self._process.tell(f"{type(command).__name__} is answered with {error or value!r}")
+            record(value, error)
             if resolve is not None:
                 resolve(value, error)
 
@@ -153,15 +165,19 @@ class RealClient(EnqueuingClient):
             self.seen = max(self.seen, self._checks.created_at[job_id])
         self.oracles.real_time.newest = max(self.oracles.real_time.newest, self.seen)
 
-    async def read(self, name: str, about: str, *, linearizable: bool) -> Decoded:
+    async def read(
+        self, name: str, about: str, *, linearizable: bool, record: Resolve = unrecorded
+    ) -> Decoded:
         """Return the checked value of a query, or None if the cluster does not answer."""
         real_time, query = self.oracles.real_time, SimQuery(0, name, about, linearizable, self.seen)
         floor = real_time.newest if linearizable else self.seen
         consistency: Consistency = "linearizable" if linearizable else "local"
         try:
             answer = await self._cluster.query(name, query.arguments, consistency=consistency)
-        except OperationError:
+        except OperationError as error:
+            record(None, error)
             return None
+        record(answer.value, None)
         if not self._process.is_dead and not self._checks.is_restored:
             self._process.on_io()
             self._process.tell(f"reads the {name} of {about} as of {answer.applied_index}")
@@ -176,7 +192,8 @@ class _RealReads(StoreRequests):
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
         assert isinstance(self.client, RealClient)
-        self.client.call(partial(self.client.read, name, about, linearizable=linearizable))
+        record = self.client.recorder.begin(f"{name} of {about}")
+        self.client.call(partial(self.client.read, name, about, linearizable=linearizable, record=record))
 
 
 # ---------------------------------------------------------------------- the workload
@@ -189,7 +206,7 @@ class CommandWorkload(RealWorkload):
     """Performs the operations of the fast simulator's clients (`SimClient`) on the real stack."""
 
     def __init__(self, site: Site, clients: int) -> None:
-        self._checks = Checks(site)
+        self._checks, self._story = Checks(site), site.trace.story
         self._numbers = range(1, clients + 1)
         self._clients: dict[int, RealClient] = {}
         self._served: set[RealClient] = set()  # the clients that have enqueued a job in this recovery
@@ -202,6 +219,8 @@ class CommandWorkload(RealWorkload):
     def perform(self, op: Op) -> None:
         if client := self._clients.get(op.node):
             client.perform(op)
+        else:
+            CallRecorder(self._story, op.node).skip(op.kind, "the client had not connected yet")
 
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         if self._restored is None:
@@ -254,6 +273,7 @@ class CommandWorkload(RealWorkload):
         if client.declares_tasks:  # jobs may wait for a worker with their task
             client.subscribe()
         order = client.enqueue(Op(0, OpKind.SEND, client.id))
+        client.recorder.on_probe(order)
         while order.fate == "asked":  # noqa: ASYNC110  # there is no event to wait for
             await trio.sleep(POLL_SECONDS)
         if order.fate != "acknowledged":

@@ -6,7 +6,7 @@ The worker gets an executor whose tasks sleep on trio, and tell the oracles when
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from functools import cache
 from typing import Final
 
@@ -23,6 +23,7 @@ from quorker.worker.children import Done
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op
 from quorker_sim.clients.ordering import POISON, RETRIES
 from quorker_sim.oracles.checks import Violation
@@ -123,7 +124,7 @@ class Holder:
                 "no overlap [T3]", f"c{self.id} {act}, {late:.3f} s after its lease may have ended"
             )
 
-    async def lock(self, op: Op) -> None:
+    async def lock(self, op: Op, record: Resolve) -> None:
         """Take a lock, and hold it for a while or until it is reported as lost."""
         resource, beliefs = f"resource {op.resource}", self._checks.beliefs
         what, tokens = f"lock {resource}", list[int]()
@@ -134,6 +135,7 @@ class Holder:
 
         def on_granted(_: object) -> None:
             held = hold.granted.result()
+            record(held.token, None)
             if not self._process.is_dead and not why_lost(self._connection, held):
                 tokens.append(held.token)
                 with self._process.judging():
@@ -150,5 +152,7 @@ class Holder:
         hold = Hold(LockRequest(resource, 0, op.hold_ms / 1000 if op.wait else 0), let_go)
         hold.granted.add_done_callback(on_granted)
         async with trio.open_nursery() as tasks:
-            with suppress(QuorkerError):
+            try:
                 await hold_lock(self._connection, hold)
+            except QuorkerError as error:
+                record(None, error)

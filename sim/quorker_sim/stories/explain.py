@@ -188,7 +188,10 @@ def _is_trouble(event: StoryEvent) -> bool:
 
 
 def _is_news(event: StoryEvent) -> bool:
-    """Return False for the first start of a process, and for roles other than the leader's."""
+    """Return False for the first start of a process, for roles other than the leader's, and for
+    faults that had no effect."""
+    if "missed" in event.details:
+        return False
     if event.kind is EventKind.ROLE:
         return event.details.get("role") == "leader"
     return event.kind is not EventKind.START or (event.at_ns > 0 and not PROBE.fullmatch(event.lane))
@@ -290,7 +293,10 @@ def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
 
 def outlined(story: Story) -> list[StoryEvent]:
     """Return the events that tell the course of the run without its messages."""
-    events = [event for event in story.events if _is_outlined(event)]
+    probes = story.facts.probe_jobs
+    events = [
+        each for each in story.events if _is_outlined(each) and probes.isdisjoint(JOB.findall(each.text))
+    ]
     while events and events[-1].kind is EventKind.CRASH:  # the power cut that ends every run
         events.pop()
     return events

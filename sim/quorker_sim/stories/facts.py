@@ -1,4 +1,4 @@
-"""Records what the pictures of a run need beside its events: the members' logs, the results of the
+"""Records what pictures and summaries need beside the events: the members' logs, the results of the
 committed entries, and torn writes. These facts have no causes, and no explanation lists them."""
 
 from __future__ import annotations
@@ -60,9 +60,16 @@ class Facts:
         self.log_changes: list[LogChange] = []
         self.applied: list[AppliedEntry] = []
         self.torn_writes: list[TornWrite] = []
+        self.probes: list[list[str]] = []  # for each probe, the list that will get its job's id
+        self.given_up: set[int] = set()  # the tokens of leases that their holders took to be over
         self._now = now
         self._terms: dict[int, list[int]] = {}  # for each member, the term of each entry
         self._commits: dict[int, int] = {}
+
+    @property
+    def probe_jobs(self) -> set[str]:
+        """Return the ids of the jobs with which the simulator tests the recovery."""
+        return {job_id for ids in self.probes for job_id in ids}
 
     def on_log(self, raft: Raft) -> None:
         """Record how a member's log differs from the last call. Compacted entries stay known."""

@@ -13,7 +13,9 @@ from enum import StrEnum
 from functools import wraps
 from typing import Final, ParamSpec, TypeAlias, TypeVar
 
+from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.facts import Facts
+from quorker_sim.world.phrases import time_words
 from quorker_sim.world.violation import plain_name
 
 Detail: TypeAlias = int | str | list[str]
@@ -61,6 +63,12 @@ class EventKind(StrEnum):
 ARRIVES: Final = frozenset({EventKind.DELIVER, EventKind.OPERATION, EventKind.PAUSE, EventKind.RESUME})
 """These kinds of events come from outside a process, so they do not depend on its earlier
 events."""
+ENDED_BY: Final = {
+    EventKind.START: ("crash", "client-crash"),
+    EventKind.RESUME: ("pause", "client-pause"),
+    EventKind.CRASH: ("pause", "client-pause"),
+}
+"""These events of a process end these faults of it, whatever their planned duration."""
 
 
 @dataclass(slots=True)
@@ -87,6 +95,10 @@ def end_words(fault: Mapping[str, Detail]) -> str:
     return f"{fault['fault']} ends: {fault.get('ends', '')}".removesuffix(": ")
 
 
+def _planned_ns(fault: StoryEvent) -> int:
+    return int(str(fault.details["for_ns"]))
+
+
 class Story:
     """Records the events of a run in order, and passes each event to `sink` as a line.
 
@@ -97,6 +109,7 @@ class Story:
     def __init__(self) -> None:
         self.events: list[StoryEvent] = []
         self.marks: list[StoryEvent] = []  # rare situations; each has the number of the event before it
+        self.calls: list[CallRecord] = []
         self.cause = NOTHING
         self.also: tuple[int, ...] = ()
         self.taken: tuple[int, ...] = ()
@@ -104,6 +117,8 @@ class Story:
         self.sink: Callable[[str], None] | None = None
         self.facts = Facts(lambda: self.now())  # the simulator replaces `now`
         self._pending: tuple[str, str] | None = None
+        self._open_calls: dict[Detail, CallRecord] = {}  # of workloads, by the event that began each
+        self._faults: list[StoryEvent] = []  # those that may still last
         self._commits: dict[str, int] = {}
         self._terms: dict[str, int] = {}
         self._issued: dict[tuple[int, int], int] = {}
@@ -141,7 +156,43 @@ class Story:
         known = NOTHING if kind in ARRIVES else self._written.pop(lane, NOTHING)
         named = tuple(dict.fromkeys(cause for cause in (self.cause, *self.also, *causes, known) if cause))
         self.events.append(StoryEvent(number, self.now(), lane, kind, text, named, details))
+        if "call" in details:
+            self._follow_call(self.events[-1])
+        elif kind is EventKind.FAULT and "for_ns" in details:
+            self._faults.append(self.events[-1])
+        elif kind is EventKind.PHASE or kind in ENDED_BY:
+            self._shorten_faults(self.events[-1])
         return number
+
+    def call(self, lane: str, kind: str, request: str) -> CallRecord:
+        """Record that a call begins, and return its record."""
+        self.calls.append(CallRecord(lane, str(kind), request, self.now()))
+        return self.calls[-1]
+
+    def _follow_call(self, event: StoryEvent) -> None:
+        """Keep the record of a workload's call, whose start and return are events."""
+        details = event.details
+        if "outcome" in details:
+            call = self._open_calls.pop(details["began"])
+            call.end(event.at_ns, str(details["outcome"]), str(details["result"]))
+        else:
+            verb = str(details["call"])
+            request = event.text.split(" ", len(verb.split()))[-1]  # The text begins with the verb.
+            self._open_calls[event.number] = self.call(event.lane, verb, request)
+
+    def _shorten_faults(self, end: StoryEvent) -> None:
+        """Give each fault that this event ends early its true duration. The sink has already got
+        the text that is kept as `planned`."""
+        self._faults = [each for each in self._faults if each.at_ns + _planned_ns(each) > end.at_ns]
+        of_process = tuple(f"{kind}: {end.lane} " for kind in ENDED_BY.get(end.kind, ()))
+        for fault in self._faults:
+            if end.kind is EventKind.PHASE or fault.text.startswith(of_process):
+                planned, lasted_ns = time_words(_planned_ns(fault)), end.at_ns - fault.at_ns
+                fault.details.setdefault("planned", fault.text)
+                fault.text = fault.text.replace(f"for {planned}", f"for {time_words(lasted_ns)}")
+                fault.details["for_ns"] = lasted_ns
+                if of_process:  # Nothing is left to tell at its planned end.
+                    fault.details["ends"] = ""
 
     def mark(self, situation: str) -> None:
         """Record when the run reaches a situation that it counts for coverage."""

@@ -46,7 +46,7 @@ class Forwarded:
 
 @dataclass(frozen=True, slots=True)
 class Foreign:
-    """Holds a message between the hosts of another protocol (see `quorker_sim.protocol`)."""
+    """Holds a message between the hosts of another protocol (see `quorker_sim.Hosts`)."""
 
     said: object
 

@@ -42,6 +42,7 @@ from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.faults.network import links_across, links_cut_by
 from quorker_sim.linearizability.histories import HistoryLine, LineKind
+from quorker_sim.stories.calls import CallRecord
 from quorker_sim.world.kernel import SECOND
 from quorker_transport.directory.disk import lock_directory
 from quorker_transport.machine import REAL
@@ -304,9 +305,10 @@ async def test_options_of_jobs_and_locks_reach_real_members(tmp_path: Path) -> N
     unique = Op(0, OpKind.ENQUEUE, 1, unique=True, queue="other", delay_ms=300, timeout=100)
     locks = [Op(0, OpKind.LOCK, client, wait=True, hold_ms=100) for client in (1, 2)]
     case = Case(voters=1, chaos_ns=SECOND // 10, jobs=JobsKnobs(), ops=(*[unique] * 10, *locks))
-    verdict = (await run_real(Scenario("mine", case), 1, tmp_path)).verdict
-    assert verdict.broken == []
-    assert verdict.acknowledged == 2  # includes the job that the member accepts at the end
+    found = await run_real(Scenario("mine", case), 1, tmp_path)
+    assert [call.outcome for call in found.calls if call.kind == "enqueue"] == ["ok"] * 10
+    assert found.verdict.broken == []
+    assert found.verdict.acknowledged == 2  # includes the job that the member accepts at the end
 
 
 def test_command_refuses_an_impossible_scenario_in_one_line(capsys: pytest.CaptureFixture[str]) -> None:
@@ -542,9 +544,12 @@ def test_run_in_which_a_kind_of_fault_had_no_effect_does_not_count(monkeypatch, 
     async def ended(*_: object) -> real_run.RealRun:
         await trio.lowlevel.checkpoint()
         verdict = judge(record_of(), {JOB: GOOD_RECORD}, [GOOD_RUN])
-        return real_run.RealRun({"power-cut": 1}, 1, verdict, missed={"file-rot": 1})
+        call = CallRecord("", "put", "", 0, 2 * SECOND, "failed")
+        return real_run.RealRun({"power-cut": 1}, 1, verdict, missed={"file-rot": 1}, calls=[call])
 
     monkeypatch.setattr(real_run, "run_real", ended)
     monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
     assert real_run.main(["bit-rot"]) == EXIT_REFUSED
-    assert "not tested, because these faults had no effect: file-rot" in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert "not tested, because these faults had no effect: file-rot" in printed
+    assert "1 `put` call: 1 failed.\n    The longest wait for an answer was 2 s." in printed

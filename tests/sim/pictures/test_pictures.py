@@ -20,6 +20,7 @@ pytestmark = pytest.mark.slow
 
 MARKUP = r"$\frac{$ <script>--></script>"
 SCENARIOS = {
+    "idle": "voters = 1",
     "partition": """
         seed = 3
         chaos = "500ms"
@@ -32,7 +33,7 @@ SCENARIOS = {
         raft = { election = "200ms", heartbeat = "50ms" }
         jobs = { clients = 2, colocated = 0, ttl = "1s", work = "1.6s", reliable = true }
         ops = [{ kind = "enqueue", node = 1, at = "600ms" }]
-        plan = [{ kind = "client-pause", node = 2, at = "900ms", for = "1s" }]
+        plan = [{ kind = "client-pause", client = 1, at = "900ms", for = "1s" }]
     """,
     "power cut": """
         seed = 29
@@ -235,7 +236,8 @@ def test_no_two_labels_overlap(name, method):
         ("partition", lambda r: r.plot_torn_write(), "no torn write to draw.*files = true"),
         ("power cut", lambda r: r.plot_torn_write(2), "has the torn writes 1 to 1"),
         ("programs", lambda r: r.plot_logs(), "no Raft logs"),
-        ("partition", lambda r: r.plot_calls(), "no calls to draw"),
+        ("idle", lambda r: r.plot_calls(), "no calls to draw"),
+        ("partition", lambda r: r.plot_calls("1s"), "this run has calls from 150"),
         ("simulation", lambda r: r.plot_calls("1h"), "no call begins from"),
         ("partition", lambda r: r.plot_explanation(), "kept every guarantee"),
         ("simulation", lambda r: r.plot_explanation(0), "limit is 0"),

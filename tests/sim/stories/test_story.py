@@ -90,7 +90,10 @@ def test_trace_lines_match_the_recorded_events() -> None:
     lines: list[str] = []
     story = Story()
     run_case(expand(3, LONG_JOBS), lines.append, story=story)
-    assert lines == [line_of(event) for event in story.events]
+    # A line is printed at once, when it is not yet known that its fault will end early.
+    assert lines == [
+        line_of(replace(each, text=each.details.get("planned", each.text))) for each in story.events
+    ]
 
 
 @pytest.mark.sim_self_test

@@ -40,6 +40,7 @@ from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_processes import obstacles
 from quorker_sim.cases.real_stack import converted, unused_settings
 from quorker_sim.cases.scenario import Expect, Found, Scenario, judge, load, shipped, unreached
+from quorker_sim.experiments.experiment import warn_of_idle_faults
 from quorker_sim.mutants import matrix
 from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named
 from quorker_sim.mutants.hunt import overlooked, replay, run_with
@@ -75,6 +76,7 @@ def run(
     reports = [run_traced(case, trace=trace, output=output) for case in cases]
     runs = [Judged(report, judge(scenario, report)) for report in reports]
     missed = unreached(scenario, reports) if seed is None else []
+    warn_of_idle_faults(reports)
     change = note_course(scenario, reports)
     if output != "table":
         print_documents(runs, {"scenario": scenario.name, "unreached": missed, "course": change}, output)

@@ -1,4 +1,5 @@
 """Follows the committed log with a job store of its own, and tells what happens to each job.
+It leaves out the jobs with which the simulator tests the recovery.
 
 Job ids and tokens are too long to compare at a glance. So jobs are named A, B, C, and tokens are
 numbered 1, 2, 3 in their true order.
@@ -6,7 +7,7 @@ numbered 1, 2, 3 in their true order.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from contextlib import suppress
 from dataclasses import dataclass
 from string import ascii_uppercase
@@ -39,13 +40,18 @@ class ShownJob:
 class JobBoard:
     """Keeps a row for each job that a client has asked for."""
 
-    def __init__(self, orders: dict[bytes, Order], tell: Callable[[str, str], None]) -> None:
+    def __init__(
+        self, orders: dict[bytes, Order], tell: Callable[[str, str], None], probes: Container[str] = ()
+    ) -> None:
         self.store = JobStore()
         self.store.history.assume_empty()
         self.rows: dict[bytes, ShownJob] = {}  # by the arguments of the job
         self.by_id: dict[str, ShownJob] = {}
         self._orders = orders
         self._tell = tell
+        self._probes = probes
+        self._locks: dict[str, tuple[int, int]] = {}  # the session and the worker that hold each lock
+        self.lost_locks: set[str] = set()  # those whose last holder lost them with its session
         self._tokens: dict[int, int] = {}
         self._reports: set[tuple[str, int]] = set()
 
@@ -71,7 +77,7 @@ class JobBoard:
 
     def _follow_entry(self, entry: Entry, outcome: ApplyResult) -> None:
         for job in self.store.jobs.values():
-            if job.id not in self.by_id:
+            if job.id not in self.by_id and job.id not in self._probes:
                 row = self.by_id[job.id] = self.row(job.spec.args or job.id.encode())
                 row.id, row.entry = job.id, entry
                 self._tell(f"Job {row.name} is committed at index {entry.index}, and so acknowledged.", "")
@@ -84,6 +90,11 @@ class JobBoard:
             self._on_notice(notice)
         for row in self.by_id.values():
             self._update(row)
+        self._locks = {
+            resource: (number, int(session.name[1:]))
+            for number, session in self.store.sessions.items()
+            for resource in session.locks.values()
+        }
 
     def _on_report(self, report: c.CompleteJob, *, is_accepted: bool) -> None:
         row, token = self.by_id.get(report.job_id), self.token(report.token)
@@ -107,7 +118,7 @@ class JobBoard:
 
     def _on_notice(self, notice: Notice) -> None:
         match notice.payload:
-            case c.JobGrant() as grant:
+            case c.JobGrant() as grant if grant.job_id in self.by_id:
                 self._on_leased(self.by_id[grant.job_id], notice.session, grant.token)
             case Cancellation(_, job_id, reason) if job_id in self.by_id:
                 row = self.by_id[job_id]
@@ -115,6 +126,7 @@ class JobBoard:
             case str() as reason:
                 for row in [row for row in self.by_id.values() if row.session == notice.session]:
                     self._on_lease_ended(row, reason)
+                self._on_locks_lost(notice.session, reason)
             case _:
                 pass
 
@@ -128,6 +140,15 @@ class JobBoard:
         why = "has expired" if reason == "expired" else "has ended with its session"
         row.session = 0
         self._tell(f"The lease of worker {row.worker} {why}, so job {row.name} must run again.", "warn")
+
+    def _on_locks_lost(self, session_id: int, reason: str) -> None:
+        for resource, (holder, worker) in self._locks.items():
+            if holder == session_id:
+                self.lost_locks.add(resource)
+                why = "expired" if reason == "expired" else "ended"
+                self._tell(
+                    f"The session of worker {worker} has {why}, so it loses the lock on {resource}.", "warn"
+                )
 
     def _update(self, row: ShownJob) -> None:
         job = self.store.jobs.get(row.id)

@@ -69,14 +69,14 @@ class Narration:
     ) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
-        self.board = JobBoard(cluster.jobs.orders if isinstance(cluster, JobsCluster) else {}, self._say)
+        orders = cluster.jobs.orders if isinstance(cluster, JobsCluster) else {}
+        self.board = JobBoard(orders, self._say, story.facts.probe_jobs)
         self.has_jobs = isinstance(cluster, JobsCluster)
         self._case, self._story, self._own_instants = case, story, own_instants
         self._committed: Sequence[Entry] = () if cluster is None else cluster.world.oracles.committed
         self._events = self._deliveries = self._at_ns = 0
         self._index = FIRST  # the last committed entry that was told
         self._roles: dict[str, str] = {}
-        self._started_ns: dict[str, int] = {}  # when each running job started, by token
         self._index_at: dict[int, int] = {}  # the value of `_index` when each fault began
         self._configurations: set[str] = set()
         self._restarted: list[str] = []  # the members that the last sentence says have started
@@ -154,7 +154,7 @@ class Narration:
             case EventKind.START:
                 self._on_start(event)
             case EventKind.HOLD:
-                self._started_ns[str(event.details["token"])] = event.at_ns
+                self._on_hold(event)
             case EventKind.LET_GO:
                 self._on_let_go(event)
             case EventKind.NOTE if event.text.startswith("loses its session"):
@@ -187,11 +187,13 @@ class Narration:
 
     def _on_fault(self, event: StoryEvent) -> None:
         words = event.text.partition(": ")[2]
-        if event.kind is EventKind.FAULT and "missed" not in event.details:
+        if "missed" in event.details:
+            self._say(f"The planned fault `{event.details['fault']}` has no effect.", "warn")
+        elif event.kind is EventKind.FAULT:
             self._index_at[event.number] = self._index
             self._say(sentence_of(words or event.text), "action")
-        elif event.kind is EventKind.FAULT_END and words:
-            began = self._story[int(str(event.details["began"]))]
+        elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
+            began = self._start_of(event)
             count = self._index - self._index_at.get(began.number, self._index)
             is_long = event.at_ns - began.at_ns >= self._case.raft.election_ms * MS
             meanwhile = f" Meanwhile, the cluster committed {counted(count, 'entry', 'entries')}."
@@ -202,6 +204,9 @@ class Narration:
             )
         elif event.kind is EventKind.PHASE:
             self._say(sentence_of(event.text), "action")
+
+    def _start_of(self, end: StoryEvent) -> StoryEvent:
+        return self._story[int(str(end.details["began"]))]
 
     def _is_told_crash(self, number: int) -> bool:
         """Return whether an event is a fault whose sentence has told of the crash."""
@@ -225,15 +230,20 @@ class Narration:
         self._say(sentence_of(f"{listed(lanes)} {'start' if together else 'starts'} again"))
         self._restarted = lanes
 
+    def _on_hold(self, event: StoryEvent) -> None:
+        if resource := _lock_in(event):
+            token, lost = self.board.token(int(str(event.details["token"]))), self.board.lost_locks
+            verb = "takes over" if resource in lost else "gets"
+            text = f"Worker {event.lane[1:]} {verb} the lock on {resource} with token {token}."
+            self._say(text, is_minor=resource not in lost)
+            lost.discard(resource)
+
     def _on_let_go(self, event: StoryEvent) -> None:
-        """Add a sentence if a worker stops a job before the job is done. This can be detected only
-        if all jobs take equally long."""
-        knobs, row = self._case.jobs, self.board.by_id.get(str(event.details["what"]))
-        worked_ns = event.at_ns - self._started_ns.pop(str(event.details["token"]), 0)
-        is_early = knobs is not None and knobs.reliable and worked_ns < knobs.work_ms * MS
-        has_crashed = any(self._story[cause].kind is EventKind.CRASH for cause in event.causes)
-        if is_early and row is not None and not (has_crashed or self._story.is_down(event.lane)):
-            self._say(f"Worker {event.lane[1:]} stops job {row.name}, because its lease may be over.", "warn")
+        """Add a sentence if a worker gives up a job or a lock that it still wanted."""
+        row, resource = self.board.by_id.get(str(event.details["what"])), _lock_in(event)
+        if event.details["token"] in self._story.facts.given_up and (row or resource):
+            what = f"job {row.name}" if row else f"using the lock on {resource}"
+            self._say(f"Worker {event.lane[1:]} stops {what}, because its lease may be over.", "warn")
 
     def _on_role(self, event: StoryEvent) -> None:
         role, term, number = str(event.details["role"]), event.details["term"], event.lane[1:]
@@ -259,6 +269,11 @@ class Narration:
         if is_newer:
             return f", because it hears of term {event.details['term']}"
         return ", because it hears no majority" if len(heard) < self._case.voters // 2 else ""
+
+
+def _lock_in(event: StoryEvent) -> str:
+    """Return the resource of the lock that an event holds or lets go, or "" for a job."""
+    return str(event.details["what"]).partition("lock ")[2]
 
 
 def _entries_words(first: int, last: int) -> str:

@@ -1,4 +1,5 @@
-"""Tells a finished run on about one screen: the faults, what the cluster did, and the outcome.
+"""Tells a finished run on about one screen: the faults, what the cluster did, and what the
+clients experienced.
 
 Of many jobs, it follows the first two that a fault has hit. Of a long run, it tells the beginning
 in full, and after that only the first sentence of each sort. Short logs are shown side by side.
@@ -15,17 +16,19 @@ from string import ascii_lowercase
 from typing import Final
 
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.doubts import idle_guarantees
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario, unreached
 from quorker_sim.cases.sizes import resized
 from quorker_sim.experiments.narration.sentences import Narration, Sentence, sentence_of
 from quorker_sim.runs.cluster import BUGS, build, run_case
 from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
 from quorker_sim.stories.explain import outline, outlined
 from quorker_sim.stories.logs import logs_at
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.phrases import counted, listed, time_words
 from quorker_sim.world.violation import plain_name
 
 SENTENCES_MAX: Final = 26
@@ -56,6 +59,7 @@ SITUATIONS: Final = {
 }
 """Tells the situations that a scenario can be about, unless other sentences tell them."""
 _JOB: Final = re.compile(r"\b[Jj]ob ([A-Z]\d*)\b")
+_PROBE: Final = re.compile(r"\b[Ww]orker \d{3}\b")
 _TROUBLE: Final = re.compile("lease of|old token|out of date|taken from|stops job|Quarantined")
 _PARTICULARS: Final = re.compile(
     r"\b[Jj]ob [A-Z]\d*|[Mm]embers?|entr\w+|\(\d+ times\)|\b(?:no|and|to|m?s)\b|[\d., ]"
@@ -72,15 +76,18 @@ def summary(scenario: Scenario, case: Case) -> list[str]:
 
     report = run_case(case, story=story, build=build_and_keep)
     if case.simulation or case.store:
-        return [*outline(story), *_guarantees(scenario, report)]
+        return [*outline(story), *experience(story.calls), *_guarantees(scenario, report)]
     narration = Narration(case, story, clusters[0] if clusters else None)
     with resized(case.sizes), suppress(*BUGS if report.violation else ()):  # A store with a bug may raise.
         narration.follow(_last_event(story))
-    sentences = sorted([*narration.sentences, *_situations(scenario, story)], key=lambda each: each.at_ns)
+    told = [*narration.sentences, *_situations(scenario, story), *_first_failures(story)]
+    sentences = sorted(told, key=lambda each: each.at_ns)
     panels = _panels(story)
     return [
         *_timeline(_about_few_jobs(sentences), list(panels), is_failure=report.violation is not None),
         *_logs(list(panels.values())),
+        "",
+        *experience(story.calls),
         *_outcome(narration, report),
         *_guarantees(scenario, report),
     ]
@@ -104,6 +111,28 @@ def _situations(scenario: Scenario, story: Story) -> Iterator[Sentence]:
             yield Sentence(firsts[name], SITUATIONS[name], "warn")
 
 
+def _first_failures(story: Story) -> Iterator[Sentence]:
+    """Tell the first call that fails after a fault, and the first that gets no answer. If the run
+    has few kinds of calls, tell those of each kind."""
+    faults = [each.at_ns for each in story.events if each.kind is EventKind.FAULT]
+    is_by_kind, told = len({call.kind for call in story.calls}) <= KINDS_TOLD, set[tuple[str, str]]()
+    for call in story.calls if faults else ():
+        sort, at_ns = (call.kind * is_by_kind, call.outcome), call.returned_ns or call.called_ns
+        if call.outcome in (FAILED, UNKNOWN) and at_ns >= faults[0] and sort not in told:
+            told.add(sort)
+            yield Sentence(at_ns, sentence_of(_failure_words(call)), "warn")
+
+
+def _failure_words(call: CallRecord) -> str:
+    if call.lane == "n0":  # It stands for the leader while there is none.
+        return f"one `{call.kind}` call fails, because there is no leader"
+    name = f"one `{call.kind}` call {'of' if call.lane[0] == 'c' else 'through'} {call.lane}"
+    if call.wait_ns is None:
+        return f"{name} begins, and is never answered"
+    when = f"after {time_words(call.wait_ns)}" if call.wait_ns else "at once"
+    return f"{name} {'fails' if call.outcome == FAILED else 'ends with an unknown outcome'} {when}"
+
+
 def _about_few_jobs(sentences: Sequence[Sentence]) -> list[Sentence]:
     """Leave out all jobs but the few that have had the most kinds of trouble with their leases."""
     troubles = {
@@ -112,7 +141,13 @@ def _about_few_jobs(sentences: Sequence[Sentence]) -> list[Sentence]:
         if (job := _job_in(each)) and _TROUBLE.search(each.text)
     }
     followed = ["", *(job for job, _ in Counter(job for job, _ in troubles).most_common(JOBS_FOLLOWED))]
-    return [each for each in sentences if _job_in(each) in followed]
+    shown = [each for each in sentences if _job_in(each) in followed]
+    return [each._replace(text=_PROBE.sub(_as_extra_worker, each.text)) for each in shown]
+
+
+def _as_extra_worker(found: re.Match[str]) -> str:
+    """Name one of the workers that the recovery starts, which may take jobs of the scenario."""
+    return "An extra worker" if found[0][0] == "W" else "an extra worker"
 
 
 def _job_in(sentence: Sentence) -> str:
@@ -186,7 +221,6 @@ def _logs(panels: Sequence[dict[int, list[int]]]) -> Iterator[str]:
 def _outcome(narration: Narration, report: RunReport) -> Iterator[str]:
     if report.violation is not None:
         return
-    yield ""
     yield f"The cluster has recovered, and its members agree on {counted(report.committed, 'committed entry', 'committed entries')}."
     if states := Counter(row.state or "without a state" for row in narration.board.by_id.values()):
         ends = listed([f"{count} {state}" for state, count in states.most_common()])
@@ -197,9 +231,13 @@ def _guarantees(scenario: Scenario, report: RunReport) -> Iterator[str]:
     if report.violation is not None:
         return
     has_jobs = report.case.jobs is not None
-    promises = [each for name in scenario.guarantees for each in _promises_of(name, has_jobs=has_jobs)]
+    idle = idle_guarantees(scenario.guarantees, report.case)
+    names = [name for name in scenario.guarantees if name not in idle]
+    promises = [each for name in names for each in _promises_of(name, has_jobs=has_jobs)]
     yield "Every guarantee held, above all:" if promises else "Every guarantee held."
     yield from (f"  {sentence_of(promise)}" for promise in promises)
+    if idle:
+        yield f"This run cannot test: {listed(idle)}."
     if missed := unreached(scenario, [report]):
         yield f"This seed does not reach all that the scenario is about: {listed(missed)}."
 

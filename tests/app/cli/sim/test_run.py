@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorker.cli import main
-from quorker.cli.sim.program import VERBS
+from quorker.cli.sim.program import GROUPS
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.determinism import Interpreter
@@ -103,6 +103,7 @@ DOCUMENTS = {
     "check-determinism": "check-determinism {small}",
 }
 """A command of each verb. `replay-recording` and the measurements are tried in other files."""
+VERBS = [verb for verbs in GROUPS.values() for verb in verbs if verb.__name__ != "run_tests"]
 SELF_CHECKS = ("pairs", "check-determinism")
 
 
@@ -294,6 +295,18 @@ def test_help_lists_every_subcommand(capsys: Capture) -> None:
     told = capsys.readouterr().out
     for verb in VERBS:
         assert f" {verb.__name__.replace('_', '-')} " in told
+    places = [
+        told.index(each) for each in ("Test your own code", " test ", "Run scenarios", " fuzz ", " score ")
+    ]
+    assert places == sorted(places)
+
+
+def test_run_warns_of_a_fault_without_effect(capsys: Capture, tmp_path: Path) -> None:
+    (tmp_path / "s.toml").write_text("""plan = [
+        { kind = "power-cut", at = "200ms", for = "300ms" }, { kind = "crash", at = "300ms", for = "9ms" },
+    ]""")
+    assert main(["sim", "run", str(tmp_path / "s.toml")]) == EXIT_OK
+    assert capsys.readouterr().err.startswith("warning: these planned faults had no effect: crash;")
 
 
 def test_sim_without_its_extra_says_what_to_install(capsys: Capture, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,0 +1,146 @@
+"""Gives every kind of run the same methods for its events, calls, leaders and leases."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from dataclasses import asdict
+from functools import cached_property
+from pathlib import Path
+from typing import Any, TypeAlias
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.stories.calls import CallRecord, longest_outage, longest_wait_ns, made
+from quorker_sim.stories.diagram import page_of
+from quorker_sim.stories.explain import EVENTS_MAX, explain
+from quorker_sim.stories.spans import spans_of
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import listed
+from quorker_sim.world.violation import Violation
+
+Rows: TypeAlias = list[dict[str, Any]]
+
+
+class Questions(ABC):
+    """Answers questions about a finished run. `Run` and `SimulationRun` have these methods.
+
+    A table is a list of dicts, which `pandas.DataFrame` accepts. Its times are milliseconds of
+    simulated time since the start of the run.
+    """
+
+    @cached_property
+    @abstractmethod
+    def story(self) -> Story:
+        """Return all events of the run."""
+
+    @property
+    @abstractmethod
+    def title(self) -> str:
+        """Return the name of the run."""
+
+    @property
+    @abstractmethod
+    def violation(self) -> Violation | None:
+        """Return the broken guarantee, with its `oracle` and its `detail`, or None."""
+
+    @property
+    @abstractmethod
+    def sometimes(self) -> dict[str, int]:
+        """Return the rare situations that the run reached, with their counts."""
+
+    def noted(self, *words: str) -> dict[str, int]:
+        """Return the counts of the situations that have one of these words in their name."""
+        return {what: count for what, count in self.sometimes.items() if any(word in what for word in words)}
+
+    @property
+    def events(self) -> list[StoryEvent]:
+        """Return all events in their order."""
+        return self.story.events
+
+    def table(self, *kinds: EventKind | str) -> Rows:
+        """Return a table of the events of these kinds, such as "fault" and "commit", or of all."""
+        wanted = [EventKind(kind) for kind in kinds] or list(EventKind)
+        return [
+            {**asdict(event), "kind": event.kind.value, "at_ms": event.at_ns / MS}
+            for event in self.events
+            if event.kind in wanted
+        ]
+
+    def calls(self, *kinds: str) -> Rows:
+        """Return a table of the clients' calls of these kinds, such as "enqueue", or of all.
+
+        The columns are `client`, `kind`, `request`, `called_ms`, `returned_ms`, `wait_ms`,
+        `outcome` and `result`. The outcome is "ok", "failed", "unknown" or "skipped". Raises
+        `InvalidInput` if the run has no call of one of the kinds.
+        """
+        return [
+            {
+                "client": int(call.lane[1:]),
+                "kind": call.kind,
+                "request": call.request,
+                "called_ms": call.called_ns / MS,
+                "returned_ms": None if call.returned_ns is None else call.returned_ns / MS,
+                "wait_ms": None if call.wait_ns is None else call.wait_ns / MS,
+                "outcome": call.outcome,
+                "result": call.result,
+            }
+            for call in self._calls(kinds)
+        ]
+
+    def longest_wait_ms(self, *kinds: str) -> float:
+        """Return the longest time that a call of these kinds, or any call, took to return a result
+        or an error. It is infinite if none returned. Raises `InvalidInput` if none was made."""
+        return longest_wait_ns(self._made(kinds)) / MS
+
+    def longest_outage_ms(self, *kinds: str) -> float:
+        """Return the longest time from the start of a call until any call succeeded, among the
+        calls of these kinds or all. It is infinite if the calls never succeeded again. Raises
+        `InvalidInput` if no call was made."""
+        return longest_outage(self._made(kinds))[1] / MS
+
+    def _calls(self, kinds: tuple[str, ...]) -> list[CallRecord]:
+        calls = self.story.calls
+        known = sorted({call.kind for call in calls})
+        for kind in kinds:
+            if kind not in known:
+                raise InvalidInput(f"this run has no call of the kind {kind!r}; its kinds: {listed(known)}")
+        return [call for call in calls if call.kind in (kinds or known)]
+
+    def _made(self, kinds: tuple[str, ...]) -> list[CallRecord]:
+        if calls := made(self._calls(kinds)):
+            return calls
+        raise InvalidInput("no call was made, so no wait was measured: add `[[ops]]` for a running client")
+
+    def leaders(self) -> Rows:
+        """Return a table of the elections that quorker's members have won, with the columns
+        `at_ms`, `member` and `term`."""
+        firsts: dict[tuple[int, object], int] = {}  # A member of the full stack repeats its role.
+        for event in self.events:
+            if event.kind is EventKind.ROLE and event.details["role"] == "leader":
+                firsts.setdefault((int(event.lane[1:]), event.details["term"]), event.at_ns)
+        return [{"at_ms": at / MS, "member": member, "term": term} for (member, term), at in firsts.items()]
+
+    def leases(self) -> Rows:
+        """Return a table of the periods in which a scenario's client believed that it held a job or
+        a lock, with the columns `client`, `what`, `token`, `from_ms` and `to_ms`."""
+        story = self.story
+        return [
+            {
+                "client": int(span.lane[1:]),
+                "what": story[span.number].details["what"],
+                "token": story[span.number].details["token"],
+                "from_ms": span.from_ns / MS,
+                "to_ms": span.to_ns / MS,
+            }
+            for span in spans_of(story)
+            if span.kind == "hold" and story[span.number].details["what"] not in story.facts.probe_jobs
+        ]
+
+    def explain(self, limit: int = EVENTS_MAX) -> str:
+        """Return the events that led to the violation, with messages and disk writes."""
+        return "\n".join(explain(self.story, limit=limit))
+
+    def save_timeline(self, path: str | Path) -> None:
+        """Write the run as a space-time diagram into an HTML file."""
+        page = page_of(self.story, self.title, str(self.violation or "keeps every guarantee"))
+        Path(path).write_text(page, encoding="utf-8")

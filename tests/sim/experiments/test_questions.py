@@ -1,0 +1,200 @@
+"""A finished run answers questions about its calls, leaders and leases, and its story is true."""
+
+import math
+import re
+import tomllib
+import warnings
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim import Host, Hosts, Run, Simulation, SimulationRun, Workload, run
+from quorker_sim.stories.calls import CallRecord, experience, longest_outage
+
+PAGE = Path(__file__).resolve().parents[3] / "docs/measure-a-run.md"
+INCIDENTS = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
+ONE_JOB = """
+jobs = { clients = 2, colocated = 0, reliable = true }
+ops = [{ kind = "enqueue", node = 1, at = "500ms" }]
+"""
+
+
+def with_plan(*plan, **keys):
+    return run(tomllib.loads(ONE_JOB) | {"plan": plan, **keys}).check()
+
+
+def outcomes(finished, *kinds):
+    return [row["outcome"] for row in finished.calls(*kinds)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("number", "wrong_expectation", "other_incident"),
+    [
+        (0, ("< 4000", "< 500"), ("timing =", "voters = 1\ntiming =")),
+        (1, ("[1]", "[1, 3]"), ('"link", node = 1, peer = 2', '"isolate", node = 1')),
+        (2, ("[1, 2]", "[1]"), ('client = 1, at = "5s"', 'client = 2, at = "5s"')),
+        (3, ("leader completeness", "one vote"), None),
+    ],
+)
+def test_incident_of_the_manual_holds_and_fails_if_it_is_wrong(number, wrong_expectation, other_incident):
+    incident, expectation = INCIDENTS[number].split("assert ")
+    names = {"run": run}
+    exec(incident, names)  # noqa: S102  # the code comes from our own docs
+    assert eval(expectation, names)
+    assert not eval(expectation.replace(*wrong_expectation), names)
+    if other_incident:
+        exec(incident.replace(*other_incident), names)  # noqa: S102
+        assert not eval(expectation, names)
+
+
+def test_story_follows_the_lock_of_a_paused_holder():
+    names = {"run": run}
+    exec(INCIDENTS[2], names)  # noqa: S102
+    told = "Worker 1 gets the lock.*worker 1 has expired.*Worker 2 takes over.*Worker 1 stops using the lock"
+    assert re.search(told, names["pause"].tell(), re.DOTALL)
+    old, new = names["pause"].leases()
+    assert old["token"] < new["token"]
+    assert old["from_ms"] < new["from_ms"] < old["to_ms"] == 20_000
+
+
+def test_probes_of_the_recovery_are_neither_jobs_nor_calls():
+    finished = run(ONE_JOB)
+    story = finished.tell()
+    assert "Of 1 job, none is lost" in story
+    assert "1 `enqueue` call: 1 acknowledged." in story
+    assert "stops job" not in story
+    (call,), (lease,) = finished.calls(), finished.leases()
+    assert (call["client"], call["called_ms"]) == (1, 500)
+    assert lease["what"] in call["result"]
+    assert call["wait_ms"] == finished.longest_wait_ms() == finished.longest_outage_ms()
+    assert finished.outline().count(" no longer holds ") == 1
+
+
+def test_wait_is_the_round_trips_and_an_fsync():
+    network, disk = ({"latency": "constant", "median": each} for each in ("5ms", "1ms"))
+    ops = [{"kind": "propose", "node": node, "at": f"{node}00ms"} for node in (1, 2)]
+    plan = [{"kind": "campaign", "node": 1, "at": "1ms"}]
+    finished = run({"network": network, "disk": disk, "ops": ops, "plan": plan})
+    assert [round(row["wait_ms"]) for row in finished.calls()] == [11, 21]  # at the leader, and at a follower
+
+
+def test_calls_of_an_isolated_leader_do_not_succeed():
+    each = {"node": 1, "at": "100ms", "every": "210ms", "times": 3}
+    plan = [{"kind": "campaign", "at": "1ms"}, {"kind": "isolate", "at": "300ms", "for": "500ms"}]
+    finished = run({"ops": [{"kind": kind, **each} for kind in ("propose", "read")], "plan": plan})
+    assert outcomes(finished, "propose") == ["ok", "unknown", "failed"]
+    assert outcomes(finished, "read") == ["ok", "failed", "failed"]
+    assert finished.longest_outage_ms() == math.inf
+    assert "One `read` call through member 1 fails after" in finished.tell()
+    assert "The last 2 calls, from 310 ms on, did not succeed." in finished.tell()
+
+
+def test_operation_of_a_frozen_client_is_skipped_and_measures_nothing():
+    finished = with_plan({"kind": "client-pause", "client": 1, "at": "400ms", "for": "200ms"})
+    assert outcomes(finished) == ["skipped"]
+    assert "1 operation was skipped: the client was frozen." in finished.tell()
+    with pytest.raises(InvalidInput, match="no call was made"):
+        finished.longest_outage_ms()
+    with pytest.raises(InvalidInput, match="no call of the kind 'write'; its kinds: enqueue"):
+        finished.longest_wait_ms("write")
+
+
+def test_call_of_a_client_that_crashes_stays_unknown():
+    finished = with_plan({"kind": "client-crash", "client": 1, "at": "500100us", "for": "200ms"})
+    assert [(row["outcome"], row["wait_ms"]) for row in finished.calls()] == [("unknown", None)]
+    assert finished.longest_wait_ms() == math.inf
+
+
+@pytest.mark.slow
+def test_full_stack_records_the_same_calls():
+    kinds = ["enqueue", "lock", "read-linear"]
+    ops = [{"kind": kind, "node": 1, "at": "1.5s"} for kind in kinds]
+    for real in (False, True):
+        finished = run({"real": real, "timing": "fast", "chaos": "2s", "jobs": {}, "ops": ops}).check()
+        assert [(row["kind"], row["outcome"]) for row in finished.calls()] == [(kind, "ok") for kind in kinds]
+        assert len(finished.leaders()) == 1
+
+
+def test_story_has_the_true_duration_of_a_fault():
+    pause = {"kind": "pause", "node": 2, "at": "200ms", "for": "600ms"}
+    crash = {"kind": "crash", "node": 2, "at": "300ms", "for": "5s"}
+    with warnings.catch_warnings(action="ignore"):  # Loading warns of the cut.
+        story = with_plan(pause, crash, crash | {"at": "400ms"}, chaos="1s").tell()
+    assert "Member 2 is frozen for 100 ms." in story
+    assert "stays down for 700 ms." in story
+    assert "The planned fault `crash` has no effect." in story
+    assert "runs again" not in story
+
+
+def test_story_does_not_praise_a_guarantee_that_cannot_apply():
+    scenario = replace(run("voters = 1").scenario, guarantees=("fenced",))
+    assert run(scenario).tell().endswith("Every guarantee held.\nThis run cannot test: fenced.")
+
+
+def test_outage_runs_from_the_first_unserved_call_to_the_next_success():
+    times = [(0, 1, "ok"), (10, 10, "failed"), (20, None, "unknown"), (30, 32, "ok")]
+    calls = [CallRecord("c1", "put", "", at * 10**6, to and to * 10**6, how) for at, to, how in times]
+    assert longest_outage(calls) == (10 * 10**6, 22 * 10**6)
+    assert [*experience(calls)] == [
+        "Clients made 4 `put` calls: 2 acknowledged, 1 failed and 1 with an unknown outcome.",
+        "  The longest wait for an answer was 2 ms. From 10 ms on, no call succeeded for 22 ms.",
+    ]
+
+
+def test_text_dict_and_file_give_the_same_run(tmp_path):
+    finished, file = run(ONE_JOB, seed=4), tmp_path / "seed=4"
+    finished.save_scenario(file)
+    assert run(str(file)).report == run(tomllib.loads(ONE_JOB), seed=4).report == finished.report
+
+
+@pytest.mark.parametrize(
+    ("what", "message"),
+    [
+        ("a=1.toml", "no such file"),
+        ("voters =", "not TOML"),
+        ({"vote": 1}, "unknown key"),
+        (3, "give a name"),
+    ],
+)
+def test_bad_scenario_is_refused(what, message):
+    with pytest.raises(InvalidInput, match=message):
+        run(what)
+
+
+@pytest.mark.sim_self_test
+def test_failure_of_a_scenario_shrinks_and_explains_itself():
+    names = {"run": run}
+    exec(INCIDENTS[3], names)  # noqa: S102
+    small = names["loss"].shrink(runs=80)
+    assert len(small.case.ops) < len(names["loss"].case.ops)
+    assert 'breaks the rule "leader completeness"' in small.explain()
+    assert small.tell().splitlines()[-1].startswith("This run breaks leader completeness")
+
+
+def test_both_kinds_of_runs_have_the_same_methods():
+    different = {name for name in {*dir(Run)} ^ {*dir(SimulationRun)} if name[0] != "_"}
+    assert different == {"at", "shrink_steps", "repeated"}
+
+
+class Echo(Host):
+    def on_request(self, request, reply):
+        reply(request)
+
+    def on_message(self, source, message):
+        pass
+
+
+class Asking(Workload):
+    def request(self, client, draw):
+        yield client.ask(1, "hello")
+
+
+def test_calls_of_a_simulation_are_its_history():
+    finished = Simulation(Hosts(Echo), Asking, faults=["crash"]).run(1)
+    assert [
+        (row["request"], row["returned_ms"], row["outcome"] == "ok") for row in finished.calls("ask")
+    ] == [("'hello' of n1", call.returned_ns / 1e6, call.ok) for call in finished.history]
+    assert f"Clients made {len(finished.history)} `ask` calls" in finished.tell()

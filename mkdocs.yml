@@ -1,7 +1,7 @@
 # The documentation site: `make docs` serves it, and `make site` builds it in dist/site.
 # Zensical reads this file, after docs/site/build.py has prepared the pages in dist/site-source.
 site_name: quorker
-site_description: Background jobs for Python with no Redis, database or broker
+site_description: Background jobs for Python with no Redis, database or broker, and a deterministic simulation framework
 docs_dir: dist/site-source/pages
 site_dir: dist/site
 use_directory_urls: false
@@ -133,6 +133,8 @@ nav:
           - reference/monitoring.md
           - reference/testing.md
           - reference/simulation.md
+          - reference/machines.md
+          - reference/notebooks.md
           - reference/frameworks.md
           - reference/errors.md
           - reference/types.md
@@ -142,12 +144,13 @@ nav:
       - choose-a-simulation.md
       - your-own-simulation.md
       - simulate-programs.md
+      - faults.md
+      - scenarios.md
+      - measure-a-run.md
+      - simulation.md
       - pictures.md
       - playground.md
       - simulated-run.md
-      - scenarios.md
-      - Inside the simulator: simulation.md
-      - Read the source: reading-guide.md
       - Notebooks:
           - Overview: project/notebooks/README.md
           - project/notebooks/1_an_election.ipynb.md
@@ -158,3 +161,10 @@ nav:
           - project/notebooks/6_another_protocol.ipynb.md
           - project/notebooks/7_break_your_own_job.ipynb.md
           - project/notebooks/8_your_own_state_machine.ipynb.md
+          - project/notebooks/9_plan_a_deployment.ipynb.md
+  - Internals:
+      - architecture.md
+      - Read the source: reading-guide.md
+      - how-quorker-is-tested.md
+      - chaos.md
+      - extend-the-simulator.md

@@ -90,8 +90,13 @@ class MachineConnection:
         self, query: object = None, *, linearizable: bool = True, timeout: float | None = None
     ) -> UserValue:
         """Return the answer of the state machine's `read` method. The state includes every command
-        that was acknowledged before this call. With `linearizable=False`, the member answers
-        without a leader, from a state that may be old."""
+        that was acknowledged before this call.
+
+        Args:
+            query: The argument of `read`.
+            linearizable: If False, the member answers without a leader, and may have an old state.
+            timeout: The seconds to wait. The default is that of the connection.
+        """
         packed, seconds = pack_value(query, "the query"), _seconds(timeout, self._timeout)
         answer, _ = await self._run(partial(self._read, packed, seconds, linearizable=linearizable))
         return answer
@@ -100,7 +105,13 @@ class MachineConnection:
         self, query: object, seen: object, *, timeout: float | None = None
     ) -> UserValue:
         """Wait until `read(query)` differs from `seen`, and return the new answer. The query is
-        repeated after commands and timers. Raises `TimeoutError` if a `timeout` is given."""
+        repeated after commands and timers.
+
+        Args:
+            query: The argument of `read`.
+            seen: The answer that the caller already has.
+            timeout: The seconds after which `TimeoutError` is raised. The default is no limit.
+        """
         packed, seen = pack_value(query, "the query"), unpack_value(pack_value(seen, "the answer", None))
         return await self._run(partial(self._wait_for_change, packed, seen, _seconds(timeout, math.inf)))
 
@@ -205,11 +216,23 @@ class SyncMachineConnection:
     def read(
         self, query: object = None, *, linearizable: bool = True, timeout: float | None = None
     ) -> UserValue:
-        """Return the answer of the state machine's `read` method."""
+        """Return the answer of the state machine's `read` method.
+
+        Args:
+            query: The argument of `read`.
+            linearizable: If False, the member answers without a leader, and may have an old state.
+            timeout: The seconds to wait. The default is that of the connection.
+        """
         return self._run(partial(self._connection.read, query, linearizable=linearizable, timeout=timeout))
 
     def wait_for_change(self, query: object, seen: object, *, timeout: float | None = None) -> UserValue:
-        """Wait until `read(query)` differs from `seen`, and return the new answer."""
+        """Wait until `read(query)` differs from `seen`, and return the new answer.
+
+        Args:
+            query: The argument of `read`.
+            seen: The answer that the caller already has.
+            timeout: The seconds after which `TimeoutError` is raised. The default is no limit.
+        """
         return self._run(partial(self._connection.wait_for_change, query, seen, timeout=timeout))
 
     def wait_for_leadership(self, *, leads: bool = True) -> None:
@@ -276,9 +299,14 @@ def open_member(
 ) -> MachineContext:
     """Run a member of `machine`'s cluster during the block.
 
-    `members` has the "host:port" of each member by id. Without it, this member is the whole
-    cluster. `listen` defaults to its own address. `settings` are further fields of `NodeConfig`,
-    such as `secret`, `tls` and `join`.
+    Args:
+        machine: The class of the state machine.
+        data_dir: The folder for this member's log and snapshots.
+        node_id: The id of this member.
+        members: The "host:port" of each member by id. Without it, this member is the whole cluster.
+        listen: The address to listen on. The default is this member's address in `members`.
+        cluster: The name of the cluster.
+        **settings: Further fields of `NodeConfig`, such as `secret`, `tls` and `join`.
     """
     addresses = members or {}
 
@@ -307,8 +335,16 @@ def connect(
     tls: TlsPaths | None = None,
     timeout: float = 30.0,
 ) -> MachineContext:
-    """Connect to a cluster of `machine` during the block. The client moves to another of the
-    `addresses` when its member fails. `timeout` is the default for each call, in seconds."""
+    """Connect to a cluster of `machine` during the block.
+
+    Args:
+        machine: The class of the state machine.
+        addresses: The "host:port" of members. The client moves to another when its member fails.
+        cluster: The name of the cluster.
+        secret: The cluster's shared secret, or its file.
+        tls: The files for TLS.
+        timeout: The default for each call, in seconds.
+    """
 
     def open_connection() -> AbstractAsyncContextManager[Connection]:
         check_machine(machine)

@@ -34,7 +34,10 @@ SEARCH_LIBRARIES = {
 INDEX_TERMS = DOCS / "site/index_terms.toml"
 PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
 NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
-NOT_SEARCHED = {"project/CHANGELOG.md", "simulation.md", "reading-guide.md"}  # old versions, and internals
+NOT_SEARCHED = {  # old versions, and internals
+    "project/CHANGELOG.md", "architecture.md", "reading-guide.md", "how-quorker-is-tested.md", "chaos.md",
+    "extend-the-simulator.md",
+}  # fmt: skip
 FRAME = re.compile(r"<!-- frame: (\S+) -->")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 BUILD = [*ZENSICAL, "build", "--clean", "--strict"]

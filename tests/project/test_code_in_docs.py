@@ -100,7 +100,7 @@ def test_code_of_the_simulation_page_runs() -> None:
 
 
 def test_planted_bug_of_the_simulation_page_is_found() -> None:
-    text = blocks(ROOT / "docs/simulation.md", "python")[1]
+    text = blocks(ROOT / "docs/extend-the-simulator.md", "python")[0]
     mutant = eval(
         text, {"bug": bug, "instead": instead, "RaftLog": RaftLog, "always": always}
     )  # the code comes from our own docs

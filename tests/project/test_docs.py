@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 import quorker
+import quorker_sim
 from quorker_core.version import VERSION
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -21,6 +22,8 @@ LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
 ARCHITECTURE = ROOT / "docs/architecture.md"
 FOR_CONTRIBUTORS = [
     *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "benchmarks", "contributing", "simulation")),
+    ROOT / "docs/how-quorker-is-tested.md",
+    ROOT / "docs/extend-the-simulator.md",
     ROOT / "docs/performance.md",
     *sorted((ROOT / "docs/decisions").glob("*.md")),
 ]
@@ -138,6 +141,7 @@ def reference_entries(pages="*"):
 
 def test_reference_lists_every_public_name_and_error():
     assert {f"quorker.{name}" for name in quorker.__all__} - reference_entries() == set()
+    assert {f"quorker_sim.{name}" for name in quorker_sim.__all__} - reference_entries() == set()
     source = (ROOT / "core/quorker_core/errors.py").read_text() + (ROOT / "app/quorker/errors.py").read_text()
     listed = {name.rpartition(".")[2] for name in reference_entries("errors")}
     assert set(re.findall(r"^class (\w+)", source, re.MULTILINE)) - listed == set()

@@ -17,7 +17,7 @@ PAGES = {
     *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
 }  # fmt: skip
 RUN_ELSEWHERE = {
-    "pictures.md",
+    "pictures.md", "measure-a-run.md", "extend-the-simulator.md",
     "simulation-tutorial.md",
     "state-machines.md",
     "your-own-simulation.md",

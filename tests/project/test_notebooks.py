@@ -44,8 +44,10 @@ NAMES = [
     "6_another_protocol",
     "7_break_your_own_job",
     "8_your_own_state_machine",
+    "9_plan_a_deployment",
 ]
-HAVE_CODE = NAMES[-3:]  # these define hosts, tasks and state machines that the reader changes
+HAVE_CODE = NAMES[-4:]  # these define hosts, tasks, state machines and sweeps that the reader changes
+SWEEP = "9_plan_a_deployment"  # Its 30 failovers take too long for CI.
 SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
 STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
 FAILS = "raises-exception"  # the tag with which Jupyter continues after a cell that fails
@@ -95,6 +97,16 @@ def test_stored_outputs_are_small_and_name_no_local_path(path: Path) -> None:
     assert any(cell.outputs for cell in cells)
     assert path.stat().st_size < 100_000
     assert re.findall(r"""[\s"'(~]/\w+/\S*|site-packages|ipykernel_""", path.read_text()) == []
+
+
+def test_notebooks_import_only_names_of_the_reference() -> None:
+    reference = "".join(page.read_text() for page in NOTEBOOKS[0].parents[1].glob("docs/reference/*.md"))
+    code = "\n".join(cell.source for path in NOTEBOOKS for cell in code_of(read(path)))
+    imports = re.findall(r"from (quorker\S*) import (.*)", code)
+    names = {f"{module}.{name}" for module, names in imports for name in names.split(", ")}
+    assert "quorker_sim.run" in names
+    assert "import quorker" not in code
+    assert names - {*re.findall(r"::: (\S+)", reference)} == set()
 
 
 def test_index_links_every_notebook() -> None:
@@ -148,7 +160,11 @@ def client(tmp_path_factory):
         yield client
 
 
-@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
+@pytest.mark.parametrize(
+    "path",
+    [pytest.param(path, marks=pytest.mark.sim_self_test if path.stem == SWEEP else ()) for path in NOTEBOOKS],
+    ids=lambda path: path.stem,
+)
 def test_notebook_runs_and_gives_its_stored_outputs(path: Path, client: NotebookClient) -> None:
     client.nb = notebook = read(path)
     stored = deepcopy(code_of(notebook))

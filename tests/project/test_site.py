@@ -16,9 +16,7 @@ ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "mkdocs.yml").read_text()
 NAVIGATION = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
 FOR_CONTRIBUTORS = (
-    "architecture.md",
     "benchmarks.md",
-    "chaos.md",
     "contributing.md",
     "private-parts.md",
     "decisions/",

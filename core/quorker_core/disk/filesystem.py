@@ -73,11 +73,23 @@ class FileSystem(Protocol):
         ...
 
     def pread(self, handle: int, size: int, offset: int) -> bytes:
-        """Return `size` bytes from `offset`, fewer only at the end of the file."""
+        """Return `size` bytes from `offset`, fewer only at the end of the file.
+
+        Args:
+            handle: The result of `open` or `create`.
+            size: The number of bytes.
+            offset: The position from the start of the file.
+        """
         ...
 
     def pwrite(self, handle: int, data: bytes, offset: int) -> None:
-        """Write all of `data` at `offset`; a hole before it reads as zeros."""
+        """Write all of `data` at `offset`; a hole before it reads as zeros.
+
+        Args:
+            handle: The result of `open` or `create`.
+            data: The bytes, which are not durable before `fdatasync`.
+            offset: The position from the start of the file.
+        """
         ...
 
     def allocate(self, handle: int, size: int) -> None:

@@ -33,7 +33,6 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.programs import asyncio_loop
 from quorker_sim.real.programs.hosts import (
-    OF_DISKS,
     OF_ONE_HOST,
     HostStrike,
     Installation,
@@ -56,6 +55,13 @@ STARTUP_NS: Final = 100 * MS  # for servers to begin to listen
 CLIENTS: Final = 2
 FAULTS_MAX: Final = 6
 AIMED_MAX: Final = 3
+DRAWN: Final = (
+    K.CRASH, K.STOP, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET, K.LINE_RESET,
+    K.LINE_STALL, K.CLOCK_RATE, K.WALL_JUMP, K.WALL_STEP, K.WALL_STROBE, K.WALL_SLEW, K.WALL_FREEZE, K.POWER_CUT,
+    K.LINK, K.SLOW_PAIR, K.SPLIT, K.BRIDGE, K.SWIZZLE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE,
+    K.CLIENT_WALL_JUMP,
+)  # fmt: skip
+"""Seeds draw these faults by default. Their order decides the case of each seed."""
 LIKELY: Final = (K.CRASH, K.CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.CONNECTION_RESET, K.CONNECTION_RESET)
 HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times after a request.
 
@@ -92,7 +98,7 @@ class Programs(Subject):
             dict(hosts), runs_in, str(Path(data_dir).absolute()), app is not None
         )
         self._possible = OF_ONE_HOST if app is not None else kinds_on(On.PROGRAMS)
-        self._kinds = tuple(kind for kind in self._possible if kind not in OF_DISKS)
+        self._kinds = tuple(kind for kind in DRAWN if kind in self._possible)
         self.roles = () if app is None else [role for role in Subject.roles if role not in hosts]
         self.faults = None if app is not None else self._kinds
 
@@ -139,7 +145,7 @@ class Programs(Subject):
             others = [number for number, name in enumerate(self._hosts, 1) if name != host]
             peer = draw.choice(others) if fault.kind in OF_PAIRS and others else 0
             if fault.kind in OF_CLIENTS:
-                yield replace(fault, target=Target.ANY, client=draw.between(1, CLIENTS))
+                yield replace(fault, target=Target.ANY, client=(fault.node - 1) % CLIENTS + 1)
             elif fault.kind not in OF_PAIRS or others:
                 node = self._hosts.index(host) + 1 if self._app is None else 1
                 yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)

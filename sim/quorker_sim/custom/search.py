@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import sys
+import time
 from collections import Counter
 from dataclasses import dataclass, field
 from textwrap import fill
@@ -17,6 +19,7 @@ from quorker_sim.custom.simulation_run import DETERMINISTIC, UNNAMED, Simulation
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 
+PROGRESS_SECONDS: Final = 10  # of CPU time, between two lines about a long search
 WIDTH: Final = 100
 SEEDS: Final = 100
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
@@ -43,6 +46,7 @@ class Search:
     late: int = 0
     """The number of runs in which an injected fault came after the duration."""
     _demands: Demands = field(default_factory=Demands, repr=False)
+    _shown_at: float = field(default_factory=time.process_time, repr=False, compare=False)
     _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
     _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
 
@@ -63,6 +67,12 @@ class Search:
         self.late += evidence.has_late_fault
         self._demands.add(evidence.orders)
         self._demands.add(evidence.proofs)
+
+    def show_progress(self, seed: int) -> None:
+        if time.process_time() - self._shown_at >= PROGRESS_SECONDS:
+            self._shown_at = time.process_time()
+            sys.stderr.write(f"no failure up to seed {seed}: {self}\n")
+            sys.stderr.flush()
 
     @property
     def warnings(self) -> list[str]:

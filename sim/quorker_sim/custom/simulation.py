@@ -5,11 +5,10 @@ from __future__ import annotations
 
 import inspect
 import sys
-import time
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any
 
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
@@ -50,8 +49,6 @@ if TYPE_CHECKING:
     from hypothesis.strategies import SearchStrategy
 
     from quorker import App
-
-PROGRESS_SECONDS: Final = 10  # of CPU time, between two lines about a long search
 
 
 class Simulation:
@@ -199,7 +196,7 @@ class Simulation:
         return search
 
     def _search(self, seeds: int | Iterable[int]) -> Search:
-        search, shown = Search(), time.process_time()
+        search = Search()
         for seed in range(seeds) if isinstance(seeds, int) else seeds:
             run, evidence = self._observe(self.case(seed))
             is_due = (
@@ -209,10 +206,7 @@ class Simulation:
             search.weigh(evidence)
             if search.failure is not None:
                 break
-            if time.process_time() - shown >= PROGRESS_SECONDS:
-                shown = time.process_time()
-                sys.stderr.write(f"no failure up to seed {seed}: {search}\n")
-                sys.stderr.flush()
+            search.show_progress(seed)
         if not search.runs:
             raise InvalidInput(f"seeds is {seeds!r}: run at least 1")
         return search

@@ -10,7 +10,6 @@ from quorker.cli.sim.check import run_tests
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_sim import ExactlyOnce, Oracle, Simulation, Stream, Violation, Workload
-from quorker_sim.custom import simulation as simulation_module
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.custom.targets import TARGETS
 
@@ -91,7 +90,7 @@ def test_command_reports_evidence_on_stdout_and_progress_and_warnings_on_stderr(
     file = tmp_path / "hopeful_sim.py"
     file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, Hopes, faults=[])")
     monkeypatch.syspath_prepend(tmp_path)
-    monkeypatch.setattr(simulation_module, "PROGRESS_SECONDS", 0)
+    monkeypatch.setattr("quorker_sim.custom.search.PROGRESS_SECONDS", 0)
     assert run_tests(str(file), seeds=2, to=tmp_path / "shrunk.toml", output="json") == 1
     out, err = capsys.readouterr()
     document = json.loads(out)

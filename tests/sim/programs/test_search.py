@@ -14,7 +14,7 @@ from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
 from quorker_sim import Linearizable, Programs, Simulation, Violation
 from quorker_sim.cases.case import Fault
-from quorker_sim.real.programs.hosts import OF_DISKS
+from quorker_sim.cases.fault_table import OF_PAIRS, On, kinds_on
 from quorker_sim.world.kernel import MS
 from tests.sim.programs import two_phase_commit
 from tests.sim.programs.campaign import digests, digests_elsewhere
@@ -60,10 +60,12 @@ def test_digests_do_not_depend_on_the_hash_seed():
 def test_each_kind_of_fault_strikes_programs():
     simulation = two_phase_commit.fixed
     case = simulation.case(0)
-    for kind in (*simulation.subject.faults, *OF_DISKS):
+    for kind in kinds_on(On.PROGRAMS):
         amount = {"throttle": 5_000, "flapping": 50}.get(kind, 4)
         host = "" if kind.startswith("client") else "east"
-        plan = (Fault(200 * MS, kind, 100 * MS, node=2, amount=amount, host=host),)
+        plan = (
+            Fault(200 * MS, kind, 100 * MS, node=2, amount=amount, peer=int(kind in OF_PAIRS), host=host),
+        )
         run = simulation.run(replace(case, chaos_ns=400 * MS, custom=(), plan=plan)).check()
         assert run.report.sometimes[f"fault {kind}"] == 1
 

@@ -48,9 +48,12 @@ def run_beside(monkeypatch, task):
 
     async def prepare(cluster):
         cluster.deployment.processes["c1"].spawn(task)
+        await chaos(cluster)
+
+    chaos = RealCluster._chaos
 
     with monkeypatch.context() as patch:
-        patch.setattr(RealCluster, "_prepare", prepare)
+        patch.setattr(RealCluster, "_chaos", prepare)
         return run_case(CASE)
 
 

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
-from quorker_sim.cases.case import Fault, FaultKind, JobsKnobs
+from quorker_sim.cases.case import Fault, JobsKnobs
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.network import links_across
@@ -24,8 +24,6 @@ from quorker_sim.world.kernel import SECOND
 
 Serve: TypeAlias = Callable[[int, Process], Awaitable[None]]
 """Runs a host or a client that has no cluster to connect to."""
-K = FaultKind
-OF_DISKS: Final = (K.FSYNC_ERROR, K.FILE_ERROR, K.FILE_FULL)
 OF_ONE_HOST: Final = tuple(
     kind for kind in kinds_on(On.PROGRAMS) if rule_of(kind).strikes is Strikes.NODE and kind not in OF_SIDES
 )

@@ -6,6 +6,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Final, TypeAlias
+from unittest.mock import patch
 
 import trio
 
@@ -50,7 +51,9 @@ class RealCluster:
                 "this simulation runs a trio loop of its own, so it cannot start inside `trio.run` or an "
                 "async test: call it from a sync test, with `def` instead of `async def`"
             )
-        with self.site.scratch_directory(), self._workload():
+        # The stack of a job that times out has paths and lines, which differ between installations.
+        without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
+        with self.site.scratch_directory(), without_stacks, self._workload():
             run_loop(self.site, self._main)
             self.site.violation = self.site.violation or self._replay_recordings()
 

@@ -21,6 +21,7 @@ from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.cases.scenario import load
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
+from quorker_sim.real.devices import Socket
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import explain
@@ -185,3 +186,14 @@ def test_restarted_member_accepts_a_rejoined_leader_whose_new_directory_is_not_i
     jobs = JobsKnobs(clients=1, colocated=0)
     report = run_case(replace(THREE, chaos_ns=3_500 * MS, plan=plan, ops=(), jobs=jobs, restores=False))
     assert report.violation is None
+
+
+@pytest.mark.slow
+def test_job_that_times_out_sends_no_path_of_this_installation(monkeypatch):
+    sent, arrive = [], Socket.arrive
+    monkeypatch.setattr(
+        Socket, "arrive", lambda end, data, told: sent.append(data) or arrive(end, data, told)
+    )
+    run_case(replace(ALONE, plan=(), restores=False, ops=tuple(replace(op, timeout=1) for op in ALONE.ops)))
+    assert b"JobTimeout" in b"".join(sent)
+    assert b"worker.py" not in b"".join(sent)

@@ -168,7 +168,7 @@ REAL_CALLS = re.compile(
 )
 AROUND_RUNS = {
     "campaign/determinism.py", "campaign/fuzz.py", "cases/simulation_files.py", "mutants/matrix.py", "score/measure.py",
-    "custom/search.py",
+    "campaign/interpreter.py", "custom/search.py",
 }  # fmt: skip
 """These modules start, time and store runs. No run depends on them."""
 

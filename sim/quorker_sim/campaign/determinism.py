@@ -13,11 +13,15 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from importlib import import_module
 from pathlib import Path
 from typing import Final
 
 from quorker_core.packing import Decoded
+from quorker_sim.campaign.interpreter import (
+    Interpreter,
+    ask,
+    environment,
+)
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.replay import case_of, token_of
@@ -26,26 +30,11 @@ from quorker_sim.stories.trace import CHECKPOINT_EVENTS, Trace, What
 
 HASH_SEEDS: Final = ("0", "1", "4711")
 VERSIONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
-NEEDED: Final = ("quorker_core", "quorker_sim", "quorker_transport", "quorker", "trio", "simpy", "msgpack")
 CHILD: Final = "from quorker_sim.campaign.determinism import answer_stdin; answer_stdin()"
 # A child process runs this many other seeds first, to show that runs share no state.
 UNRELATED_SEEDS: Final = 2
 PROBE: Final = "import sys; assert sys.version_info >= (3, 11); import simpy, msgpack"
 APP_PROBE: Final = "import quorker_sim.real.application.workload"  # This import needs compiled packages.
-
-
-@dataclass(frozen=True, slots=True)
-class Interpreter:
-    """Describes an interpreter and a hash seed with which cases run. `setup` is a statement to run
-    first, which tests use to make the runs differ on purpose."""
-
-    python: str = sys.executable
-    hash_seed: str = "0"
-    setup: str = ""
-
-    @property
-    def name(self) -> str:
-        return f"{self.python} with PYTHONHASHSEED={self.hash_seed}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,10 +51,6 @@ class Divergence:
             f"{self.case} differs first at event {self.event}:\n"
             f"  {self.events[0]}   ({self.places[0]})\n  {self.events[1]}   ({self.places[1]})"
         )
-
-
-class ChildFailed(RuntimeError):
-    """Raised if another interpreter could not run the cases."""
 
 
 class _Listening(Trace):
@@ -90,7 +75,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
     """
     wanted = places[0]
     tokens = [token_of(case) for case in cases.values()]
-    runs = ask(wanted, {"cases": tokens})
+    runs = ask(wanted, {"cases": tokens}, CHILD)
     differences: list[Divergence] = []
     for interpreter in places[1:]:
         has_app = interpreter.python == sys.executable or _can_run(interpreter.python, APP_PROBE)
@@ -99,7 +84,9 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
             for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
             if has_app or not case.application
         ]
-        others: list[Decoded] = ask(interpreter, {"cases": [token for _, token, _ in able]}) if able else []
+        others: list[Decoded] = (
+            ask(interpreter, {"cases": [token for _, token, _ in able]}, CHILD) if able else []
+        )
         differences.extend(
             _first_difference((name, token), (wanted, interpreter), (one, other))
             for (name, token, one), other in zip(able, others, strict=True)
@@ -143,40 +130,13 @@ def _candidates(version: str) -> Iterator[str]:
 
 def _can_run(python: str, code: str = PROBE) -> bool:
     try:
-        probe = subprocess.run([python, "-c", code], env=_environment("0"), capture_output=True, check=False)
+        probe = subprocess.run([python, "-c", code], env=environment("0"), capture_output=True, check=False)
     except OSError:
         return False
     return probe.returncode == 0
 
 
-def has_fixed_hash_seed() -> bool:
-    return os.environ.get("PYTHONHASHSEED", "").isdigit()
-
-
-def _environment(hash_seed: str) -> dict[str, str]:
-    """Return environment variables with which another interpreter can import the core, the
-    simulator, simpy and the pure Python part of msgpack."""
-    roots = dict.fromkeys(str(Path(import_module(name).__file__ or "").parents[1]) for name in NEEDED)
-    return {**os.environ, "PYTHONHASHSEED": hash_seed, "PYTHONPATH": os.pathsep.join(roots)}
-
-
 # ---------------------------------------------------------------------- child processes
-
-
-def ask(place: Interpreter, question: Mapping[str, object], answer: str = CHILD) -> Decoded:
-    """Send `question` to a child process as JSON, and return the decoded reply. The child runs the
-    Python code in `answer`."""
-    child = subprocess.run(
-        [place.python, "-c", f"{place.setup}\n{answer}"],
-        input=json.dumps(question),
-        env=_environment(place.hash_seed),
-        capture_output=True,
-        text=True,
-        check=False,
-    )
-    if child.returncode:
-        raise ChildFailed(f"{place.name} failed with code {child.returncode}:\n{child.stderr}")
-    return json.loads(child.stdout)
 
 
 def answer_stdin() -> None:
@@ -208,7 +168,7 @@ def _first_difference(
 ) -> Divergence:
     first = CHECKPOINT_EVENTS * _common_length(runs[0]["checkpoints"], runs[1]["checkpoints"])
     question = {"case": case[1], "stretch": [first, first + 2 * CHECKPOINT_EVENTS]}
-    answers = [ask(interpreter, question) for interpreter in places]
+    answers = [ask(interpreter, question, CHILD) for interpreter in places]
     at = _common_length(answers[0], answers[1])
     events = [events[at] if at < len(events) else "(the run is over)" for events in answers]
     return Divergence(case[0], (places[0].name, places[1].name), first + at, (events[0], events[1]))

@@ -28,7 +28,6 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
 from quorker_sim.cases.limits import is_meaningful
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
-from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
 
@@ -99,7 +98,7 @@ class Shrunk:
 
 def shrink(
     case: Case,
-    run: Run = run_case,
+    run: Run | None = None,
     *,
     runs_max: int = RUNS_MAX,
     reseeds: int = RESEEDS,
@@ -110,6 +109,10 @@ def shrink(
 
     Raises NothingToShrink if it breaks none, and Interrupted on Ctrl-C.
     """
+    if run is None:
+        from quorker_sim.runs.cluster import run_case  # late, because it loads quorker's self-tests
+
+        run = run_case
     # Each move of a store has its own random numbers, so another seed would only lose the failure.
     return _Shrinker(case, run, runs_max, 0 if case.store else reseeds, on_step).run()
 

@@ -36,10 +36,9 @@ from quorker.worker.loops import AsyncioLoop
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.custom.handles import Done
-from quorker_sim.real.application.workload import replacements
+from quorker_sim.real.app_support import GRACE_SECONDS, Members, replacements
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
-from quorker_sim.real.worker import GRACE_SECONDS, Members
 from quorker_transport.connection import Connection
 from quorker_transport.machine import running_on, this_machine
 

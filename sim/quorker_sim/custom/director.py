@@ -18,9 +18,9 @@ from quorker_core.signatures import signature_of
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.custom.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
 from quorker_sim.custom.parts import CustomFault, Oracle, Workload
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 
 Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
 Part: TypeAlias = type[Oracle] | Oracle | Background

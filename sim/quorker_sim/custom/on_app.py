@@ -34,16 +34,16 @@ from quorker_sim.custom.director import Part
 from quorker_sim.custom.handles import ClientCall, Done, SimulatedCluster
 from quorker_sim.custom.subjects import Subject
 from quorker_sim.custom.timeline import Resolve, Timeline
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.cluster import Deploy, RealCluster
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
+from quorker_sim.real.stack import Deploy, RealStack
 from quorker_sim.real.workload import RealWorkload
-from quorker_sim.runs.cluster import report_of_real
+from quorker_sim.runs.reports import report_of_real
 from quorker_sim.stories.story import NOTHING
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND, SimKernel, when_processed
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
@@ -79,7 +79,7 @@ class Caller(Protocol):
     def call(self, function: Callable[[], object], seconds: float, done: Done) -> None: ...
 
 
-class RealRun(RealCluster, ABC):
+class RealRun(RealStack, ABC):
     """Implements `Stage` on the real stack, and replaces the phases of quorker's own runs by a
     timeline."""
 

@@ -36,9 +36,8 @@ from quorker_sim.custom.subjects import Subject
 from quorker_sim.custom.timeline import Timeline
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.faults.network import End, Strike, missed
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.cluster import report_of
 from quorker_sim.runs.phases import HEALTHY_NETWORK, Recovery
+from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.explain import explain, outline
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.stories.trace import Trace, What
@@ -46,6 +45,7 @@ from quorker_sim.stories.words import Reply, Request
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, Callback
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 
 POLL_NS: Final = 10 * MS
 SIMULATOR: Final = Path(__file__).parents[1]

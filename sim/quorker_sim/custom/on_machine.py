@@ -24,8 +24,8 @@ from quorker_sim.custom.subjects import Subject
 from quorker_sim.custom.timeline import Resolve, Timeline
 from quorker_sim.members.host import leader_of
 from quorker_sim.members.machine_node import MachineNode
-from quorker_sim.runs.cluster import report_of
 from quorker_sim.runs.machine_cluster import MachineCluster
+from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
 

@@ -41,7 +41,7 @@ from quorker_sim.real.programs.hosts import (
 from quorker_sim.real.programs.process import here, is_bug, leaves_of, refuse
 from quorker_sim.real.programs.standard_library import Replacements, instead, simulated_library
 from quorker_sim.real.programs.trio_sockets import TrioSockets
-from quorker_sim.runs.cluster import report_of_real
+from quorker_sim.runs.reports import report_of_real
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.kernel import MS

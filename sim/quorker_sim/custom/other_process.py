@@ -17,13 +17,14 @@ from typing import Final
 from quorker_core import packing
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.packing import Decoded
-from quorker_sim.campaign.determinism import ChildFailed, Interpreter, ask, has_fixed_hash_seed
+from quorker_sim.campaign.interpreter import ChildFailed, Interpreter, ask, has_fixed_hash_seed
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
-from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.reports import report_of_simulation
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.violation import Violation
 
 log = logging.getLogger("quorker.sim")
 
@@ -86,13 +87,18 @@ def answer_stdin() -> None:
     sys.argv.append(IS_CHILD)
     with redirect_stdout(sys.stderr):  # The user's code may print.
         if "cases" in question:
-            found: object = [run_case(case_of(token)[0]).digest for token in question["cases"]]
+            found: object = [*map(_digest_of, question["cases"])]
         else:
             runs = packing.unpackb(bytes.fromhex(question["runs"]), use_list=False)
             found = next(
                 (f"in seed {seed}, {text}" for seed, *run in runs if (text := _difference(*run))), ""
             )
     json.dump(found, sys.stdout)
+
+
+def _digest_of(token: str) -> str:
+    case = case_of(token)[0]
+    return report_of_simulation(case, Trace()).digest
 
 
 def _difference(name: str, changes: Decoded, saved: bytes) -> str:

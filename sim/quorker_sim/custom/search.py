@@ -16,8 +16,8 @@ from quorker_sim.cases.case import (
 from quorker_sim.custom.evidence import Demands, Evidence
 from quorker_sim.custom.other_process import repeat_elsewhere, rerun_elsewhere
 from quorker_sim.custom.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
+from quorker_sim.world.violation import Violation
 
 PROGRESS_SECONDS: Final = 10  # of CPU time, between two lines about a long search
 WIDTH: Final = 100

@@ -18,12 +18,12 @@ from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.custom.handles import ClientCall
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.pictures.methods import Pictures
 from quorker_sim.stories.calls import experience
 from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:
     from quorker_sim.custom.simulation import Simulation

@@ -32,7 +32,8 @@ from quorker_sim.experiments.narration.summary import summary
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.pictures.methods import Pictures
-from quorker_sim.runs.cluster import BUGS, build, collection_paused, run_case
+from quorker_sim.runs.cluster import build, run_case
+from quorker_sim.runs.reports import BUGS, collection_paused
 from quorker_sim.stories.explain import outline
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace

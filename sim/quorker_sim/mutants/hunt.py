@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from quorker_sim.campaign.determinism import Interpreter, ask
+from quorker_sim.campaign.interpreter import Interpreter, ask
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario

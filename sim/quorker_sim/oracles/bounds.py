@@ -3,7 +3,6 @@
 * A snapshot begins when enough log has been applied, which bounds the work of the next start.
 * No snapshot begins earlier without a reason, which bounds the bytes that a member writes.
 * The applied log in memory stays near `keep_bytes`, however rare snapshots are.
-* A store that has reached its byte limit takes a new job only in place of ended jobs.
 
 The sizes of the log come from the committed entries, not from the member's own counters.
 
@@ -19,9 +18,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
 from quorker_core.jobs.commands.outcome import ApplyResult, Reply
-from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import snapshot_plan
 from quorker_core.member.config import ReplicaConfig
@@ -29,8 +26,6 @@ from quorker_core.member.log_time import batch_in
 from quorker_core.packing import Decoded
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import Entry
-from quorker_sim.model.eviction import ENDED_JOBS_GO
-from quorker_sim.model.state import ENDED
 from quorker_sim.oracles.checks import FIRST, Violation
 
 BOUNDED: Final = "bounded work per entry"
@@ -154,36 +149,3 @@ class LogBounds:
         while len(totals) <= last:
             totals.append(totals[-1] + len(batch_in(self._committed[len(totals) - FIRST - 1])))
         return totals[last] - totals[after]
-
-
-class ByteLimitedStore(MeteredStore):
-    """Checks each command against the store's byte limit. The reference model cannot, because it
-    does not estimate the sizes of records."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.history.assume_empty()  # like the stores of simulated members
-        self._was_full_at_removal = False
-
-    def remove_job(self, job: Job) -> int:
-        self._was_full_at_removal |= self.state_bytes >= self.limits.max_state_bytes
-        return super().remove_job(job)
-
-    def perform(self, seq: int, wire: Decoded) -> Reply:
-        self._was_full_at_removal = False
-        size, count, limits = self.state_bytes, len(self.jobs), self.limits
-        ended = {job.id for job in self.jobs.values() if job.state in ENDED}
-        evicted_before = len(self.outcome.evicted)
-        reply = super().perform(seq, wire)
-        evicted = self.outcome.evicted[evicted_before:]
-        percent = limits.reserve_percent if wire[0] == EnqueueFollowUps.OP else 100
-        is_full = 100 * size >= percent * limits.max_state_bytes
-        store = f"at {self.applied_index}, a store with {size} of {limits.max_state_bytes} bytes"
-        if is_full and len(self.jobs) > count and not evicted:
-            raise Violation(MEMORY, f"{store} takes a new job")
-        # The jobs of a batch can fill the store, which then makes room for the batch's callbacks.
-        has_filled = wire[0] == c.EnqueueBatch.OP and self._was_full_at_removal
-        has_room = not (is_full or has_filled) and len(self.jobs) + len(evicted) <= limits.max_jobs
-        if evicted and (has_room or not ended.issuperset(evicted)):
-            raise Violation(ENDED_JOBS_GO, f"{store} evicts {evicted}; ended are {sorted(ended)}")
-        return reply

@@ -30,7 +30,8 @@ from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.network.connection import SimQuery
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
-from quorker_sim.oracles.bounds import ByteLimitedStore, MeteredStore
+from quorker_sim.oracles.bounds import MeteredStore
+from quorker_sim.oracles.byte_limit import ByteLimitedStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.expiry import expire_all
 from quorker_sim.oracles.general.checks import GeneralChecks

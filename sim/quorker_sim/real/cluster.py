@@ -1,71 +1,20 @@
-"""Leads a run of the real stack through its phases."""
+"""Leads one of quorker's own cases on the real stack through its phases."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from contextlib import contextmanager
-from pathlib import Path
-from typing import Final, TypeAlias
-from unittest.mock import patch
 
 import trio
 
-from quorker_core.errors import InvalidInput
-from quorker_core.jobs.store import JobStore
-from quorker_core.wire.recording import read_recording
-from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
 from quorker_sim.cases.fault_rules import length_of
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.commands import CommandWorkload
-from quorker_sim.real.deployment import Deployment
-from quorker_sim.real.devices import Site
-from quorker_sim.real.faults import Strike
-from quorker_sim.real.loop import JumpingClock, run_loop
-from quorker_sim.real.operator import Operator
-from quorker_sim.recordings.replay import replay
-from quorker_sim.stories.story import RUN, EventKind
-from quorker_sim.stories.trace import Trace
+from quorker_sim.real.stack import RealStack
 from quorker_sim.world.kernel import SECOND
 
-POLL_SECONDS: Final = 0.07
-Deploy: TypeAlias = Callable[[Site, JobsKnobs], Deployment]
 
-
-class RealCluster:
-    """Runs one case on the real stack. Call `run` once; `site` then has the verdict."""
-
-    def __init__(
-        self, case: Case, trace: Trace, clock: trio.abc.Clock | None = None, deploy: Deploy = Deployment
-    ) -> None:
-        assert case.jobs is not None, "real members have a job store"
-        self.site = Site(case, trace, clock or JumpingClock())
-        self.deployment = deploy(self.site, case.jobs)
-        self._operator = Operator(self.deployment)
-        if trace.story is not None:
-            trace.story.now = self.site.run_ns
-
-    def run(self) -> None:
-        if trio.lowlevel.in_trio_run():
-            raise InvalidInput(
-                "this simulation runs a trio loop of its own, so it cannot start inside `trio.run` or an "
-                "async test: call it from a sync test, with `def` instead of `async def`"
-            )
-        # The stack of a job that times out has paths and lines, which differ between installations.
-        without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
-        with self.site.scratch_directory(), without_stacks, self._workload():
-            run_loop(self.site, self._main)
-            self.site.violation = self.site.violation or self._replay_recordings()
-
-    def _replay_recordings(self) -> Violation | None:
-        """Replay each recording of a member's inputs, and return a violation if a replay
-        differs."""
-        for path in filter(Path.exists, self.deployment.recordings):
-            if difference := replay(read_recording(path.read_bytes(), path.name)):
-                return Violation(
-                    "replicas are equal [C5]", f"the replay of {path.name} differs: {difference}"
-                )
-        return None
+class RealCluster(RealStack):
+    """Runs the operations of a case, or the App of the self-tests, under the planned faults."""
 
     @contextmanager
     def _workload(self) -> Generator[None]:
@@ -78,25 +27,6 @@ class RealCluster:
         else:
             deployment.workload = CommandWorkload(self.site, deployment.knobs.clients)
             yield
-
-    async def _main(self) -> None:
-        site = self.site
-        async with trio.open_nursery() as site.nursery:
-            try:
-                with site.course:
-                    await self._phases()
-            except Exception as error:  # noqa: BLE001  # reported as a violation
-                site.fail(error)
-            finally:
-                site.end()
-                self._end_processes()
-
-    def _end_processes(self) -> None:
-        self.deployment.kill(*self.deployment.processes)
-        self._operator.process.kill()
-
-    def strike(self, fault: Fault) -> Strike:
-        return Strike(self.deployment, fault)
 
     async def _phases(self) -> None:
         self.deployment.start_all()
@@ -117,61 +47,7 @@ class RealCluster:
             faults.cancel_scope.cancel()
         self.site.is_calm = True
 
-    async def _ask_all(self, origin_ns: int = 0) -> None:
-        for op in by_time(self.site.case.ops):
-            if origin_ns + op.at_ns > self.site.now_ns():
-                await trio.sleep_until((origin_ns + op.at_ns) / SECOND)
-            if not self._operator.takes(op):
-                self.deployment.workload.perform(op)
-
     async def _recover(self, text: str) -> None:
         await self._wait_for_recovery(text)
         await self.deployment.workload.judge(self._common_store())
         self.deployment.log.general.finish()
-
-    async def _wait_for_recovery(self, text: str) -> None:
-        """Wait until each client is served and all jobs have ended."""
-        site, deployment = self.site, self.deployment
-        site.tell(RUN, EventKind.PHASE, text)
-        deadline_ns = site.now_ns() + site.case.calm_ns
-        deployment.workload.begin_recovery()
-        self._set_wall_clocks()
-        while missing := self._operator.missing() or self._missing():
-            if site.now_ns() > deadline_ns:
-                raise Violation("liveness", f"{text}, but {missing}")
-            await trio.sleep(POLL_SECONDS)
-            if deployment.workload.latest_wt() > self._wall_ms() + 1_000:
-                self._set_wall_clocks()
-
-    def _wall_ms(self) -> int:
-        return max(each.clock.wall_ms(self.site.now_ns()) for each in self.deployment.computers.values())
-
-    def _set_wall_clocks(self) -> None:
-        """Set all wall clocks to the latest time that a job waits for, so that all jobs end."""
-        latest = max(self.deployment.workload.latest_wt(), self._wall_ms())
-        for computer in self.deployment.computers.values():
-            computer.clock.jump_wall(latest - computer.clock.wall_ms(self.site.now_ns()))
-
-    def _missing(self) -> str:
-        """Return the first thing that the cluster still has to do, or ""."""
-        nodes, leader = self.deployment.nodes, self.deployment.leader
-        if leader is None:
-            return "no member leads"
-        if missing := self.deployment.workload.missing(leader.replica.store):
-            return missing
-        for name in self.deployment.members:
-            raft = nodes[name].replica.raft if name in nodes else None
-            if raft is None or raft.rejoining or raft.applied_index != leader.replica.raft.commit_index:
-                return f"{name} does not catch up"
-        return ""
-
-    def _common_store(self) -> JobStore:
-        """Return the store, which must be the same at all members."""
-        members = self.deployment.members
-        stores = [self.deployment.nodes[name].replica.store for name in members]
-        if len({store.digest() for store in stores}) > 1:
-            raise Violation("replicas are equal [C5]", f"the stores of {', '.join(members)} differ")
-        for name in members:
-            self.deployment.processes[name].on_io()
-        require_invariants(members[0], stores[0])
-        return stores[0]

@@ -6,7 +6,7 @@ The worker gets an executor whose tasks sleep on trio, and tell the oracles when
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import asynccontextmanager
 from functools import cache
 from typing import Final
 
@@ -27,14 +27,13 @@ from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op
 from quorker_sim.clients.ordering import POISON, RETRIES
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.app_support import GRACE_SECONDS, Members
 from quorker_sim.real.checks import Checks
-from quorker_sim.real.devices import SECRET, Process
-from quorker_transport.client.client import open_client
+from quorker_sim.real.devices import Process
 from quorker_transport.connection import Connection
 
 TASKS: Final = ("task", "tick", "tock", POISON)
 FAILURES: Final = 0.1  # the chance that an attempt fails, if its job would be retried soon
-GRACE_SECONDS: Final = 0.1  # how long running jobs may continue at a shutdown
 RESTART_SECONDS: Final = 0.04
 NOTICE_SECONDS: Final = 0.05  # A process must notice a deadline within this time.
 
@@ -49,13 +48,6 @@ def _app() -> App:
     for name in TASKS:
         app.task(name=name)(_work)
     return app
-
-
-class Members:
-    """Opens clients of simulated members, for a gateway."""
-
-    def connect(self, *addresses: str, writes: bool = False) -> AbstractAsyncContextManager[Connection]:
-        return open_client(addresses, secret=SECRET, observer=not writes)
 
 
 class Holder:

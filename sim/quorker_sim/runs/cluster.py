@@ -7,22 +7,16 @@ each member must first answer a read, and only then gets a proposal.
 
 from __future__ import annotations
 
-import gc
 from collections.abc import Callable, Mapping
-from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from simpy.events import ProcessGenerator
 
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_core.raft.confchange import ConfigChange
 from quorker_core.raft.messages import NodeId
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.cases.simulation_files import import_variable
 from quorker_sim.clients.workload import RaftWorkload
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.members.host import leader_of
@@ -32,31 +26,17 @@ from quorker_sim.oracles.bookkeeping import check_pipelining
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases, Phases, Recovery
+from quorker_sim.runs.reports import (
+    report_of,
+    report_of_real,
+    report_of_simulation,
+    violation_in,
+)
 from quorker_sim.store.run import StoreRun
-from quorker_sim.stories.story import RUN, Story
-from quorker_sim.stories.trace import Trace, What
-from quorker_sim.stories.words import lanes_named, subject_of
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.violation import error_words
-
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-    from quorker_sim.real.cluster import RealCluster
-
-# The core never raises, whatever its input. So each of these errors is a bug in the core or in the
-# simulator.
-BUGS: Final = (
-    ArithmeticError,
-    AssertionError,
-    AttributeError,
-    BadSnapshot,
-    LookupError,
-    RuntimeError,
-    TypeError,
-    ValueError,
-)
 
 
 class Cluster(Phases[SimNode]):
@@ -77,13 +57,6 @@ class Cluster(Phases[SimNode]):
 
     def scan(self) -> None:
         self.world.oracles.scan_states()
-
-
-@runtime_checkable
-class RunsCases(Protocol):
-    """Describes a user's `Simulation`, which builds its own clusters."""
-
-    def report(self, case: Case, trace: Trace) -> RunReport: ...
 
 
 def build(case: Case, trace: Trace) -> Cluster | JobsCluster:
@@ -121,10 +94,7 @@ def run_case(
 
 def _report(case: Case, trace: Trace, build: Callable[[Case, Trace], AnyPhases]) -> RunReport:
     if case.simulation:
-        simulation = import_variable(case.simulation)
-        if not isinstance(simulation, RunsCases):
-            raise InvalidInput(f"simulation {case.simulation!r} must be a quorker_sim.Simulation")
-        return simulation.report(case, trace)
+        return report_of_simulation(case, trace)
     if case.real:
         from quorker_sim.real.cluster import RealCluster  # imported late, because the playground has no trio
 
@@ -134,52 +104,9 @@ def _report(case: Case, trace: Trace, build: Callable[[Case, Trace], AnyPhases])
     return replace(report_of(build(case, trace)), case=case)
 
 
-def _violation_in(run: Callable[[], None], story: Story | None) -> Violation | None:
-    """Call `run`, and return the violation that ends it, if any. It also ends the story."""
-    violation = None
-    with collection_paused():
-        try:
-            run()
-        except Violation as found:
-            violation = found
-        except BUGS as error:
-            violation = Violation("exception", error_words(error))
-            violation.__cause__ = error
-    if violation is not None and story is not None:
-        end_story(story, violation)
-    return violation
-
-
-def end_story(story: Story, violation: Violation) -> None:
-    """Record a violation, with its guarantee and with what a user would have lost."""
-    oracle, detail = violation.oracle, violation.detail
-    # The process that acts when a check fails is often not the one at fault. It is only if its own
-    # code has raised.
-    is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
-    blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
-    consequences = "\n".join(consequences_of(oracle))
-    story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
-
-
-def report_of(cluster: AnyPhases) -> RunReport:
-    """Run a cluster of the fast simulator through all its phases."""
-    case, trace = cluster.case, cluster.world.trace
-    violation, world = _violation_in(cluster.run, trace.story), cluster.world
-    trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
-    return RunReport(
-        case=case,
-        digest=trace.digest(),
-        violation=violation,
-        events=trace.events,
-        true_ns=world.kernel.now,
-        committed=world.oracles.commit_index - FIRST,
-        sometimes=dict(sorted(world.sometimes.items())),
-    )
-
-
 def report_of_store(run: StoreRun) -> RunReport:
     """Run a job store alone through all its moves."""
-    violation = _violation_in(run.run, run.trace.story)
+    violation = violation_in(run.run, run.trace.story)
     return RunReport(
         case=run.case,
         digest=run.trace.digest(),
@@ -189,38 +116,6 @@ def report_of_store(run: StoreRun) -> RunReport:
         committed=run.store.applied_index,
         sometimes=dict(sorted(run.sometimes.items())),
     )
-
-
-def report_of_real(cluster: RealCluster) -> RunReport:
-    """Run a cluster of the real stack through all its phases."""
-    case, trace = cluster.site.case, cluster.site.trace
-    with collection_paused():
-        cluster.run()
-    site, committed = cluster.site, cluster.deployment.committed
-    violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
-    if violation is not None and trace.story is not None:
-        end_story(trace.story, violation)
-    return RunReport(
-        case=case,
-        digest=trace.digest(),
-        violation=violation,
-        events=trace.events,
-        true_ns=site.run_ns(),
-        committed=committed,
-        sometimes=sometimes,
-    )
-
-
-@contextmanager
-def collection_paused() -> Generator[None]:
-    """Pauses garbage collection, which costs a sixth of a short run."""
-    enabled = gc.isenabled()
-    gc.disable()
-    try:
-        yield
-    finally:
-        if enabled:
-            gc.enable()
 
 
 # ---------------------------------------------------------------- the recovery of bare Raft members

@@ -7,7 +7,8 @@ from typing import Final
 
 import pytest
 
-from quorker_sim.campaign.determinism import ChildFailed, Interpreter, check, everywhere, interpreters
+from quorker_sim.campaign.determinism import check, everywhere, interpreters
+from quorker_sim.campaign.interpreter import ChildFailed, Interpreter
 from quorker_sim.cases.expansion import CHURN, JOBS, LONG, expand
 from quorker_sim.stories.trace import CHECKPOINT_EVENTS
 

@@ -16,7 +16,8 @@ import pytest
 
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.determinism import Interpreter, interpreters
+from quorker_sim.campaign.determinism import interpreters
+from quorker_sim.campaign.interpreter import Interpreter
 from quorker_sim.cases.expansion import JOBS, SHORT, expand
 from quorker_sim.mutants import catalogue
 from quorker_sim.mutants.catalogue import AREAS, MUTANTS, fast

@@ -7,7 +7,8 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.levels import NEWEST
-from quorker_sim.oracles.bounds import ByteLimitedStore, MeteredStore
+from quorker_sim.oracles.bounds import MeteredStore
+from quorker_sim.oracles.byte_limit import ByteLimitedStore
 from quorker_sim.oracles.checks import Violation
 from tests.support.lone_store import LoneStore
 

@@ -11,7 +11,8 @@ from quorker_sim.cases.expansion import expand
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import planted
-from quorker_sim.runs.cluster import end_story, run_case
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.reports import end_story
 from quorker_sim.stories.explain import (
     NothingToExplain,
     causal_past,

@@ -21,8 +21,9 @@ from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario, unreached
 from quorker_sim.cases.sizes import resized
 from quorker_sim.experiments.narration.sentences import Narration, Sentence, sentence_of
-from quorker_sim.runs.cluster import BUGS, build, run_case
+from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
 from quorker_sim.stories.explain import outline, outlined
 from quorker_sim.stories.logs import logs_at

@@ -23,7 +23,8 @@ from quorker_sim.experiments.playground.picture import ends_of, picture_of
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.cluster import BUGS, build
+from quorker_sim.runs.cluster import build
+from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND

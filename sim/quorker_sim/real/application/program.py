@@ -14,12 +14,13 @@ from quorker import App, Call, NotApplied, Rejected, current_job
 from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
+from quorker_sim.real.app_support import GRACE_SECONDS
 from quorker_sim.real.application.calls import Parcel, TaskCall, with_handles
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
-from quorker_sim.real.worker import GRACE_SECONDS, NOTICE_SECONDS
+from quorker_sim.real.worker import NOTICE_SECONDS
 from quorker_transport.connection import Connection
 
 WITHIN_LIMIT: Final = "within its limit [J21]"

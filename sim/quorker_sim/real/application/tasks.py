@@ -18,6 +18,7 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES
+from quorker_sim.real.app_support import GRACE_SECONDS, Members
 from quorker_sim.real.application.bodies import NOT_FOR_CHILDREN, workflow
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
@@ -40,7 +41,6 @@ from quorker_sim.real.application.program import (
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, name_of, require
 from quorker_sim.real.application.uses import RecordingGateway
 from quorker_sim.real.devices import Process
-from quorker_sim.real.worker import GRACE_SECONDS, Members
 from quorker_transport.connection import Connection
 
 FOLDER: Final = "memory://quorker-simulation"

@@ -7,7 +7,6 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import AbstractAsyncContextManager, ExitStack, contextmanager, suppress
 from functools import partial
 from importlib import import_module
-from types import FrameType
 from typing import Any, Final
 from unittest.mock import patch
 
@@ -17,7 +16,6 @@ from quorker import InvalidInput, QuorkerError
 from quorker.admin import changes, history
 from quorker.admin.backups import resume_restored
 from quorker.admin.reads import run
-from quorker.client.gateway import LoopGateway, LoopRequest
 from quorker.client.operations import run_async
 from quorker.worker.large_values import sweep
 from quorker_core.errors import OperationError
@@ -32,6 +30,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import level_in
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.real.app_support import replacements
 from quorker_sim.real.application import audit, histories
 from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.real.application.bodies import APPROVAL
@@ -48,42 +47,14 @@ from quorker_sim.real.copies import check_copied_files
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.operator import Operator
-from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.real.worker import RESTART_SECONDS
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
-# The interval between two moves of finished jobs to the history. The real value, 256, is too high
-# for the few jobs of a run.
-MOVE_EVERY: Final = 16
 SLOTS_MAX: Final = 10  # A run has time for this many waiting jobs of schedules at its end.
 STREAK_MIN: Final = 4  # Real workers prefetch only after 16 short jobs in a row.
-
-
-def replacements() -> dict[str, object]:
-    """Return the attributes that a run must patch because a simulated `Machine` does not cover
-    them, each with its replacement. Tracebacks and source lines are replaced because their file
-    paths would make a run differ between machines."""
-    return {
-        "quorker_core.jobs.store.MOVE_EVERY": MOVE_EVERY,
-        "quorker.values.folders._urls": [],
-        "quorker.values.failure._trace_of": repr,
-        "quorker.durable.branch.line_of": _function_of,
-        "quorker.steps.line_of": _function_of,
-        "quorker.worker.executor.has_database_in_memory": lambda: True,  # in case Django is imported
-        "quorker.worker.executor.Executor._run_in_thread": staticmethod(run_in_thread),
-        "quorker.client.gateway.LoopGateway._from_thread": _request_from_thread,
-    }
-
-
-def _function_of(frame: FrameType) -> str:
-    return frame.f_code.co_name
-
-
-def _request_from_thread(gateway: LoopGateway, request: LoopRequest) -> Any:
-    return call_in_loop(partial(gateway.request, request))
 
 
 @contextmanager

@@ -24,11 +24,11 @@ import trio
 from quorker.client.gateway import sync_code
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.programs.process import ProgramProcess, in_loop, in_thread, is_bug, refuse
 from quorker_sim.real.programs.sockets import getaddrinfo, socket_of
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
 from quorker_transport.machine import running_on
 

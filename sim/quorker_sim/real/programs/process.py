@@ -23,10 +23,10 @@ from typing import Any, Final, NoReturn, TypeVar
 
 import trio
 
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.violation import Violation
 from quorker_transport.machine import this_machine
 
 T = TypeVar("T")

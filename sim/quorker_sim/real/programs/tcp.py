@@ -9,11 +9,11 @@ from collections.abc import Sequence
 from typing import Final
 from zlib import crc32
 
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
 from quorker_sim.real.programs.process import ProgramProcess
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
+from quorker_sim.world.violation import Violation
 
 WINDOW_BYTES: Final = 256 << 10  # A sender waits while its peer has this much to read.
 SHOWN_BYTES: Final = 60

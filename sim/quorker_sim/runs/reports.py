@@ -1,0 +1,128 @@
+"""Runs a cluster of either engine to its end, and turns the outcome into a report."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
+
+from quorker_core.errors import InvalidInput
+from quorker_core.jobs.kernel.snapshot import BadSnapshot
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.oracle_names import consequences_of
+from quorker_sim.cases.simulation_files import import_variable
+from quorker_sim.oracles.checks import FIRST, Violation
+from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.stories.story import RUN, Story
+from quorker_sim.stories.trace import Trace, What
+from quorker_sim.stories.words import lanes_named, subject_of
+from quorker_sim.world.violation import error_words
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from quorker_sim.real.stack import RealStack
+
+# The core never raises, whatever its input. So each of these errors is a bug in the core or in the
+# simulator.
+BUGS: Final = (
+    ArithmeticError,
+    AssertionError,
+    AttributeError,
+    BadSnapshot,
+    LookupError,
+    RuntimeError,
+    TypeError,
+    ValueError,
+)
+
+
+def violation_in(run: Callable[[], None], story: Story | None) -> Violation | None:
+    """Call `run`, and return the violation that ends it, if any. It also ends the story."""
+    violation = None
+    with collection_paused():
+        try:
+            run()
+        except Violation as found:
+            violation = found
+        except BUGS as error:
+            violation = Violation("exception", error_words(error))
+            violation.__cause__ = error
+    if violation is not None and story is not None:
+        end_story(story, violation)
+    return violation
+
+
+def end_story(story: Story, violation: Violation) -> None:
+    """Record a violation, with its guarantee and with what a user would have lost."""
+    oracle, detail = violation.oracle, violation.detail
+    # The process that acts when a check fails is often not the one at fault. It is only if its own
+    # code has raised.
+    is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
+    blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
+    consequences = "\n".join(consequences_of(oracle))
+    story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
+
+
+def report_of(cluster: AnyPhases) -> RunReport:
+    """Run a cluster of the fast simulator through all its phases."""
+    case, trace = cluster.case, cluster.world.trace
+    violation, world = violation_in(cluster.run, trace.story), cluster.world
+    trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
+    return RunReport(
+        case=case,
+        digest=trace.digest(),
+        violation=violation,
+        events=trace.events,
+        true_ns=world.kernel.now,
+        committed=world.oracles.commit_index - FIRST,
+        sometimes=dict(sorted(world.sometimes.items())),
+    )
+
+
+def report_of_real(cluster: RealStack) -> RunReport:
+    """Run a cluster of the real stack through all its phases."""
+    case, trace = cluster.site.case, cluster.site.trace
+    with collection_paused():
+        cluster.run()
+    site, committed = cluster.site, cluster.deployment.committed
+    violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
+    if violation is not None and trace.story is not None:
+        end_story(trace.story, violation)
+    return RunReport(
+        case=case,
+        digest=trace.digest(),
+        violation=violation,
+        events=trace.events,
+        true_ns=site.run_ns(),
+        committed=committed,
+        sometimes=sometimes,
+    )
+
+
+@runtime_checkable
+class RunsCases(Protocol):
+    """Describes a user's `Simulation`, which builds its own clusters."""
+
+    def report(self, case: Case, trace: Trace) -> RunReport: ...
+
+
+def report_of_simulation(case: Case, trace: Trace) -> RunReport:
+    """Import the simulation that a case names, and let it run the case."""
+    simulation = import_variable(case.simulation)
+    if not isinstance(simulation, RunsCases):
+        raise InvalidInput(f"simulation {case.simulation!r} must be a quorker_sim.Simulation")
+    return simulation.report(case, trace)
+
+
+@contextmanager
+def collection_paused() -> Generator[None]:
+    """Pauses garbage collection, which costs a sixth of a short run."""
+    enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if enabled:
+            gc.enable()

@@ -31,7 +31,7 @@ ALSO = {
     "deploy/*": ["deploy/*"],
     "examples/*": ["e2e/examples/*"],
     "core/*": ["sim/mutants/*", "sim/test_regressions.py"],
-    "core/quorker_core/jobs/*": ["e2e/upgrades/test_same_log.py", "sim/store/*"],
+    "core/quorker_core/jobs/*": ["e2e/upgrades/test_same_log.py", "sim/selftest/store/*"],
     "tests/released/*": ["released/test_released.py"],
 }
 """Patterns of changed files, and patterns of tests that use these files without naming them."""

@@ -38,8 +38,8 @@ QUICK_TESTS: Final = (
     "tests/app/testing/test_draining.py",
     "tests/app/values",  # annotations and tracebacks
     "tests/app/worker/test_other_libraries.py",  # worker processes
-    "tests/sim/programs/test_machine.py",  # the standard library in a simulated program
-    "tests/sim/programs/test_network.py",
+    "tests/sim/framework/programs/test_machine.py",  # the standard library in a simulated program
+    "tests/sim/framework/programs/test_network.py",
 )
 ASSUMPTIONS: Final = (
     "tests/project/test_private_parts.py::test_every_assumption_holds_on_this_python_and_these_libraries"

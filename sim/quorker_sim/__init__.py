@@ -11,36 +11,39 @@ of `quorker_transport`. `runs` builds a cluster from them and drives it through 
 the chaos phase, `faults` crashes members, cuts links and damages disks while `clients` send
 requests. In the recovery phase, all faults end, and the cluster must finish its work in time.
 
-`oracles` watch each step and raise a violation as soon as a guarantee is broken. `model` is a
-second, simple implementation of the job store, against which every reply is compared. `mutants`
-plants known bugs in the core to show that the oracles find them.
+`oracles` watch each step and raise a violation as soon as a guarantee is broken. `mutants` plants
+known bugs in the core to show that the oracles find them.
 
 `campaign` runs thousands of seeds and shrinks a failing case to a few faults. `stories` runs a case
 again while it records the cause of each event, to explain or draw a failure.
 
-`real` runs a case on the real members, clients and workers instead. `custom` runs users' own
-state machines, Apps, programs and protocols, with their own workloads, oracles and faults.
+`real` runs a case on the real members, clients and workers instead.
 
-A contract in pyproject.toml orders these folders, and none imports from one above it.
+Two folders stand on these engines. `framework` runs users' own state machines, Apps, programs and
+protocols, with their own workloads, oracles and faults. `selftest` has what tests only quorker,
+such as the reference model of the job store.
+
+Contracts in pyproject.toml order these folders, and keep `framework` from importing `selftest`.
 """
 
 from __future__ import annotations
 
 from importlib import import_module
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from quorker_sim.cases.course import CourseChanged
-    from quorker_sim.custom.checkers import ExactlyOnce, Linearizable
-    from quorker_sim.custom.handles import ClientCall, SimulatedClient, SimulatedCluster
-    from quorker_sim.custom.hosts import Host
-    from quorker_sim.custom.on_hosts import Hosts
-    from quorker_sim.custom.on_programs import Programs
-    from quorker_sim.custom.parts import CustomFault, Oracle, Workload
-    from quorker_sim.custom.search import Search
-    from quorker_sim.custom.simulation import Simulation
-    from quorker_sim.custom.simulation_run import SimulationRun
     from quorker_sim.experiments.experiment import Moment, Run, run
+    from quorker_sim.framework.checkers import ExactlyOnce, Linearizable
+    from quorker_sim.framework.handles import ClientCall, SimulatedClient, SimulatedCluster
+    from quorker_sim.framework.hosts import Host
+    from quorker_sim.framework.on_hosts import Hosts
+    from quorker_sim.framework.on_programs import Programs
+    from quorker_sim.framework.parts import CustomFault, Oracle, Workload
+    from quorker_sim.framework.search import Search
+    from quorker_sim.framework.simulation import Simulation
+    from quorker_sim.framework.simulation_run import SimulationRun
     from quorker_sim.oracles.checks import Violation
     from quorker_sim.world.randomness import Stream
     from quorker_sim.world.warning import SimulationWarning
@@ -71,15 +74,15 @@ __all__ = [
 
 _MODULES: Final = {
     "cases.course": ("CourseChanged",),
-    "custom.checkers": ("ExactlyOnce", "Linearizable"),
-    "custom.handles": ("ClientCall", "SimulatedClient", "SimulatedCluster"),
-    "custom.hosts": ("Host",),
-    "custom.on_hosts": ("Hosts",),
-    "custom.on_programs": ("Programs",),
-    "custom.parts": ("CustomFault", "Oracle", "Workload"),
-    "custom.search": ("Search",),
-    "custom.simulation": ("Simulation",),
-    "custom.simulation_run": ("SimulationRun",),
+    "framework.checkers": ("ExactlyOnce", "Linearizable"),
+    "framework.handles": ("ClientCall", "SimulatedClient", "SimulatedCluster"),
+    "framework.hosts": ("Host",),
+    "framework.on_hosts": ("Hosts",),
+    "framework.on_programs": ("Programs",),
+    "framework.parts": ("CustomFault", "Oracle", "Workload"),
+    "framework.search": ("Search",),
+    "framework.simulation": ("Simulation",),
+    "framework.simulation_run": ("SimulationRun",),
     "experiments.experiment": ("Moment", "Run", "run"),
     "oracles.checks": ("Violation",),
     "world.randomness": ("Stream",),
@@ -93,3 +96,7 @@ def __getattr__(name: str) -> object:
         if name in names:
             return getattr(import_module(f"{__name__}.{module}"), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+
+
+if find_spec("quorker"):  # The playground has only the core and the simulator.
+    import_module("quorker")  # It keeps former paths working, such as `quorker_sim.custom`.

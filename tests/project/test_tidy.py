@@ -167,8 +167,8 @@ REAL_CALLS = re.compile(
     r"(?<![\w.])random\.(?!Random\b)\w+|\bRandom\(\)|\bdate(?:time)?\.(?:now|utcnow|today)\b"
 )
 AROUND_RUNS = {
-    "campaign/determinism.py", "campaign/fuzz.py", "cases/simulation_files.py", "mutants/matrix.py", "score/measure.py",
-    "campaign/interpreter.py", "custom/search.py",
+    "campaign/determinism.py", "campaign/fuzz.py", "cases/simulation_files.py", "mutants/matrix.py", "selftest/score/measure.py",
+    "campaign/interpreter.py", "framework/search.py",
 }  # fmt: skip
 """These modules start, time and store runs. No run depends on them."""
 
@@ -180,14 +180,21 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
     for path in sorted(folder.rglob("*.py")):
         text, name = path.read_text(), str(path.relative_to(folder))
         modules = {module.split(".")[0] for module in imported_modules(parsed(path))}
-        if name.startswith(("real/", "custom/on_app", "custom/on_programs", "custom/app_process")):
+        if name.startswith(
+            (
+                "real/",
+                "framework/on_app",
+                "framework/on_programs",
+                "framework/app_process",
+            )
+        ):
             modules.discard("trio")  # trio runs in virtual time there, with a seeded scheduler
         if name == "real/threads.py":
             modules.discard("threading")  # its threads never run at the same time as the event loop
-        if name == "custom/app_process.py":
+        if name == "framework/app_process.py":
             modules -= {"asyncio", "concurrent", "time"}  # that module makes these follow the simulated clock
-        if name.startswith("real/programs/"):
-            continue  # These modules replace the real functions; tests/sim/programs checks their digests.
+        if name.startswith("framework/programs/"):
+            continue  # These modules replace the real functions; tests/sim/framework/programs checks their digests.
         if name not in AROUND_RUNS:
             found += [f"{name}: {module}" for module in sorted(modules & REAL_WORLD)]
         found += [f"{name}: {call}" for call in REAL_CALLS.findall(text)]

@@ -52,6 +52,13 @@ MODULES: Final = {
     "quorker.transport.storage": "quorker_transport.hangfire_api",
     "quorker.typed_values": "quorker.values.typed_values",
     "quorker.unsupported": "quorker.runtime.unsupported",
+    "quorker_sim.custom": "quorker_sim.framework",
+    "quorker_sim.exhaustive": "quorker_sim.selftest.exhaustive",
+    "quorker_sim.linearizability": "quorker_sim.framework.linearizability",
+    "quorker_sim.model": "quorker_sim.selftest.model",
+    "quorker_sim.real.programs": "quorker_sim.framework.programs",
+    "quorker_sim.score": "quorker_sim.selftest.score",
+    "quorker_sim.store": "quorker_sim.selftest.store",
 }
 """Maps old module names to their new names. The longest matching prefix of a name is replaced."""
 

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 from matplotlib.figure import Figure
 
 from quorker_jepsen_like.chaos.nemesis import ChaosKind, Injected
-from quorker_sim.linearizability.histories import HistoryLine, LineKind
+from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
 
 _OUTCOMES: Final = {
     LineKind.OK: ("succeeded", "#0072b2", "."),

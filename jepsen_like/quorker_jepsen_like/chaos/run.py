@@ -31,7 +31,7 @@ from quorker_jepsen_like.real.run import judge_cluster
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.runner import run_plan
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.linearizability.histories import write_history
+from quorker_sim.framework.linearizability.histories import write_history
 
 CLIENTS: Final = 3
 CALLS_PER_SECOND: Final = 20

@@ -35,7 +35,7 @@ from quorker_jepsen_like.runner import Say, in_new_directory, run_plan
 from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.cases.real_processes import left_out, require_possible
 from quorker_sim.cases.scenario import Scenario, load, shipped
-from quorker_sim.linearizability.histories import write_history
+from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord, experience
 from quorker_sim.world.warning import printed_warnings
 from quorker_transport.client.client import open_client

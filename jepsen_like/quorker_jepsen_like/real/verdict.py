@@ -16,9 +16,9 @@ from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
 from quorker_jepsen_like.enqueues import judge_calls
 from quorker_jepsen_like.real.clients import CallLog
 from quorker_sim.cases.case import Op
-from quorker_sim.linearizability import search as linearizability
-from quorker_sim.linearizability.histories import HistoryLine, Operation, operations
-from quorker_sim.linearizability.search import FencedLock, Judgement, TextMap, Verdict
+from quorker_sim.framework.linearizability import search as linearizability
+from quorker_sim.framework.linearizability.histories import HistoryLine, Operation, operations
+from quorker_sim.framework.linearizability.search import FencedLock, Judgement, TextMap, Verdict
 
 OF_LOCKS: Final = frozenset({"acquire", "release"})
 OF_REGISTERS: Final = frozenset({"put", "get"})

@@ -31,7 +31,7 @@ from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import code_hash, replay_line, seed_line
 from quorker_sim.cases.scenario import Scenario, dump
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.score.functions import function_probe
+from quorker_sim.selftest.score.functions import function_probe
 from quorker_sim.world.violation import plain_name
 
 if TYPE_CHECKING:

@@ -18,8 +18,8 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.phases import AnyPhases
-from quorker_sim.store.declarations import job_options, options_in
-from quorker_sim.store.values import DURABLE
+from quorker_sim.selftest.store.declarations import job_options, options_in
+from quorker_sim.selftest.store.values import DURABLE
 from quorker_sim.stories.trace import Trace
 
 IN_ONE_JOB: Final = "in one job"

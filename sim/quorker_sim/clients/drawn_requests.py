@@ -21,9 +21,9 @@ from quorker_sim.clients.ordering import POISON
 from quorker_sim.clients.requests import OUTCOME_MS, Requester, Requests
 from quorker_sim.oracles.general.calls import enqueued_by
 from quorker_sim.oracles.job_checks import EDITED, name_in
-from quorker_sim.store.commands import DrawnCommands
-from quorker_sim.store.declarations import fields_of
-from quorker_sim.store.values import DURABLE
+from quorker_sim.selftest.store.commands import DrawnCommands
+from quorker_sim.selftest.store.declarations import fields_of
+from quorker_sim.selftest.store.values import DURABLE
 from quorker_sim.world.randomness import Stream, key
 
 WAIT_MS_MAX: Final = 1_000  # Longer waits could add up to more than the recovery of a run.

@@ -21,7 +21,7 @@ from quorker_sim.cases.case import QUEUES, Op, OpKind
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.requests import OUTCOME_MS, PATIENCE_MS
 from quorker_sim.oracles.job_checks import EDITED, name_in
-from quorker_sim.store.values import DURABLE
+from quorker_sim.selftest.store.values import DURABLE
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 

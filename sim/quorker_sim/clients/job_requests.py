@@ -14,8 +14,8 @@ from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
 from quorker_sim.clients.requests import Made, Requester, Requests
-from quorker_sim.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.oracles.job_checks import EDITED
+from quorker_sim.selftest.model.strange import DURATION_MAX, EXTREME, MALFORMED
 from quorker_sim.world.randomness import Stream
 
 OF_CHAINS: Final[tuple[ON, ...]] = ("success", "any", "any", "deleted")

@@ -7,10 +7,10 @@ from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.packing import Decoded
-from quorker_sim.model.eviction import ENDED_JOBS_GO
-from quorker_sim.model.state import ENDED
 from quorker_sim.oracles.bounds import MEMORY, MeteredStore
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.selftest.model.eviction import ENDED_JOBS_GO
+from quorker_sim.selftest.model.state import ENDED
 
 
 class ByteLimitedStore(MeteredStore):

@@ -12,9 +12,9 @@ from typing import Final
 
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.store import JobStore
-from quorker_sim.model.eviction import all_held
-from quorker_sim.model.reference_model import ReferenceModel
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.selftest.model.eviction import all_held
+from quorker_sim.selftest.model.reference_model import ReferenceModel
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 

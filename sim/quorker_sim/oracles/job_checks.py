@@ -25,8 +25,6 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, Entry, NodeId
 from quorker_core.wire.records import session_of
-from quorker_sim.model.reference_model import ReferenceModel
-from quorker_sim.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.network.connection import SimQuery
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
@@ -39,6 +37,8 @@ from quorker_sim.oracles.lease_times import NOT_APPLIED, UPKEEP, AbsentSessions,
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
+from quorker_sim.selftest.model.reference_model import ReferenceModel
+from quorker_sim.selftest.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.stories.words import fields_words, record_words, reply_words
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream

@@ -23,10 +23,10 @@ from quorker_core.jobs.records.jobs import Job, could_start_wt
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.model.collections import ModelCollections
-from quorker_sim.model.reference_model import ReferenceModel
-from quorker_sim.model.state import ENDED, ModelState
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.selftest.model.collections import ModelCollections
+from quorker_sim.selftest.model.reference_model import ReferenceModel
+from quorker_sim.selftest.model.state import ENDED, ModelState
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 

@@ -9,7 +9,7 @@ This package is a thin layer on `Simulation(Hosts(...))`, with the `Service` as 
 It is kept for programs that use it. Write new simulations with `Hosts`.
 """
 
-from quorker_sim.custom.hosts import Host
+from quorker_sim.framework.hosts import Host
 from quorker_sim.protocol.search import check, find, run, shrink, tell
 from quorker_sim.protocol.service import Service
 

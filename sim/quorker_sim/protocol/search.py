@@ -14,8 +14,8 @@ from quorker_sim.cases.case import (
     RunReport,
 )
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.custom import on_hosts
-from quorker_sim.custom.simulation import Simulation
+from quorker_sim.framework import on_hosts
+from quorker_sim.framework.simulation import Simulation
 from quorker_sim.protocol.service import Service, ServiceWorkload, beyond_simulator
 from quorker_sim.stories.explain import explain
 from quorker_sim.stories.story import Story

@@ -14,10 +14,10 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.packing import UserValue
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.custom.handles import SimulatedClient
-from quorker_sim.custom.hosts import CLIENT, Host, send
-from quorker_sim.custom.on_hosts import FAULTS, POLL_NS, SIMULATOR, HostHandle, violation_of
-from quorker_sim.custom.parts import Workload
+from quorker_sim.framework.handles import SimulatedClient
+from quorker_sim.framework.hosts import CLIENT, Host, send
+from quorker_sim.framework.on_hosts import FAULTS, POLL_NS, SIMULATOR, HostHandle, violation_of
+from quorker_sim.framework.parts import Workload
 from quorker_sim.members.world import SimWorld
 from quorker_sim.network.recording import lane_of
 from quorker_sim.oracles.checks import Violation

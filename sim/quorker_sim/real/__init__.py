@@ -1,8 +1,9 @@
 """Runs the real members, clients and workers in virtual time.
 
 All processes of a run share one trio loop, whose clock jumps whenever every task waits. Each
-process gets a `Machine` with simulated clocks, connections, files, threads and random numbers, so
-no code of quorker is patched. A case with `real = true` runs here instead of on simpy.
+process gets a `Machine` with simulated clocks, connections, files, threads and random numbers.
+`stack` and `app_support` patch the few names that a machine does not cover. A case with
+`real = true` runs here instead of on simpy.
 
 `loop` makes trio deterministic, `devices` has the machines, `deployment` starts processes on them,
 and `faults` breaks them. `commands` performs the operations of the case, and `worker` runs jobs.

@@ -32,7 +32,7 @@ from quorker_sim.runs.reports import (
     report_of_simulation,
     violation_in,
 )
-from quorker_sim.store.run import StoreRun
+from quorker_sim.selftest.store.run import StoreRun
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import NodeClock

@@ -12,9 +12,9 @@ import pytest
 from quorker import App
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.cases.case import CustomStep
-from quorker_sim.custom.simulation import simulation_at
+from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.world.kernel import MS
-from tests.sim.programs.planted import count, tally
+from tests.sim.framework.programs.planted import count, tally
 
 pytestmark = pytest.mark.slow
 

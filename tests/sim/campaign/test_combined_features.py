@@ -6,8 +6,8 @@ import pytest
 
 from quorker_core.jobs.commands.new_job import NewJob, StartOptions
 from quorker_sim.cases.coverage import SITUATIONS
-from quorker_sim.model.state import ModelJob
 from quorker_sim.oracles.job_checks import COMBINATIONS, combinations_of
+from quorker_sim.selftest.model.state import ModelJob
 
 LIMITED = StartOptions("k", 1)
 RATED = StartOptions("k", 0, 1, 100)

@@ -324,12 +324,15 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     machines are described in docs/state-machines.md, and `runs/test_machines.py` breaks each.
     Those for users' programs are in docs/choose-a-simulation.md, and `programs/` breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())
-    ours -= {ROOT / "sim/quorker_sim/oracles/machines.py", ROOT / "sim/quorker_sim/custom/other_process.py"}
+    ours -= {
+        ROOT / "sim/quorker_sim/oracles/machines.py",
+        ROOT / "sim/quorker_sim/framework/other_process.py",
+    }
     of_programs = (
-        "custom/on_hosts.py",
-        "custom/search.py",
-        "custom/simulation_run.py",
-        "real/programs/process.py",
+        "framework/on_hosts.py",
+        "framework/search.py",
+        "framework/simulation_run.py",
+        "framework/programs/process.py",
     )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}

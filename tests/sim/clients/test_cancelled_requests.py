@@ -23,11 +23,11 @@ from quorker_sim.cases.scenario import load
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.job_requests import STRANGE, record_of
 from quorker_sim.clients.requests import StoreRequests, handler_of
-from quorker_sim.model.reference_model import ReferenceModel
-from quorker_sim.model.strange import EXTREME, MALFORMED
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.selftest.model.reference_model import ReferenceModel
+from quorker_sim.selftest.model.strange import EXTREME, MALFORMED
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND, ignore
 

@@ -13,9 +13,9 @@ from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.clients.drawn_requests import DRAWN, ClientCommands, DrawnRequests
 from quorker_sim.oracles.job_checks import name_in
 from quorker_sim.runs.cluster import build as build_cluster
-from quorker_sim.store.commands import DrawnCommands
-from quorker_sim.store.declarations import job_options, options_in, options_of
-from quorker_sim.store.fitting import is_well_formed
+from quorker_sim.selftest.store.commands import DrawnCommands
+from quorker_sim.selftest.store.declarations import job_options, options_in, options_of
+from quorker_sim.selftest.store.fitting import is_well_formed
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.randomness import Stream
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 import pytest
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.model.reference_model import ReferenceModel
+from quorker_sim.selftest.model.reference_model import ReferenceModel
 
 OF_THE_HISTORY: Final = {c.RecallJobs, c.ConfigureHistory, c.SetRetention}
 """The reference model does not know the history. The general checks cover these commands."""

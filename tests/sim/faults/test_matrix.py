@@ -10,9 +10,9 @@ from quorker_sim import Oracle, Simulation
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
 from quorker_sim.cases.fault_table import RULES, On
 from quorker_sim.world.kernel import MS
-from tests.sim.custom.targets import KeyValue, app, work
 from tests.sim.faults import symptoms
 from tests.sim.faults.symptoms import LATENCY_MS, NAMES, NODES, TICK_MS, Symptoms
+from tests.sim.framework.targets import KeyValue, app, work
 
 BEFORE_MS, FAULT_MS, AFTER_MS = 100, 500, 300
 SLACK_MS = 110  # A crash waits for an fsync, TCP retransmits, and a leader that stops hands over.

@@ -11,9 +11,9 @@ from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import Command, ExpireSessions, KeepAlive, encode
 from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, JobsKnobs, RaftKnobs
-from quorker_sim.model.state import ModelSession
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.lease_times import LateEnds, Pace, WatchedLeader, pace_of, slowest_ppm
+from quorker_sim.selftest.model.state import ModelSession
 from quorker_sim.world.kernel import MS
 
 PACE = Pace(slow_ppm=100_000, interval_ms=10, heartbeat_ms=20, rounds=2)

@@ -14,11 +14,11 @@ from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.custom.search import SEEDS
-from quorker_sim.custom.simulation import simulation_at
-from quorker_sim.custom.simulation_run import SHRINK_RUNS, SimulationRun
-from quorker_sim.exhaustive.search import STATES_MAX, Scope, search
+from quorker_sim.framework.search import SEEDS
+from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.framework.simulation_run import SHRINK_RUNS, SimulationRun
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.world.warning import printed_warnings
 
 COUNT_MAX: Final = 7

@@ -32,7 +32,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
-from quorker_sim.score.functions import EXCUSES, function_probe
+from quorker_sim.selftest.score.functions import EXCUSES, function_probe
 from quorker_sim.world.violation import plain_name
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.

@@ -40,8 +40,8 @@ from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
-from quorker_sim.custom.simulation import simulation_at
 from quorker_sim.experiments.narration.summary import summary
+from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell

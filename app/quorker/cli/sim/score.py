@@ -17,8 +17,8 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.pairs import OCCASIONS, Pairs, possible_pairs
 from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
-from quorker_sim.score import mutations
-from quorker_sim.score.decisions import (
+from quorker_sim.selftest.score import mutations
+from quorker_sim.selftest.score.decisions import (
     GOAL_PERCENT,
     JOB_STORE,
     STORE_RUNS,
@@ -27,10 +27,10 @@ from quorker_sim.score.decisions import (
     reach_of,
     undecided,
 )
-from quorker_sim.score.lines import GOALS, LineCoverage, measure_lines
-from quorker_sim.score.measure import RAFT_RUNS, measure
-from quorker_sim.score.mutations import Mutation
-from quorker_sim.score.verdicts import MutantVerdict, Result, shares
+from quorker_sim.selftest.score.lines import GOALS, LineCoverage, measure_lines
+from quorker_sim.selftest.score.measure import RAFT_RUNS, measure
+from quorker_sim.selftest.score.mutations import Mutation
+from quorker_sim.selftest.score.verdicts import MutantVerdict, Result, shares
 
 PROFILES_OF_SCORE: Final = (
     "short,churn,damage,files,jobs,aimed,everything,features,tenants,steps,upgrades,real,store"

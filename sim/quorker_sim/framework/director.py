@@ -1,0 +1,200 @@
+"""Runs the workloads, oracles and faults of one run as simpy processes, and turns their errors into
+violations."""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable, Generator, Iterable, Mapping
+from contextlib import contextmanager
+from copy import deepcopy
+from traceback import extract_tb
+from typing import Final, TypeAlias, cast
+
+import simpy
+from simpy.events import ProcessGenerator
+
+from quorker_core.errors import InvalidInput
+from quorker_core.signatures import signature_of
+from quorker_sim.cases.case import CustomStep
+from quorker_sim.framework.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
+from quorker_sim.framework.parts import CustomFault, Oracle, Workload
+from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
+
+Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
+Part: TypeAlias = type[Oracle] | Oracle | Background
+"""One part of a simulation: a workload, oracle or fault (as a class, or as an instance that each
+run copies), or the generator function of a background process."""
+WATCHING: Final = ("on_applied", "on_returned")
+HOOKS: Final = ("setup", *WATCHING, "check")
+
+
+def named(parts: Iterable[Part]) -> dict[str, Part]:
+    """Return the workloads, oracles and faults by the names that cases and violations use. Raises
+    `InvalidInput`."""
+    found: dict[str, Part] = {}
+    for part in parts:
+        _refuse_unusable(part)
+        name = first = getattr(part, "__name__", type(part).__name__)
+        number = 1
+        while name in found:
+            number += 1
+            name = f"{first}{number}"
+        found[name] = part
+    return found
+
+
+def _refuse_unusable(part: object) -> None:
+    if inspect.isgeneratorfunction(part):
+        return
+    kind = part if isinstance(part, type) else type(part)
+    if not issubclass(kind, Oracle):
+        raise InvalidInput(f"{part!r} is no Workload, Oracle, CustomFault or generator function")
+    if inspect.isabstract(kind):
+        missing = ", ".join(sorted(getattr(kind, "__abstractmethods__", ())))
+        raise InvalidInput(f"{kind.__name__} needs a method {missing}")
+    if part is kind and any(each.default is each.empty for each in _named_parameters(kind)):
+        raise InvalidInput(f"{kind.__name__} needs arguments: pass an instance instead of the class")
+    if not issubclass(kind, Workload | CustomFault) and not any(_overrides(kind, hook) for hook in HOOKS):
+        raise InvalidInput(f"{kind.__name__} checks nothing: give it one of the methods {', '.join(HOOKS)}")
+    for hook in (*HOOKS, "request", "strike"):
+        method = getattr(kind, hook, None)
+        if inspect.iscoroutinefunction(method) or inspect.isasyncgenfunction(method):
+            raise InvalidInput(f"{kind.__name__}.{hook} is async: use `def`, and `yield` instead of `await`")
+        if hook in WATCHING and inspect.isgeneratorfunction(method):
+            raise InvalidInput(f"{kind.__name__}.{hook} cannot wait: use `self.cluster.env.process(...)`")
+
+
+def _named_parameters(kind: type[Oracle]) -> list[inspect.Parameter]:
+    parameters = signature_of(kind).parameters.values()
+    return [each for each in parameters if each.kind not in (each.VAR_POSITIONAL, each.VAR_KEYWORD)]
+
+
+def _overrides(kind: type[Oracle], hook: str) -> bool:
+    return getattr(kind, hook) is not getattr(Oracle, hook)
+
+
+class Director:
+    """Drives a user's workloads, oracles and faults through one run. Call `setup`, then `start`,
+    and finally `check` once all requests have ended."""
+
+    def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster) -> None:
+        self.cluster = cluster
+        self._story = cluster.story
+        self._oracles: dict[str, Oracle] = {}
+        self._background: dict[str, Background] = {}
+        self._requests: dict[simpy.Process, CustomStep] = {}
+        for name, part in parts.items():
+            if isinstance(part, type | Oracle):
+                self._oracles[name] = part() if isinstance(part, type) else deepcopy(part)
+                self._oracles[name].cluster = cluster
+            else:
+                self._background[name] = part
+        self._refuse_unknown_steps()
+        cluster.on_returned = self._on_returned
+
+    def _refuse_unknown_steps(self) -> None:
+        known = [name for name, part in self._oracles.items() if isinstance(part, Workload | CustomFault)]
+        for number, step in enumerate(self.cluster.case.custom):
+            if step.name not in known:
+                raise InvalidInput(
+                    f"custom[{number}].name: the simulation has no workload or fault {step.name!r}; "
+                    f"it has {', '.join(known) or 'none'}"
+                )
+
+    def setup(self) -> ProcessGenerator:
+        for name, oracle in self._oracles.items():
+            yield from _as_process(name, oracle.setup, self.cluster.clients[0])
+        self.cluster.timeout_ms = TIMEOUT_MS
+
+    def start(self) -> None:
+        """Start a process for each request and fault of the case, and the background processes.
+        Their times count from now."""
+        env = self.cluster.env
+        for step in self.cluster.case.custom:
+            process = env.process(self._perform(step))
+            if isinstance(self._oracles[step.name], Workload):
+                self._requests[process] = step
+        for name, function in self._background.items():
+            env.process(_as_process(name, function, self.cluster))
+
+    def _perform(self, step: CustomStep) -> ProcessGenerator:
+        cluster, part, draw = self.cluster, self._oracles[step.name], Stream(step.draw, step.name)
+        yield cluster.env.timeout(step.at_ns)
+        if self._story is not None:
+            self._story.follow(NOTHING)
+        if isinstance(part, Workload):
+            yield from _as_process(step.name, part.request, cluster.clients[step.client - 1], draw)
+        elif isinstance(part, CustomFault) and not cluster.is_calm:
+            if self._story is not None:
+                self._story.begin(NEMESIS, EventKind.OPERATION, f"{step.name} strikes")
+            yield from _as_process(step.name, part.strike, draw)
+
+    def owed(self) -> str:
+        """Return a message about the first request that has not ended, or "" if all have ended."""
+        steps = (step for process, step in self._requests.items() if process.is_alive)
+        return next((f"a request of {step.name} at c{step.client} does not end" for step in steps), "")
+
+    def check(self) -> ProcessGenerator:
+        """Run the final checks. Workloads come first, so that the oracles see their last calls."""
+        self.cluster.timeout_ms = PATIENT_MS
+        self._expect_use()
+        for name, oracle in sorted(self._oracles.items(), key=lambda item: not isinstance(item[1], Workload)):
+            yield from _as_process(name, oracle.check, self.cluster.clients[0])
+
+    def _expect_use(self) -> None:
+        """Record which parts have had something to do."""
+        proofs, used = self.cluster.evidence.proofs, {step.name for step in self.cluster.case.custom}
+        for name, part in self._oracles.items():
+            if isinstance(part, Workload | CustomFault):
+                count = "requests" if isinstance(part, Workload) else "strikes"
+                if getattr(part, count):
+                    proofs.expect(
+                        f"{name} never ran: raise its `{count}`, or run more seeds", met=name in used
+                    )
+            if _overrides(type(part), "on_applied"):
+                warning = f"{name}.on_applied was never called, because it needs a state machine: use `check`"
+                proofs.expect(warning, met=self.cluster.journal is not None)
+
+    def on_applied(self, machine: object) -> None:
+        for name, oracle in self._oracles.items():
+            with _blaming(name):
+                oracle.on_applied(machine)
+
+    def _on_returned(self, call: ClientCall) -> None:
+        for name, oracle in self._oracles.items():
+            with _blaming(name):
+                oracle.on_returned(call)
+
+
+def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> ProcessGenerator:
+    """Call a hook, and wait for its end if it is a generator."""
+    with _blaming(name):
+        course = hook(*arguments)
+        if inspect.isgenerator(course):
+            yield from cast("ProcessGenerator", course)
+
+
+@contextmanager
+def _blaming(name: str) -> Generator[None]:
+    """Turn an error of the workload, oracle or fault `name` into a violation. A failed `assert`
+    gets `name` as its oracle, and any other error gets "exception", so that shrinking cannot swap
+    one for the other."""
+    try:
+        yield
+    except Violation:
+        raise
+    except AssertionError as error:
+        raise Violation(name, str(error) or extract_tb(error.__traceback__)[-1].line or "") from error
+    except Exception as error:
+        raise Violation("exception", f"{type(error).__name__} in {name}: {error}{_hint(error)}") from error
+
+
+def _hint(error: Exception) -> str:
+    if not isinstance(error, AttributeError):
+        return ""
+    if isinstance(error.obj, Stream):
+        return f": `draw` has {', '.join(name for name in vars(Stream) if not name.startswith('_'))}"
+    is_event = isinstance(error.obj, simpy.Event) or "is not yet available" in str(error)
+    return ": a `yield` is missing, as in `call = yield client.submit(...)`" if is_event else ""

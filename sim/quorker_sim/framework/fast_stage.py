@@ -1,0 +1,65 @@
+"""Runs the timeline of a `Simulation` on the fast simulator."""
+
+from __future__ import annotations
+
+from abc import abstractmethod
+
+from simpy.events import ProcessGenerator
+
+from quorker_sim.cases.case import Fault
+from quorker_sim.framework.timeline import Timeline
+from quorker_sim.members.host import HostT
+from quorker_sim.runs.phases import Phases
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.violation import Violation
+
+
+class FastStage(Phases[HostT]):
+    """Implements `Stage`, and replaces the phases of quorker's own runs by `timeline`."""
+
+    timeline: Timeline
+
+    @abstractmethod
+    def unready(self) -> str: ...
+
+    @property
+    def voters(self) -> list[HostT]:
+        """Return the nodes that run in the setup. A spare node would refuse each client's calls."""
+        return [*self.nodes.values()][: self.case.voters]
+
+    def live(self) -> None:
+        kernel, traps, budget = self.world.kernel, self.world.traps, self.case.events_max
+        for node in self.voters:
+            node.start()  # A trap may strike here, because no other start finds an empty disk.
+        self._traps = traps.armed.copy(), traps.reached.copy()
+        self.heal()
+        self.world.network.connect()
+        self.begin()
+        course, renewed_ns = kernel.process(self.timeline.run()), 0
+        while not kernel.finish(course, budget):
+            if kernel.now - renewed_ns < SECOND:
+                raise Violation("event budget", f"{budget} events within a second at {kernel.now} ns")
+            renewed_ns = kernel.now
+
+    def begin_chaos(self) -> None:
+        network, traps = self.world.network, self.world.traps
+        armed, traps.reached = self._traps
+        traps.armed.update(armed)
+        network.degrade(self.case.network)
+        network.connect()  # so that an injected reset loses the messages in flight
+        for node in self.nodes.values():
+            node.disk.knobs = self.case.disk
+            if node not in self.voters:
+                node.start()
+
+    def begin_fault(self, fault: Fault) -> None:
+        self.nemesis.schedule(fault)
+
+    def recover(self) -> ProcessGenerator:
+        if fired := len(self.case.traps) - sum(map(len, self.world.traps.armed.values())):
+            self.timeline.cluster.evidence.struck["crash at a step"] = fired
+        kernel, goal = self.world.kernel, self.begin_recovery()
+        watch = kernel.process(goal.watch())
+        yield watch | kernel.timeout(self.case.calm_ns)
+        if watch.is_alive:
+            raise goal.verdict()

@@ -1,0 +1,274 @@
+"""Runs a user's workloads, oracles and faults against sans-IO hosts on the fast simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from traceback import extract_tb
+from typing import Any, Final, NoReturn
+
+from simpy.events import ProcessGenerator
+
+from quorker_core.errors import InvalidInput, Unknown
+from quorker_core.packing import UserValue
+from quorker_sim.cases.case import (
+    NODES_MAX,
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    MachineKnobs,
+    OpKind,
+    RaftKnobs,
+    RunReport,
+    Target,
+)
+from quorker_sim.cases.expansion import Profile, expand
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import On, kinds_on
+from quorker_sim.disks.disk import SimDisk
+from quorker_sim.faults.network import End, Strike, missed
+from quorker_sim.framework.director import Part
+from quorker_sim.framework.fast_stage import FastStage
+from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.framework.hosts import CLIENT, Host, ServiceMachine, send
+from quorker_sim.framework.subjects import Subject
+from quorker_sim.framework.timeline import Timeline
+from quorker_sim.runs.phases import HEALTHY_NETWORK, Recovery
+from quorker_sim.runs.reports import report_of
+from quorker_sim.stories.explain import explain, outline
+from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.trace import Trace, What
+from quorker_sim.stories.words import Reply, Request
+from quorker_sim.world.clock import NodeClock
+from quorker_sim.world.kernel import MS, Callback
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
+
+POLL_NS: Final = 10 * MS
+SIMULATOR: Final = Path(__file__).parents[1]
+ONE_CLIENT: Final = JobsKnobs(clients=1, colocated=0)
+K = FaultKind
+FAULTS: Final = kinds_on(On.HOSTS)
+"""Lists the kinds of faults that strike hosts of any protocol."""
+
+
+class Hosts(Subject):
+    """Describes the hosts of a sans-IO protocol for a `Simulation`.
+
+    Args:
+        *classes: The subclasses of `Host` that hosts 1, 2 and so on run.
+        connections: Whether messages arrive in order and once, as over TCP, where a broken
+            connection loses some. Otherwise messages may also be duplicated and reordered.
+    """
+
+    faults: Sequence[FaultKind] | None = FAULTS
+    is_repeated = True
+    roles = ()
+
+    def __init__(self, *classes: type[Host], connections: bool = True) -> None:
+        if not 1 <= len(classes) <= NODES_MAX or not all(map(_is_host, classes)):
+            raise InvalidInput(f"the hosts are {classes!r}: pass 1 to {NODES_MAX} subclasses of Host")
+        self.classes, self.connections = classes, connections
+
+    def case(self, seed: int, members: int) -> Case:
+        return replace(drawn(len(self.classes), FAULTS, seed), jobs=ONE_CLIENT, ops=())
+
+    def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+        if kinds is None:
+            return case
+        for kind in kinds:
+            self.require(Fault(0, kind, 0))
+        case, draw = super().with_faults(case, kinds), Stream(case.seed, "hosts of faults")
+        plan = tuple(replace(fault, target=Target.ANY, node=draw.choice(case.nodes)) for fault in case.plan)
+        return without_idle_faults(replace(case, plan=plan))
+
+    def require(self, fault: Fault) -> None:
+        super().require(fault)
+        if fault.kind not in FAULTS:
+            raise InvalidInput(f"{fault.kind} strikes only members of quorker; use {', '.join(FAULTS)}")
+
+    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+        if len(case.nodes) != len(self.classes):
+            raise InvalidInput(
+                f"voters: this case has {len(case.nodes)}; set it to {len(self.classes)}, for the hosts"
+            )
+        run = HostRun(self, case, trace, parts)
+        return run.timeline.concluded(replace(report_of(run), case=case))
+
+    def outline(self, story: Story) -> str:
+        """Return the events that led to a violation. A protocol makes no sense without messages."""
+        has_failed = any(event.kind is EventKind.VIOLATION for event in story.events)
+        return "\n".join(explain(story) if has_failed else outline(story))
+
+
+def _is_host(candidate: object) -> bool:
+    return isinstance(candidate, type) and issubclass(candidate, Host)
+
+
+def drawn(hosts: int, kinds: Sequence[FaultKind], seed: int) -> Case:
+    """Return the case of a seed, without the faults and operations that only quorker's members
+    have."""
+    case = expand(seed, Profile("protocol", (hosts,), (300, 900), 16, 40, 0, files_ppm=0, steady_ppm=0))
+    return replace(
+        case,
+        raft=RaftKnobs(),
+        disk=DiskKnobs(),
+        machine=MachineKnobs(),
+        network=replace(case.network, wire_bytes=False),
+        thorough=False,
+        prompt=False,
+        dead_in_calm=0,
+        plan=tuple(replace(fault, target=Target.ANY) for fault in case.plan if fault.kind in kinds),
+        ops=tuple(replace(op, kind=OpKind.PROPOSE, node=0, count=1) for op in case.ops),
+    )
+
+
+class HostRun(FastStage[Any]):
+    """Runs one case of a protocol, with a `ServiceMachine` for each host."""
+
+    empty_state = 0
+
+    def __init__(self, hosts: Hosts, case: Case, trace: Trace, parts: Mapping[str, Part]) -> None:
+        self._hosts = hosts
+        if hosts.connections:
+            lossless = replace(case.network, in_order=True, loss_ppm=0, duplicate_ppm=0, late_ppm=0)
+            case = replace(case, network=lossless)
+            self.healthy_network = replace(HEALTHY_NETWORK, in_order=True)
+        super().__init__(case, trace)
+        self.handle = HostHandle(self)
+        self.timeline = Timeline(self, self.handle, parts, hosts.resolved)
+        self._director = self.timeline.director
+
+    def prepare(self) -> None:
+        self.world.network.size_of = lambda item: len(repr(item[0].said))
+        if self._hosts.connections:
+            self.world.network.connect()
+
+    def node(self, node_id: int, clock: NodeClock, disk: SimDisk) -> ServiceMachine:
+        program = self._hosts.classes[node_id - 1]
+        return ServiceMachine(self.world, node_id, clock, disk, program, connects=self._hosts.connections)
+
+    def strikes(self) -> Mapping[FaultKind, Strike]:
+        return {K.CRASH: _crash, K.FSYNC_ERROR: _fail_fsync}
+
+    def run(self) -> None:
+        """Run the case. Any error of a host is raised as a `Violation` that is named after the file
+        and line that raised the error."""
+        try:
+            self.live()
+        except (Violation, InvalidInput):
+            raise
+        except Exception as error:
+            raise violation_of(error) from error
+
+    def begin(self) -> None:
+        """Do nothing, because the client has no process."""
+
+    def unready(self) -> str:
+        return next((f"n{node.id} does not start" for node in self.voters if node.process is None), "")
+
+    def recovery(self, core: list[int]) -> Recovery:
+        return self
+
+    def watch(self) -> ProcessGenerator:
+        yield self.world.kernel.timeout(0)
+        while self._director.owed():
+            yield self.world.kernel.timeout(POLL_NS)
+
+    def verdict(self) -> Violation:
+        return Violation("liveness", f"all faults end, but {self._director.owed()}")
+
+    def scan(self) -> None:
+        """Cut the power of all hosts, and start them from their disks."""
+        story, starts = self.world.trace.story, list[int]()
+        for node in self.nodes.values():
+            node.crash(None)
+        for node in self.nodes.values():
+            node.start()
+            starts += [story.cause] if story is not None else []
+            if node.process is None:
+                raise Violation("start", f"n{node.id} does not start from its disk")
+        if story is not None:
+            story.also = tuple(starts)
+
+    def _deliver(self, call: Callback) -> None:
+        source, target, (message, _) = call.payload
+        self.world.trace.record(self.world.kernel.now, What.DELIVERED, target, source)
+        if target == CLIENT:
+            self.handle.deliver(source, message.said)
+        elif target in self.nodes:
+            self.nodes[target].deliver(source, message.said)
+
+
+class HostHandle(SimulatedCluster):
+    """Gives access to a run of hosts. `on_message` gets what hosts send to the client unasked."""
+
+    def __init__(self, run: HostRun) -> None:
+        super().__init__(run.case, run.world.kernel, run.world.trace.story)
+        self.run = run
+        self.on_message: Callable[[int, UserValue], None] = lambda _source, _message: None
+        self._open: dict[int, Done] = {}
+
+    @property
+    def leader(self) -> None:
+        return None
+
+    @property
+    def is_calm(self) -> bool:
+        return self.run.world.calm
+
+    @property
+    def machine(self) -> NoReturn:
+        raise InvalidInput("these hosts have no state machine: use `hosts`")
+
+    @property
+    def hosts(self) -> dict[int, UserValue]:
+        return {number: node.process for number, node in self.run.nodes.items() if node.process is not None}
+
+    def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
+        if call.verb != "ask":
+            raise InvalidInput("hosts take requests only with `client.ask(host, request)`")
+        if call.host not in self.run.nodes:
+            raise InvalidInput(
+                f"there is no host {call.host!r}: give a number from 1 to {len(self.run.nodes)}"
+            )
+        number = len(self.history) + 1
+        self._open[number] = done
+        send(self.run.world, CLIENT, call.host, Request(number, call.request))
+        self.env.after(timeout_ms * MS, lambda _: self._end(number, None, Unknown("the time ran out")))
+
+    def deliver(self, source: int, message: object) -> None:
+        if isinstance(message, Reply):
+            self._end(message.number, message.value, None)
+        else:
+            self.on_message(source, message)
+
+    def _end(self, number: int, value: object, error: Exception | None) -> None:
+        if done := self._open.pop(number, None):
+            done(value, error)
+
+
+def _crash(node: Any, fault: Fault) -> End | None:
+    if node.process is None:
+        return missed
+    node.crash(fault.for_ns, power=node.may_lose_power())
+    return None
+
+
+def _fail_fsync(node: Any, _: Fault) -> None:
+    node.fail_fsync()
+
+
+def violation_of(error: Exception) -> Violation:
+    """Return a violation that is named after the last line of the user's code in the traceback, so
+    that shrinking preserves the failure at that line."""
+    frames = extract_tb(error.__traceback__)
+    theirs = [frame for frame in frames if not Path(frame.filename).is_relative_to(SIMULATOR)]
+    frame = (theirs or frames)[-1]
+    detail = str(error) or frame.line or ""
+    if not isinstance(error, AssertionError):
+        detail = f"{type(error).__name__}: {detail}"
+    return Violation(f"{Path(frame.filename).name}:{frame.lineno}", detail)

@@ -1,0 +1,179 @@
+"""Runs a user's workloads, oracles and faults against a state machine on the fast simulator."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+from typing import Final
+
+import simpy
+from simpy.events import ProcessGenerator
+
+from quorker_core.errors import InvalidInput
+from quorker_core.member.machine_store import check_machine
+from quorker_core.member.state_machine import StateMachine
+from quorker_core.raft.messages import NodeId
+from quorker_core.session import SessionState
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.framework.director import Part
+from quorker_sim.framework.fast_stage import FastStage
+from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
+from quorker_sim.framework.subjects import Subject
+from quorker_sim.framework.timeline import Resolve, Timeline
+from quorker_sim.members.host import leader_of
+from quorker_sim.members.machine_node import MachineNode
+from quorker_sim.runs.machine_cluster import MachineCluster
+from quorker_sim.runs.reports import report_of
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import SECOND
+
+CALM_NS: Final = 15 * SECOND
+RESTART_MS: Final = 100
+PROFILE: Final = replace(
+    JOBS,
+    name="state machine",
+    chaos_ms=(1_500, 3_000),
+    faults_max=12,
+    steady_ppm=0,
+    bursts=False,
+    low_disks_ppm=0,
+)
+
+
+def machine_case(seed: int, members: int) -> Case:
+    """Return the settings and built-in faults that a seed draws for a state machine."""
+    case = expand(seed, replace(PROFILE, sizes=(members,)))
+    changes = tuple(op for op in case.ops if op.kind in OF_MEMBERSHIP)
+    assert case.jobs is not None
+    jobs = replace(case.jobs, colocated=0 if changes else case.jobs.colocated)  # A removed member stops.
+    return replace(
+        case,
+        raft=replace(case.raft, pre_vote=True, check_quorum=True),  # as on real members
+        ops=changes,
+        jobs=jobs,
+        dead_in_calm=0,
+        calm_ns=CALM_NS,
+        prompt=False,
+        events_max=10 * case.events_max,
+    )
+
+
+class MachineSubject(Subject):
+    def __init__(self, machine: type[StateMachine]) -> None:
+        check_machine(machine)
+        self._machine = machine
+
+    def case(self, seed: int, members: int) -> Case:
+        return machine_case(seed, members)
+
+    def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+        run = MachineRun(case, trace, self._machine, parts, self.resolved)
+        return run.timeline.concluded(report_of(run))
+
+
+class MachineRun(MachineCluster, FastStage[MachineNode]):
+    """Runs one case of a state machine."""
+
+    def __init__(
+        self,
+        case: Case,
+        trace: Trace,
+        machine: type[StateMachine],
+        parts: Mapping[str, Part],
+        resolve: Resolve,
+    ) -> None:
+        if case.real:
+            raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
+        super().__init__(case, trace, machine)
+        self.timeline = Timeline(self, _MachineHandle(self), parts, resolve)
+        self.director = self.timeline.director
+
+    def begin(self) -> None:
+        self.hire_clients()
+
+    def unready(self) -> str:
+        if leader_of(self.nodes) is None:
+            return "no member leads"
+        clients = self.clients.values()
+        waiting = (each for each in clients if not each.alive or each.session.state is not SessionState.OPEN)
+        return next((f"c{each.id} has no session" for each in waiting), "")
+
+    def begin_chaos(self) -> None:
+        super().begin_chaos()
+        for op in self.case.ops:
+            self.schedule(replace(op, at_ns=self.world.kernel.now + op.at_ns))
+
+    def live(self) -> None:
+        super().live()
+        self.journal.saved = self._final_state()
+
+    def _final_state(self) -> bytes:
+        stores = [node.store for node in self.nodes.values() if node.raft is not None]
+        return max(stores, key=lambda store: store.applied_index).hosted.save() if stores else b""
+
+    def on_applied(self, node_id: NodeId, index: int, machine: StateMachine) -> None:
+        self.director.on_applied(machine)
+
+    def settle_members(self, leader: MachineNode, core: Collection[MachineNode]) -> list[MachineNode]:
+        """Return the running members. Nodes outside the membership are turned off, because their
+        clients would wait forever."""
+        members = super().settle_members(leader, core)
+        if not leader.replica.is_changing_members:
+            for node in core:
+                if node not in members:
+                    node.crash(None)
+        return members
+
+    def owed(self) -> str:
+        return self.director.owed() or super().owed()
+
+
+class _MachineHandle(SimulatedCluster):
+    def __init__(self, run: MachineRun) -> None:
+        super().__init__(run.case, run.world.kernel, run.world.trace.story)
+        self._run, self.journal = run, run.journal
+
+    @property
+    def leader(self) -> int | None:
+        leader = leader_of(self._run.nodes)
+        return None if leader is None else leader.id
+
+    @property
+    def is_calm(self) -> bool:
+        return self._run.world.calm
+
+    @property
+    def machine(self) -> StateMachine | None:
+        running = [node for node in self._run.nodes.values() if node.raft is not None]
+        return max(running, key=lambda node: node.store.applied_index).machine if running else None
+
+    def upgrade(self, machine: type[StateMachine]) -> simpy.Process:
+        check_machine(machine)
+        return self.env.process(self._upgrade(machine))
+
+    def _upgrade(self, machine: type[StateMachine]) -> ProcessGenerator:
+        nodes, version = self._run.nodes, machine.code_version
+        self._run.journal.machine = machine
+        for node in nodes.values():
+            if node.installed is not machine and not self.is_calm:
+                node.installed = machine
+                yield self.inject("crash", node.id, ms=RESTART_MS)
+        while not self.is_calm:
+            yield self.sleep(RESTART_MS)
+            running = [node.store.hosted for node in nodes.values() if node.raft is not None]
+            if any(hosted.version >= version for hosted in running):
+                return
+            if all(version in hosted.classes for hosted in running) and (leader := leader_of(nodes)):
+                leader.propose_switch(version)
+
+    def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
+        client = self._run.clients[call.client]
+        if call.verb in ("call", "ask"):
+            needed = "an App" if call.verb == "call" else "Hosts"
+            raise InvalidInput(f"`{call.verb}` needs {needed}: use `submit` and `read` with a state machine")
+        if call.verb == "submit":
+            client.submit(call.request, done, timeout_ms)
+        else:
+            client.read(call.request, done, timeout_ms, linearizable=call.verb == "read")

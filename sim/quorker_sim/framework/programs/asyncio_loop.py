@@ -1,0 +1,283 @@
+"""Runs asyncio in a simulated process: the standard selector loop, with a selector of simulated
+sockets and the clock of the host. A trio task of the process drives it.
+
+asyncio promises to run callbacks in the order in which they were scheduled, and libraries rely on
+that. The seed decides what asyncio leaves open: the order of ready sockets, of timers that are due
+in the same millisecond, and of the tasks in a set.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import selectors
+from collections.abc import Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from contextvars import Context, copy_context
+from functools import partial
+from random import Random
+from typing import Any, Final, Self, TypeVar
+
+import trio
+
+from quorker.client.gateway import sync_code
+from quorker.testing.stepped_loop import outside_of_loops
+from quorker.worker.loops import AsyncioLoop
+from quorker_sim.framework.programs.process import ProgramProcess, in_loop, in_thread, is_bug, refuse
+from quorker_sim.framework.programs.sockets import getaddrinfo, socket_of
+from quorker_sim.stories.story import EventKind
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.violation import Violation
+from quorker_transport.assumptions import assumption
+from quorker_transport.machine import running_on
+
+T = TypeVar("T")
+RESOLUTION_SECONDS: Final = 1e-6
+JITTER_SECONDS: Final = 1e-8  # orders timers, and is too small to change when they are due
+ITERATIONS_PER_TURN: Final = 20
+ITERATIONS_MAX: Final = 200_000  # at one instant
+UNWINDING_ROUNDS: Final = 20
+
+
+class _Selector(selectors.SelectSelector):
+    """Never blocks, but passes the time that the loop wants to wait to `on_poll`."""
+
+    def __init__(self, process: ProgramProcess, on_poll: Callable[[float], None]) -> None:
+        super().__init__()
+        self._process, self._on_poll = process, on_poll
+
+    def register(self, fileobj: Any, events: int, data: Any = None) -> selectors.SelectorKey:
+        socket_of(self._process, fileobj)
+        return super().register(fileobj, events, data)
+
+    def _watched(self) -> list[tuple[selectors.SelectorKey, Any]]:
+        sockets = self._process.descriptors
+        return [(key, sockets[key.fd]) for key in self.get_map().values() if key.fd in sockets]
+
+    def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        ready = [(key, events) for key, each in self._watched() if (events := each.events() & key.events)]
+        self._process.draw.shuffle(ready)
+        self._on_poll(0 if ready else math.inf if timeout is None else timeout)
+        return ready
+
+    def next_change(self) -> float:
+        return min((each.next_change() for _, each in self._watched()), default=math.inf)
+
+
+class _SeededHash:
+    """Replaces the hash of an address, which would decide the order of a set of tasks."""
+
+    _hash: int
+
+    def __new__(cls, *_: Any, loop: ProgramLoop, **__: Any) -> Self:
+        made = super().__new__(cls)
+        made._hash = loop.hashes.getrandbits(48)
+        return made
+
+    def __hash__(self) -> int:
+        return self._hash
+
+
+class _Task(_SeededHash, asyncio.Task[Any]): ...
+
+
+class _Future(_SeededHash, asyncio.Future[Any]): ...
+
+
+class ProgramLoop(asyncio.SelectorEventLoop):
+    """Is the asyncio loop of one process, from its creation to the end of the run."""
+
+    _transports: Any
+
+    def __init__(self, process: ProgramProcess) -> None:
+        self.process, self.hashes = process, Random(process.draw.getrandbits(64))
+        # Timers have their own draws, because versions of Python make different numbers of futures.
+        self._jitter = Random(self.hashes.getrandbits(64))
+        self._polling = _Selector(process, self._on_poll)
+        super().__init__(self._polling)
+        self.set_debug(False)
+        self._clock_resolution = RESOLUTION_SECONDS
+        self._idle_seconds = 0.0
+        self._polled_at, self._polls = 0.0, 0
+        self._is_stepping = False
+        self._variables = Context().run(_variables_of, process)
+        process.spawn(self._drive)
+
+    # ------------------------------------------------------------------ driving
+
+    async def _drive(self) -> None:
+        clock, site = self.process.computer.clock, self.process.site
+        try:
+            while True:
+                self._step()
+                if self._idle_seconds == math.inf:
+                    await self.process.sleep_until(self._polling.next_change())
+                elif idle_ms := math.ceil((self._idle_seconds - RESOLUTION_SECONDS / 2) * 1000):
+                    due_ns = clock.true_ns(clock.monotonic_ms(site.now_ns()) + idle_ms)
+                    await self.process.sleep_until(min(due_ns / SECOND, self._polling.next_change()))
+                else:
+                    await trio.lowlevel.checkpoint()
+        except SystemExit as error:
+            self.process.on_uncaught(error)
+
+    def _step(self) -> None:
+        self._is_stepping = True
+        try:
+            with outside_of_loops():
+                self.run_forever()
+        finally:
+            self._is_stepping = False
+
+    def _on_poll(self, idle_seconds: float) -> None:
+        site, self._idle_seconds = self.process.site, idle_seconds
+        if self._polled_at != (now := site.seconds()):
+            self._polled_at, self._polls = now, 0
+        self._polls += 1
+        if self._polls > ITERATIONS_MAX:
+            site.fail(Violation("liveness", f"{self.process.name} never lets time pass at {now:.3f} s"))
+        if idle_seconds or not self._polls % ITERATIONS_PER_TURN:
+            self.stop()
+
+    def _wake(self) -> None:
+        self._idle_seconds = 0
+        if not self._is_stepping:
+            in_loop(self.process.wake)
+
+    def unwind(self) -> None:
+        """End all tasks and transports after the run, so that the garbage collector does not run
+        their `finally` blocks outside the simulation."""
+        for _ in range(UNWINDING_ROUNDS):
+            tasks = asyncio.all_tasks(self)
+            for task in tasks:
+                task.cancel()
+            for transport in [each for each in self._transports.values() if each.get_protocol() is not None]:
+                transport.abort()
+            with suppress(SystemExit):
+                self._step()
+            if not tasks and self._idle_seconds:
+                break
+        for task in asyncio.all_tasks(self):
+            with running_on(self.process.machine), suppress(Exception, SystemExit):
+                task.get_coro().close()
+        self.close()
+
+    async def run(self, start: Callable[[], Awaitable[T]]) -> T:
+        """From trio, await `start()` in a task of this loop."""
+
+        async def main() -> T:
+            return await start()
+
+        ended, task = trio.Event(), self.create_task(main())
+        task.add_done_callback(lambda _: ended.set())
+        try:
+            await ended.wait()
+        finally:
+            if not self.is_closed():
+                task.cancel()
+        if task.cancelled():
+            raise RuntimeError("asyncio cancelled the program's outermost task")
+        result: T = task.result()
+        return result
+
+    # ------------------------------------------------------------------ what asyncio calls
+
+    def _make_self_pipe(self) -> None:
+        """Make no real socket pair, because no real thread has to wake this loop."""
+
+    _close_self_pipe = _make_self_pipe
+
+    def time(self) -> float:
+        return self.process.machine.monotonic_ns() / SECOND
+
+    def _in_process(self, context: Context | None) -> Context:
+        """Return the context with the variables by which code finds its process. Some servers start
+        each request in an empty context."""
+        context = copy_context() if context is None else context
+        for variable in self._variables:
+            if variable not in context:
+                context.run(variable.set, self._variables[variable])
+        return context
+
+    def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
+        self._wake()
+        return super().call_soon(callback, *args, context=self._in_process(context))
+
+    call_soon_threadsafe = call_soon  # type: ignore[assignment]
+
+    def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
+        self._wake()
+        when -= self._jitter.random() * JITTER_SECONDS
+        return super().call_at(when, callback, *args, context=self._in_process(context))
+
+    def create_future(self) -> asyncio.Future[Any]:
+        return _Future(loop=self)
+
+    def create_task(self, coro: Any, **named: Any) -> asyncio.Task[Any]:
+        if self.get_task_factory() is not None:
+            return super().create_task(coro, **named)
+        if named.get("eager_start", False) is None:
+            del named["eager_start"]
+        return _Task(coro, loop=self, **named)
+
+    async def getaddrinfo(self, host: Any, port: Any, **named: Any) -> Any:
+        return getaddrinfo(host, port, **named)
+
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
+        if executor is not None and not isinstance(executor, ThreadPoolExecutor):
+            refuse(f"uses a {type(executor).__name__}", "use a ThreadPoolExecutor in the simulation")
+        future, start = self.create_future(), in_thread(partial(func, *args))
+
+        async def run() -> None:
+            try:
+                settle = partial(future.set_result, await start())
+            except Exception as error:  # noqa: BLE001  # raised again in the asyncio task
+                settle = partial(future.set_exception, error)
+            if not future.done():
+                settle()
+
+        Context().run(self.process.spawn, run)
+        return future
+
+    def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:  # type: ignore[override]
+        def handle(*_: object) -> None:
+            self.call_soon(callback, *args)
+
+        self.process.handlers[sig] = handle
+
+    def remove_signal_handler(self, sig: int) -> bool:
+        return self.process.handlers.pop(sig, None) is not None
+
+    def default_exception_handler(self, context: dict[str, Any]) -> None:
+        """Fail the run for a bug in a task that nobody awaits, where asyncio would only log it."""
+        error = context.get("exception")
+        if error is not None and is_bug(error):
+            self.process.on_uncaught(error)
+        elif error is not None:
+            self.process.note(EventKind.NOTE, f"does not catch {error!r}")
+
+
+def _variables_of(process: ProgramProcess) -> Context:
+    with running_on(process.machine), sync_code():
+        return copy_context()
+
+
+class WorkerLoop(AsyncioLoop):
+    """Lets a worker use a `ProgramLoop`, although that is not running between its steps."""
+
+    @property
+    def is_borrowed(self) -> bool:
+        return True
+
+
+@assumption("the internals of asyncio's selector loop", otherwise="simulations of asyncio programs may fail")
+def _selector_loop_is_known() -> bool:
+    loop = asyncio.SelectorEventLoop()
+    loop.close()
+    return all(hasattr(loop, name) for name in ("_make_self_pipe", "_transports", "_clock_resolution"))
+
+
+def prepare() -> None:
+    """Make the checks that need a real event loop, before a run forbids one."""
+    with outside_of_loops():
+        _selector_loop_is_known()

@@ -1,0 +1,387 @@
+"""Puts one directory of each host on its simulated disk, behind `open` and the functions of `os`.
+
+As on ext4 and XFS, `fsync` of a new file also makes its name durable. A rename or a removal needs
+an `fsync` of the directory. Files elsewhere can be read, but not changed.
+"""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+import posixpath
+import stat
+from collections.abc import Callable, Iterator
+from contextlib import nullcontext
+from functools import partial
+from pathlib import Path
+from typing import Any, Final, NoReturn
+from zlib import crc32
+
+from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
+from quorker_sim.framework.programs.process import FIRST_DESCRIPTOR, Died, here, in_loop, refuse
+from quorker_sim.framework.programs.sockets import error_of
+from quorker_sim.framework.programs.tcp import shown
+from quorker_sim.real.faults import RESTART_SECONDS
+from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.trace import What
+
+CHANGING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
+FLAGS: Final = {
+    "r": 0,
+    "w": os.O_CREAT | os.O_TRUNC,
+    "a": os.O_CREAT | os.O_APPEND,
+    "x": os.O_CREAT | os.O_EXCL,
+}
+SYNCING: Final[int] = getattr(os, "O_DSYNC", 0)  # O_SYNC includes this bit
+STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
+
+
+def name_of(path: Any) -> str | None:
+    """Return a path relative to the simulated disk, or None if it is elsewhere."""
+    if isinstance(path, int):
+        return None
+    whole, root = Path(os.path.abspath(os.fsdecode(path))), here().data_dir
+    return "/".join(whole.relative_to(root).parts) if whole.is_relative_to(root) else None
+
+
+def _fail(number: int, name: str) -> NoReturn:
+    raise OSError(number, os.strerror(number), posixpath.join(here().data_dir, name))
+
+
+def _require(name: str, *, is_directory: bool) -> None:
+    if (found := here().files.is_directory(name)) is not is_directory:
+        _fail(errno.ENOENT if found is None else errno.EISDIR if found else errno.ENOTDIR, name)
+
+
+class Descriptor:
+    """Holds an open file or directory. It ignores the writes of a dead process."""
+
+    def __init__(self, name: str, flags: int) -> None:
+        process = self._process = here()
+        self._files, self._name, self._flags, self._position = process.files, name, flags, 0
+        self._has_locked = False
+        found = self._files.is_directory(name)
+        if found is None and flags & os.O_CREAT:
+            _require(posixpath.dirname(name), is_directory=True)
+            self._files.close(self._files.create(name))
+        elif flags & os.O_EXCL:
+            _fail(errno.EEXIST, name)
+        elif not found or flags & CHANGING:
+            _require(name, is_directory=False)
+        self._handle = None if found else self._files.open(name)
+        if flags & os.O_TRUNC:
+            self.ftruncate(0)
+        self.number = next(process.numbers)
+        process.descriptors[self.number] = self
+
+    def _file(self, forbidden: int = -1) -> int:
+        if self._handle is None or self._flags & (os.O_WRONLY | os.O_RDWR) == forbidden:
+            _fail(errno.EISDIR if self._handle is None else errno.EBADF, self._name)
+        return self._handle
+
+    def pread(self, size: int, offset: int) -> bytes:
+        return self._files.pread(self._file(os.O_WRONLY), size, offset)
+
+    def read(self, size: int) -> bytes:
+        data = self.pread(size, self._position)
+        self._position += len(data)
+        return data
+
+    def pwrite(self, data: Any, offset: int) -> int:
+        process, handle, content = self._process, self._file(os.O_RDONLY), bytes(data)
+        if content and not process.is_dead:
+            try:
+                self._files.pwrite(handle, content, offset)
+            except DiskFull:
+                process.has_disk_error, process.restart_seconds = True, RESTART_SECONDS
+                raise error_of(errno.ENOSPC) from None
+            process.site.trace.record(process.site.now_ns(), What.DURABLE, 0, offset, crc32(content))
+            process.note(EventKind.PERSIST, f"writes {shown(content)} to {self._name}")
+            if self._flags & SYNCING:
+                self.fsync()
+        return len(content)
+
+    def write(self, data: Any) -> int:
+        offset = self._files.size(self._file()) if self._flags & os.O_APPEND else self._position
+        self._position = offset + self.pwrite(data, offset)
+        return self._position - offset
+
+    def lseek(self, offset: int, whence: int = os.SEEK_SET) -> int:
+        position = offset + (0, self._position, self._files.size(self._file()))[whence]
+        if position < 0:
+            _fail(errno.EINVAL, self._name)
+        self._position = position
+        return position
+
+    def ftruncate(self, size: int) -> None:
+        if not self._process.is_dead and size != self._files.size(self._file(os.O_RDONLY)):
+            self._files.truncate(self._file(), size)
+            self._process.note(EventKind.PERSIST, f"truncates {self._name} to {size} bytes")
+
+    def fstat(self) -> os.stat_result:
+        return _status(None if self._handle is None else self._files.size(self._handle), self._name)
+
+    def fsync(self) -> None:
+        """Make the file durable. A planned crash strikes just before that."""
+        process = self._process
+        if strike := process.before_call.pop("fdatasync", None):
+            in_loop(strike)
+        if process.is_dead:
+            raise Died
+        name = self._name
+        if self._handle is None:
+            self._files.fsync_dir(name)
+        else:
+            self._files.fdatasync(self._handle)
+        while name and not self._files.has_durable_name(name):
+            self._files.fsync_dir(name := posixpath.dirname(name))
+        process.note(EventKind.DURABLE, f"syncs {self._name or process.data_dir}")
+
+    fdatasync = fsync
+
+    def lockf(self, *_: int) -> None:
+        """Lock nothing, because this kind of lock only keeps other processes out."""
+
+    def flock(self, _: int) -> None:
+        opened = (each for each in self._process.descriptors.values() if isinstance(each, Descriptor))
+        if any(each is not self and each._name == self._name and each._has_locked for each in opened):
+            refuse(
+                f"locks {self._name} through two open files", "use a lock of trio or asyncio within a process"
+            )
+        self._has_locked = True
+
+    def close(self) -> None:
+        self._process.descriptors.pop(self.number, None)
+
+
+class _RawFile(io.RawIOBase):
+    def __init__(self, descriptor: Descriptor, name: Any, mode: str, closes: bool) -> None:
+        self._descriptor, self.name, self.mode, self._closes = descriptor, name, mode, closes
+
+    def fileno(self) -> int:
+        return self._descriptor.number
+
+    def readable(self) -> bool:
+        return "r" in self.mode or "+" in self.mode
+
+    def writable(self) -> bool:
+        return "r" not in self.mode or "+" in self.mode
+
+    def seekable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any, /) -> int:
+        data = self._descriptor.read(len(buffer))
+        buffer[: len(data)] = data
+        return len(data)
+
+    def write(self, data: Any, /) -> int:
+        return self._descriptor.write(data)
+
+    def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
+        return self._descriptor.lseek(offset, whence)
+
+    def truncate(self, size: int | None = None, /) -> int:
+        self._descriptor.ftruncate(size := self.tell() if size is None else size)
+        return size
+
+    def close(self) -> None:
+        if self._closes:
+            self._descriptor.close()
+        super().close()
+
+
+# ---------------------------------------------------------------------- the replacements
+
+
+def open_file(
+    real: Any,
+    file: Any,
+    mode: str = "r",
+    buffering: int = -1,
+    encoding: str | None = None,
+    errors: str | None = None,
+    newline: str | None = None,
+    closefd: bool = True,
+    opener: Any = None,
+) -> Any:
+    """Replace `open`."""
+    access = os.O_RDWR if "+" in mode else os.O_RDONLY if "r" in mode else os.O_WRONLY
+    flags = access | sum(bits for letter, bits in FLAGS.items() if letter in mode)
+    if not _is_simulated(file):
+        _refuse_changes(file, flags)
+        return real(file, mode, buffering, encoding, errors, newline, closefd, opener)
+    number = file if isinstance(file, int) else (opener or os.open)(file, flags)
+    raw = _RawFile(_descriptor(number), file if isinstance(file, int) else os.fspath(file), mode, closefd)
+    raw.seek(0, os.SEEK_END if "a" in mode else os.SEEK_CUR)
+    if buffering == 0:
+        return raw
+    kind: Any = io.BufferedRandom if "+" in mode else io.BufferedReader if "r" in mode else io.BufferedWriter
+    buffered = kind(raw, buffering if buffering > 1 else 16 * SECTOR_BYTES)
+    if "b" in mode:
+        return buffered
+    text: Any = io.TextIOWrapper(buffered, encoding or "utf-8", errors, newline, buffering == 1)
+    text.mode = mode
+    return text
+
+
+def _is_simulated(file: Any) -> bool:
+    return file >= FIRST_DESCRIPTOR if isinstance(file, int) else name_of(file) is not None
+
+
+def _descriptor(number: int) -> Descriptor:
+    found = here().descriptors.get(number)
+    if not isinstance(found, Descriptor):
+        raise error_of(errno.EBADF)
+    return found
+
+
+def _refuse_changes(path: Any, flags: int = CHANGING) -> None:
+    if flags & CHANGING and not isinstance(path, int) and os.fsdecode(path) not in STREAMS:
+        remedy = f"only {here().data_dir} is simulated, so write there, or pass data_dir to the Simulation"
+        refuse(f"changes the real file {os.fsdecode(path)!r}", remedy)
+
+
+def _on_descriptor(method: str, real: Any, file: Any, *args: Any) -> Any:
+    number = file if isinstance(file, int) else file.fileno()
+    return getattr(_descriptor(number), method)(*args) if _is_simulated(number) else real(file, *args)
+
+
+def _on_path(act: Any, changes: bool, real: Any, path: Any = ".", *args: Any, **named: Any) -> Any:
+    """Call `act` with the name of a simulated file, or the real function for another file."""
+    if act is _stat and isinstance(path, int):
+        return _on_descriptor("fstat", real, path)
+    if not _is_simulated(path) and (named.get("dir_fd") or 0) < FIRST_DESCRIPTOR:
+        _refuse_changes(path, (args or [named["flags"]])[0] if act is _open else CHANGING * changes)
+        return real(path, *args, **named)
+    if act is None or isinstance(path, int) or named.get("dir_fd") is not None:
+        refuse(f"uses os.{real.__name__} in a way that the simulated disk lacks", "use plain files and paths")
+    return act(name_of(path), *args, **named)
+
+
+def _open(name: str, flags: int, *_: object, **__: object) -> int:
+    return Descriptor(name, flags).number
+
+
+def _status(size: int | None, name: str) -> os.stat_result:
+    mode = stat.S_IFDIR | 0o755 if size is None else stat.S_IFREG | 0o644
+    return os.stat_result((mode, crc32(name.encode()), 0, 1, 0, 0, size or 0, 0, 0, 0))
+
+
+def _stat(name: str, **_: object) -> os.stat_result:
+    opened = Descriptor(name, os.O_RDONLY)
+    opened.close()
+    return opened.fstat()
+
+
+def _listdir(name: str) -> list[str]:
+    _require(name, is_directory=True)
+    return here().files.listdir(name)
+
+
+class _Entry:
+    """Replaces `os.DirEntry`."""
+
+    def __init__(self, directory: str, name: str) -> None:
+        self.name, self.path = name, os.path.join(directory, name)
+
+    def __fspath__(self) -> str:
+        return self.path
+
+    def stat(self, **_: object) -> os.stat_result:
+        return os.stat(self.path)
+
+    def is_dir(self, **_: object) -> bool:
+        return os.path.isdir(self.path)
+
+    def is_file(self, **_: object) -> bool:
+        return os.path.isfile(self.path)
+
+    def is_symlink(self) -> bool:
+        return False
+
+    is_junction = is_symlink
+
+
+class _Entries(nullcontext[Iterator[_Entry]]):
+    """Replaces the result of `os.scandir`."""
+
+    def __iter__(self) -> Iterator[_Entry]:
+        return self.enter_result
+
+    def __next__(self) -> _Entry:
+        return next(self.enter_result)
+
+    def close(self) -> None: ...
+
+
+def _scandir(real: Any, path: Any = ".") -> Any:
+    if not _is_simulated(path):
+        return real(path)
+    directory = os.fsdecode(path)
+    return _Entries(iter([_Entry(directory, name) for name in os.listdir(directory)]))
+
+
+def _mkdir(name: str, *_: object, **__: object) -> None:
+    if here().files.is_directory(name) is not None:
+        _fail(errno.EEXIST, name)
+    _require(posixpath.dirname(name), is_directory=True)
+    here().files.mkdir(name)
+
+
+def _remove(name: str, *, is_directory: bool = False, **_: object) -> None:
+    _require(name, is_directory=is_directory)
+    if is_directory and (_listdir(name) or not name):
+        _fail(errno.ENOTEMPTY, name)
+    here().files.unlink(name)
+    here().note(EventKind.PERSIST, f"removes {name}")
+
+
+def _rename(source: str, path: Any, **_: object) -> None:
+    target, files = name_of(path), here().files
+    if target is None or files.is_directory(source) or files.is_directory(target):
+        refuse(f"renames {source} to {os.fsdecode(path)!r}", f"only files within {here().data_dir} can move")
+    _require(source, is_directory=False)
+    _require(posixpath.dirname(target), is_directory=True)
+    if source != target:
+        files.rename(source, target)
+        here().note(EventKind.PERSIST, f"renames {source} to {target}")
+
+
+def _truncate(name: str, length: int) -> None:
+    opened = Descriptor(name, os.O_WRONLY)
+    opened.ftruncate(length)
+    opened.close()
+
+
+def _access(name: str, *_: object, **__: object) -> bool:
+    return here().files.is_directory(name) is not None
+
+
+def _ignore(name: str, *_: object, **__: object) -> None:
+    """Only check that the file exists. The simulated disk has no owners, modes or times."""
+    _stat(name)
+
+
+_OF_DESCRIPTORS: Final = ("read", "write", "pread", "pwrite", "lseek", "ftruncate", "fstat", "fsync", "fdatasync", "close")  # fmt: skip
+_READING: Final = {"open": _open, "stat": _stat, "lstat": _stat, "listdir": _listdir, "access": _access}
+_WRITING: Final[dict[str, Any]] = {
+    "mkdir": _mkdir,
+    "rmdir": partial(_remove, is_directory=True),
+    "truncate": _truncate,
+    "remove": _remove,
+    "unlink": _remove,
+    "rename": _rename,
+    "replace": _rename,
+    **dict.fromkeys(("chmod", "chown", "utime"), _ignore),
+    **dict.fromkeys(("link", "symlink", "mkfifo")),
+}
+OF_OS: Final[dict[str, Callable[..., Any]]] = {
+    **{name: partial(_on_descriptor, name) for name in _OF_DESCRIPTORS},
+    **{name: partial(_on_path, act, False) for name, act in _READING.items()},
+    **{name: partial(_on_path, act, True) for name, act in _WRITING.items()},
+    "scandir": _scandir,
+}
+"""Holds the replacements of the functions of `os`. Each gets the real function first."""
+OF_FCNTL: Final = {name: partial(_on_descriptor, name) for name in ("flock", "lockf")}

@@ -1,0 +1,247 @@
+"""Defines `Simulation`, which draws cases for a user's workloads, oracles and faults, runs them,
+and shrinks a failure."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from quorker_core import self_checks
+from quorker_core.errors import InvalidInput
+from quorker_core.member.state_machine import StateMachine
+from quorker_sim.cases.case import (
+    DRAW_MAX,
+    DURATION_MAX_NS,
+    NODES_MAX,
+    Case,
+    CustomStep,
+    RunReport,
+    by_time,
+)
+from quorker_sim.cases.course import warn_of_another_course
+from quorker_sim.cases.doubts import unstruck
+from quorker_sim.cases.limits import check_case, checked_seed
+from quorker_sim.cases.replay import PREFIX, case_of
+from quorker_sim.cases.scenario import is_saved_failure, load
+from quorker_sim.cases.simulation_files import import_variable, reference_to
+from quorker_sim.cases.units import duration_text
+from quorker_sim.framework.director import Part, named
+from quorker_sim.framework.durations import DURATION_MIN_NS, as_it_happens, stretched, with_long_faults
+from quorker_sim.framework.evidence import Evidence
+from quorker_sim.framework.handles import SimulatedCluster
+from quorker_sim.framework.injection import Duration, fault_kind, read_duration
+from quorker_sim.framework.on_machine import MachineSubject
+from quorker_sim.framework.parts import CustomFault, Workload
+from quorker_sim.framework.search import REPEATED_EVERY, REPEATED_FIRST, SEEDS, Search
+from quorker_sim.framework.simulation_run import UNNAMED, SimulationRun
+from quorker_sim.framework.subjects import Subject
+from quorker_sim.framework.timeline import no_effect_words
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.randomness import Stream
+from quorker_sim.world.warning import warn
+
+if TYPE_CHECKING:
+    from hypothesis.strategies import SearchStrategy
+
+    from quorker import App
+
+
+class Simulation:
+    """Tests a state machine, an App, ordinary programs or a sans-IO protocol under faults.
+
+    `target` is a subclass of `StateMachine`, an `App`, `Programs` or `Hosts`. `members` is the size
+    of the cluster, if there is one. Each of the `parts` is a `Workload`, an `Oracle`, a
+    `CustomFault`, or a generator function that takes the cluster and runs as a simpy process. Pass
+    a class, or an instance that each run copies. `faults` names the built-in faults that seeds may
+    draw. By default they draw all kinds that suit the target, and also a bad network and crashes at
+    particular steps. `wait_seconds` is the simulated time that requests get after the faults have
+    ended; raise it if a workload waits for a long lease.
+
+    `duration` is the simulated time in which requests and faults begin: seconds, a `timedelta`, or
+    a text such as "2m", from 0.1 seconds to 10 minutes. Drawn faults grow with it. By default it is
+    at most 3 seconds. `sometimes` names situations that must occur in at least one run of `check`;
+    see `SimulatedCluster.sometimes`. Raises `InvalidInput`.
+    """
+
+    def __init__(
+        self,
+        target: type[StateMachine] | App | Subject,
+        *parts: Part,
+        members: int = 3,
+        faults: Iterable[str] | None = None,
+        wait_seconds: int | None = None,
+        duration: Duration | None = None,
+        sometimes: Iterable[str] = (),
+    ) -> None:
+        self.subject = _subject_of(target)
+        if type(members) is not int or not 1 <= members <= NODES_MAX:
+            raise InvalidInput(f"members is {members!r}: it must be from 1 to {NODES_MAX}")
+        for name, names in (("faults", faults), ("sometimes", sometimes)):
+            if isinstance(names, str):
+                raise InvalidInput(f"{name} is the text {names!r}: pass a list, such as [{names!r}]")
+        self._duration_ns = 0 if duration is None else read_duration(duration, "duration")
+        if duration is not None and not DURATION_MIN_NS <= self._duration_ns <= DURATION_MAX_NS:
+            given, least, most = map(duration_text, (self._duration_ns, DURATION_MIN_NS, DURATION_MAX_NS))
+            raise InvalidInput(f"duration is {given}: it must be from {least} to {most}")
+        if wait_seconds is not None and (type(wait_seconds) is not int or wait_seconds < 1):
+            raise InvalidInput(f"wait_seconds is {wait_seconds!r}: it must be a whole number from 1")
+        if not parts:
+            raise InvalidInput("this simulation tests nothing: pass a Workload after the code to test")
+        self._parts, self._members = named(parts), members
+        self._faults = None if faults is None else tuple(map(fault_kind, faults))
+        self._sometimes = tuple(sometimes)
+        self._wait_ns = (wait_seconds or 0) * SECOND
+        self._globals = sys._getframe(1).f_globals  # pyright: ignore[reportPrivateUsage]
+
+    # ------------------------------------------------------------------ cases
+
+    def case(self, seed: int) -> Case:
+        """Return the settings, faults and requests that a seed draws."""
+        seed = checked_seed(seed, "seed")
+        case = self.subject.case(seed, self._members)
+        case = replace(
+            stretched(case, self._duration_ns or case.chaos_ns), calm_ns=max(case.calm_ns, self._wait_ns)
+        )
+        case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
+        case = self.subject.with_faults(case, self._faults)
+        return as_it_happens(with_long_faults(case) if self._duration_ns else case)
+
+    def cases(self) -> SearchStrategy[Case]:
+        """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
+        from quorker_sim.cases.strategies import custom_cases  # Hypothesis is optional
+
+        kinds = self.subject.faults if self._faults is None else self._faults
+        return custom_cases(self.case(0), self._counts(), None if kinds is None else tuple(kinds))
+
+    def _counts(self) -> dict[str, int]:
+        """Return, by name, how often a case may run each workload and each custom fault at most."""
+        counts: dict[str, int] = {}
+        for name, part in self._parts.items():
+            kind = part if isinstance(part, type) else type(part)
+            if issubclass(kind, Workload | CustomFault):
+                counts[name] = getattr(part, "requests" if issubclass(kind, Workload) else "strikes")
+        return counts
+
+    def _draw_steps(self, case: Case) -> Iterator[CustomStep]:
+        assert case.jobs is not None
+        for name, most in self._counts().items():
+            draw = Stream(case.seed, "custom", name)
+            for _ in range(draw.between(most // 2, most)):
+                at_ns = draw.between(case.chaos_ns // MS // 4, case.chaos_ns // MS - 1) * MS
+                yield CustomStep(at_ns, name, draw.between(1, case.jobs.clients), draw.below(DRAW_MAX))
+
+    def _reference(self) -> str:
+        """Return how the command line finds this simulation."""
+        names = [name for name, value in self._globals.items() if value is self]
+        file = self._globals.get("__file__")
+        return reference_to(Path(file), names[0]) if names and file else UNNAMED
+
+    # ------------------------------------------------------------------ runs
+
+    def run(self, what: int | Case | str | Path = 0) -> SimulationRun:
+        """Run a seed, a case, a replay token or a scenario file once. A violation is stored in the
+        returned run, and is not raised. A saved failure may warn with `CourseChanged`. A run that
+        passes warns with `SimulationWarning` if a fault did not strike as it was asked to."""
+        saved = None
+        if isinstance(what, str) and what.startswith(PREFIX):
+            case = case_of(what)[0]
+        elif isinstance(what, str | Path):
+            saved = load(what)
+            case = saved.case
+        else:
+            case = what if isinstance(what, Case) else self.case(what)
+        run, evidence = self._observe(case)
+        if saved is not None:
+            warn_of_another_course(saved, run.report)
+            for kind in () if is_saved_failure(saved) else unstruck([run.report]):
+                evidence.orders.expect(no_effect_words(kind))
+        for warning in () if run.violation else evidence.orders.unmet():
+            warn(warning)
+        return run
+
+    def _observe(self, case: Case) -> tuple[SimulationRun, Evidence]:
+        case = replace(case, simulation=self._reference())
+        check_case(case, "case")
+        report, cluster = self._run(case, Trace())
+        evidence = cluster.evidence
+        if self._faults is None:
+            evidence.proofs.expect("no fault struck: run more seeds", met=bool(evidence.struck))
+        for kind in self._faults or ():
+            evidence.proofs.expect(no_effect_words(kind), met=kind in evidence.struck)
+        for name in self._sometimes:
+            evidence.sometimes[name] = report.sometimes.get(name, 0)
+        return SimulationRun(self, report, cluster.history, cluster.journal, cluster.undecided), evidence
+
+    def report(self, case: Case, trace: Trace) -> RunReport:
+        """Run a case and return its report. `run_case` calls this method for a case that names a
+        simulation."""
+        return self._run(case, trace)[0]
+
+    def _run(self, case: Case, trace: Trace) -> tuple[RunReport, SimulatedCluster]:
+        with self_checks.switched(on=True):
+            return self.subject.run(case, trace, self._parts)
+
+    def search(self, seeds: int | Iterable[int] = SEEDS) -> Search:
+        """Run seeds until one breaks a guarantee. `seeds` lists them, or is the number of seeds to
+        try from 0 on. A long search prints its progress to stderr. A search that passes, but has
+        proved little, warns with `SimulationWarning`."""
+        search = self._search(seeds)
+        for warning in search.warnings:
+            warn(warning)
+        return search
+
+    def _search(self, seeds: int | Iterable[int]) -> Search:
+        search = Search()
+        for seed in range(seeds) if isinstance(seeds, int) else seeds:
+            run, evidence = self._observe(self.case(seed))
+            is_due = (
+                run.violation is not None or search.runs < REPEATED_FIRST or not search.runs % REPEATED_EVERY
+            )
+            search.add(run.repeated() if is_due and self.subject.is_repeated else run)
+            search.weigh(evidence)
+            if search.failure is not None:
+                break
+            search.show_progress(seed)
+        if not search.runs:
+            raise InvalidInput(f"seeds is {seeds!r}: run at least 1")
+        return search
+
+    def check(self, seeds: int | Iterable[int] = SEEDS) -> Search:
+        """Search like `search`. If a guarantee breaks, shrink the run, and raise its `Violation`
+        with the story as a note. A situation of `sometimes` that no run reaches is a `Violation`
+        too. Raise `InvalidInput` if no call has ever succeeded."""
+        __tracebackhide__ = True
+        search = self._search(seeds)
+        if search.failure is not None:
+            search.failure.shrink().check()
+        search.require_success()
+        search.repeat_in_other_processes()
+        search.require_situations()
+        for warning in search.warnings:
+            warn(warning)
+        return search
+
+
+def _subject_of(target: Any) -> Subject:
+    if isinstance(target, Subject):
+        return target
+    if isinstance(target, dict) or inspect.iscoroutinefunction(target):
+        raise InvalidInput(f'the target is {target!r}: wrap programs, as in Programs({{"web": main}})')
+    if isinstance(target, type) or not hasattr(target, "task_queues"):
+        return MachineSubject(target)
+    from quorker_sim.framework.on_app import AppSubject  # imported late, because importing it is slow
+
+    return AppSubject(target)
+
+
+def simulation_at(reference: str) -> Simulation:
+    """Import the simulation that a reference names. Raises `InvalidInput`."""
+    found = import_variable(reference)
+    if not isinstance(found, Simulation):
+        raise InvalidInput(f"simulation {reference!r} is {found!r}: it must be a quorker_sim.Simulation")
+    return found

@@ -1,0 +1,154 @@
+"""Defines a finished run of a `Simulation`, which can be checked, repeated, shrunk and saved."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from functools import cached_property
+from itertools import zip_longest
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from quorker_sim.campaign.shrink import describe, shrink
+from quorker_sim.cases.case import (
+    Case,
+    RunReport,
+)
+from quorker_sim.cases.course import found_in
+from quorker_sim.cases.oracle_names import consequences_of
+from quorker_sim.cases.replay import replay_line, token_of
+from quorker_sim.cases.scenario import Scenario, save
+from quorker_sim.framework.handles import ClientCall
+from quorker_sim.oracles.machine_journal import Journal
+from quorker_sim.pictures.methods import Pictures
+from quorker_sim.stories.calls import experience
+from quorker_sim.stories.story import RUN, EventKind, Story, line_of
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.violation import Violation
+
+if TYPE_CHECKING:
+    from quorker_sim.framework.simulation import Simulation
+
+SHRINK_RUNS: Final = 150
+DETERMINISTIC: Final = "runs are deterministic"
+UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
+
+
+class SimulationRun(Pictures):
+    """Holds one finished run of a `Simulation`."""
+
+    history: list[ClientCall]
+    """All calls of the clients."""
+
+    def __init__(
+        self,
+        simulation: Simulation,
+        report: RunReport,
+        history: list[ClientCall],
+        journal: Journal | None = None,
+        undecided: int = 0,
+    ) -> None:
+        self.journal, self.undecided = journal, undecided
+        self.is_repeated = False
+        self._simulation, self.report, self.history = simulation, report, history
+
+    def __repr__(self) -> str:
+        verdict = f"breaks {self.violation}" if self.violation else "keeps every guarantee"
+        return f"<run of seed {self.case.seed}: {verdict}>"
+
+    @property
+    def title(self) -> str:
+        return f"seed {self.case.seed}"
+
+    @property
+    def case(self) -> Case:
+        """Return the settings, faults and requests, which decide the run."""
+        return self.report.case
+
+    @property
+    def violation(self) -> Violation | None:
+        """Return the broken guarantee, with its `oracle` and its `detail`, or None."""
+        return self.report.violation
+
+    @property
+    def sometimes(self) -> dict[str, int]:
+        """Return the rare situations that the run reached, with their counts."""
+        return self.report.sometimes
+
+    @property
+    def replay(self) -> str:
+        """Return the command or the call that repeats this run."""
+        is_named = self.case.simulation != UNNAMED
+        return replay_line(self.case) if is_named else f"simulation.run({token_of(self.case)!r})"
+
+    def check(self) -> SimulationRun:
+        """Return this run if it passed. Otherwise raise its `Violation`, with the story."""
+        __tracebackhide__ = True
+        if self.violation is None:
+            return self
+        story = "\n".join([self.outline(), *consequences_of(self.violation.oracle)])
+        self.violation.__notes__ = [f"\n{describe(self.case)}:\n{story}\n", f"Again: {self.replay}"]
+        raise self.violation.with_traceback(None)
+
+    def repeated(self) -> SimulationRun:
+        """Run the case again. Return this run if both runs agree, and otherwise a run that reports
+        where they differ."""
+        self.is_repeated, simulation = True, self._simulation
+        stories = Story(), Story()
+        again = simulation.report(self.case, Trace())
+        if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
+            return self
+        for story in stories:
+            simulation.report(self.case, Trace(story))
+        lines = zip_longest(*(map(line_of, story.events) for story in stories), fillvalue="nothing")
+        pairs = (
+            f"one run has `{one.strip()}`, and the next `{other.strip()}`"
+            for one, other in lines
+            if one != other
+        )
+        detail = next(pairs, "two runs of one seed differ")
+        advice = "look for state that outlives a run, a real clock, or the address of an object"
+        first = f" (the first run broke {self.violation})" if self.violation else ""
+        violation = Violation(DETERMINISTIC, f"{detail}: {advice}{first}")
+        return SimulationRun(simulation, replace(self.report, violation=violation), self.history)
+
+    def shrink(self, runs: int = SHRINK_RUNS) -> SimulationRun:
+        """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""
+        case = self.case
+        if self.violation is not None and self.violation.oracle == DETERMINISTIC:
+            return self
+
+        def run_alike(candidate: Case) -> RunReport:
+            """Run a smaller case, but skip it if it changes the number of voters or the heartbeat
+            interval. Faster heartbeats would clutter the report."""
+            if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
+                return RunReport(candidate, "", None, 0, 0, 0)
+            return self._simulation.report(candidate, Trace())
+
+        smallest = shrink(case, run_alike, runs_max=runs, reseeds=1).case
+        return self._simulation.run(replace(smallest, events_max=case.events_max))
+
+    @cached_property
+    def story(self) -> Story:
+        """Return all events with their causes. The first access runs the case again."""
+        story = Story()
+        if self._simulation.report(self.case, Trace(story)).digest != self.report.digest:
+            text = "this differs from the first run: use no real clock, `random` or state from earlier runs"
+            story.add(RUN, EventKind.OPERATION, text)
+        return story
+
+    def outline(self) -> str:
+        """Return the short story of the run: faults, leaders, calls and applied commands."""
+        return self._simulation.subject.outline(self.story)
+
+    def tell(self) -> str:
+        """Return the outline of the run, what its clients experienced, and the verdict."""
+        verdict = f"This run breaks {self.violation}" if self.violation else "Every guarantee held."
+        if self.undecided and not self.violation:
+            verdict = "No guarantee broke, but Linearizable reached no verdict."
+        return "\n".join([self.outline(), "", *experience(self.story.calls), verdict])
+
+    def save_scenario(self, path: str | Path) -> None:
+        """Write the case as a scenario file that expects the run to pass. The file of a failure
+        records its version and its course."""
+        broke = f"This case broke {self.violation}" if self.violation else ""
+        save(Scenario(Path(path).stem, self.case, broke, found=found_in(self.report)), Path(path))

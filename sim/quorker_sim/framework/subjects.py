@@ -1,0 +1,97 @@
+"""Defines what a `Simulation` needs from the code that it tests, and draws faults for that code."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case, Fault, FaultKind, NetworkKnobs, RunReport, Target, by_time
+from quorker_sim.cases.expansion_faults import draw_fault
+from quorker_sim.cases.fault_rules import without_idle_faults
+from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
+from quorker_sim.cases.limits import check_fault
+from quorker_sim.framework.director import Part
+from quorker_sim.framework.handles import SimulatedCluster
+from quorker_sim.stories.explain import outline
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
+
+FAULTS_MAX: Final = 8
+K = FaultKind
+AIMED: Final = (K.CRASH, K.ISOLATE, K.DEAF, K.PAUSE, K.POWER_CUT, K.LINE_STALL, K.CLIENT_CRASH)
+
+
+class Subject(ABC):
+    """Draws and runs the cases of one kind of code: a state machine, an App, `Hosts` or
+    `Programs`."""
+
+    faults: Sequence[FaultKind] | None = None
+    """The kinds of faults that seeds draw by default, or None for all that members have."""
+    is_repeated = False
+    """Whether a search repeats some runs, to see that they are deterministic."""
+    roles: Sequence[str] = (Target.LEADER, Target.FOLLOWER)
+    """The words that choose a member by its role."""
+
+    @abstractmethod
+    def case(self, seed: int, members: int) -> Case:
+        """Return the settings and built-in faults that a seed draws."""
+
+    @abstractmethod
+    def run(
+        self, case: Case, trace: Trace, parts: Mapping[str, Part]
+    ) -> tuple[RunReport, SimulatedCluster]: ...
+
+    def require(self, fault: Fault) -> None:
+        """Raise `InvalidInput` if the fault cannot strike this code."""
+        for name in filter(None, (fault.host, *fault.others)):
+            raise InvalidInput(f"host is {name!r}, but only Programs have names: give the number instead")
+
+    def resolved(self, fault: Fault) -> Fault:
+        """Return the fault as the engine takes it. Raises `InvalidInput`."""
+        if fault.host in self.roles and fault.kind not in OF_CLIENTS:
+            fault = replace(fault, host="", target=Target(fault.host))
+        self.require(fault)
+        return fault
+
+    def outline(self, story: Story) -> str:
+        return "\n".join(outline(story))
+
+    def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+        """Return the case, which has its requests, with its final faults. `kinds` limits them."""
+        return _with_aimed_faults(case if kinds is None else _with_chosen_faults(case, kinds), kinds)
+
+
+def _with_chosen_faults(case: Case, kinds: Sequence[FaultKind]) -> Case:
+    """Return the case with a healthy network, true clocks, and faults of the chosen kinds."""
+    draw = Stream(case.seed, "chosen faults")
+    count = draw.between(1, FAULTS_MAX) if kinds else 0
+    case = replace(
+        case,
+        traps=(),
+        ops=(),
+        spares=0,
+        clocks=(),
+        network=NetworkKnobs(latency=case.network.latency, median_ns=case.network.median_ns),
+        disk=replace(case.disk, files=case.disk.files or any(rule_of(each).of == "files" for each in kinds)),
+    )
+    plan = by_time(draw_fault(draw, case, kinds) for _ in range(count))
+    case = without_idle_faults(replace(case, plan=plan))
+    for fault in case.plan:
+        check_fault(fault, case, "faults")
+    return case
+
+
+def _with_aimed_faults(case: Case, chosen: Sequence[FaultKind] | None) -> Case:
+    """Add up to two faults that strike the leader while a request is under way. Faults at random
+    times seldom hit a request."""
+    draw, plan = Stream(case.seed, "aimed faults"), [*case.plan]
+    kinds = [kind for kind in AIMED if chosen is None or kind in chosen]
+    for step in draw.sample(case.custom, draw.below(3)) if kinds else ():
+        at_ns = min(case.chaos_ns, step.at_ns + draw.below(4 * case.network.median_ns))
+        plan.append(Fault(at_ns, draw.choice(kinds), draw.between(100, 1_500) * MS, Target.LEADER))
+    return without_idle_faults(replace(case, plan=by_time(plan)))

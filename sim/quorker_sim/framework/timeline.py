@@ -1,0 +1,146 @@
+"""Leads each run of a `Simulation` through its phases, whatever code it tests.
+
+    setup      The world is healthy. Once it is ready, the `setup` methods run.
+    chaos      Requests and faults begin. Their planned times count from the end of the setup. After
+               the duration no fault begins, but the phase waits for the end of injected faults.
+    recovery   All faults end, and all requests must end.
+    check      The `check` methods run.
+
+The timeline is one simpy process. Whatever differs between the engines is a method of `Stage`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import Final, Protocol, TypeAlias
+
+from simpy.events import ProcessGenerator
+
+from quorker_sim.cases.case import DURATION_MAX_NS, Fault, RunReport
+from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.units import duration_text
+from quorker_sim.framework.director import Director, Part
+from quorker_sim.framework.handles import SimulatedCluster
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.violation import Violation
+
+POLL_NS: Final = 10 * MS
+SETUP_NS: Final = 120 * SECOND
+Resolve: TypeAlias = Callable[[Fault], Fault]
+"""Replaces the names in a fault by numbers. Raises `InvalidInput` if the fault cannot strike."""
+
+
+class Stage(Protocol):
+    """Describes what the timeline needs from an engine."""
+
+    def unready(self) -> str:
+        """Return what the setup must still wait for, or ""."""
+        ...
+
+    def begin_chaos(self) -> None:
+        """Give the world the troubles and the operations of the case, other than its faults."""
+
+    def begin_fault(self, fault: Fault) -> None:
+        """Begin a fault now, and end it after its duration."""
+
+    def recover(self) -> ProcessGenerator:
+        """End all faults, and wait until the code under test has recovered. Raises `Violation`."""
+        ...
+
+
+class Timeline:
+    """Decides when the parts and the faults of one run act."""
+
+    def __init__(
+        self, stage: Stage, cluster: SimulatedCluster, parts: Mapping[str, Part], resolve: Resolve
+    ) -> None:
+        self.cluster, self.director = cluster, Director(parts, cluster)
+        self._stage, self._env, self._case = stage, cluster.env, cluster.case
+        self._plan = [*map(resolve, cluster.case.plan)]
+        self._origin_ns: int | None = None  # the end of the setup
+        self._injected_until_ns = 0
+        self._injected: list[Fault] = []
+        cluster.resolve, cluster.on_inject = resolve, self._inject
+
+    def run(self) -> ProcessGenerator:
+        calm_ns = self._case.calm_ns
+        yield from self.wait_for(self._stage.unready, "no fault has struck")
+        yield from self._hooks("setup", self.director.setup(), max(calm_ns, SETUP_NS))
+        first = len(self.cluster.history)
+        yield from self._chaos()
+        yield from self._stage.recover()
+        self.cluster.evidence.proofs.expect(
+            "no call succeeded outside of `setup` and `check`: check the requests, and their `timeout_ms`",
+            met=any(call.ok for call in self.cluster.history[first:]),
+        )
+        yield from self._hooks("check", self.director.check(), calm_ns)
+
+    def wait_for(self, missing: Callable[[], str], although: str) -> ProcessGenerator:
+        """Wait until `missing` returns "". Raise a violation if that takes too long."""
+        deadline_ns = self._env.now + self._case.calm_ns
+        while problem := missing():
+            if self._env.now >= deadline_ns:
+                raise Violation("liveness", f"{although}, but {problem}")
+            yield self._env.timeout(POLL_NS)
+
+    def _hooks(self, name: str, hooks: ProcessGenerator, limit_ns: int) -> ProcessGenerator:
+        process = self._env.process(hooks)
+        yield process | self._env.timeout(limit_ns)
+        if process.is_alive:
+            limit = f"within {duration_text(limit_ns)}; if it needs longer, raise `wait_seconds`"
+            raise Violation("liveness", f"a `{name}` method does not end {limit}")
+
+    def _chaos(self) -> ProcessGenerator:
+        env = self._env
+        self._origin_ns = env.now
+        self._stage.begin_chaos()
+        self.director.start()
+        for fault in self._plan:
+            env.process(self._perform(replace(fault, for_ns=length_of(fault, self._case))))
+        # A millisecond more lets what is due at the last instant happen first.
+        yield env.timeout(self._case.chaos_ns + MS)
+        yield env.until(self._injected_until_ns + MS)
+
+    def _perform(self, fault: Fault) -> ProcessGenerator:
+        yield self._env.timeout(fault.at_ns)
+        self._stage.begin_fault(fault)
+
+    def _inject(self, fault: Fault, call: str) -> None:
+        """Begin a fault for `inject`, unless the duration is over. `call` names it in warnings."""
+        evidence, now_ns = self.cluster.evidence, self._env.now
+        fault = replace(fault, at_ns=0 if self._origin_ns is None else now_ns - self._origin_ns)
+        is_in_time = fault.at_ns <= self._case.chaos_ns
+        evidence.orders.expect(
+            f"{call} did not strike, because the duration was over: pass a longer `duration` to Simulation",
+            met=is_in_time,
+        )
+        if not is_in_time:
+            evidence.has_late_fault = True
+            return
+        if rule_of(fault.kind).lasts:
+            if fault.for_ns > max(DURATION_MAX_NS, length_of(fault, self._case)):
+                asked, most = duration_text(fault.for_ns), duration_text(DURATION_MAX_NS)
+                evidence.orders.expect(
+                    f"{call} ends with the duration, and not after {asked}: ask for at most {most}"
+                )
+                fault = replace(fault, for_ns=length_of(fault, self._case))
+            self._injected_until_ns = max(self._injected_until_ns, now_ns + fault.for_ns)
+        self._injected.append(fault)
+        self._stage.begin_fault(fault)
+
+    def concluded(self, report: RunReport) -> tuple[RunReport, SimulatedCluster]:
+        """Complete the engine's report and the cluster's evidence, and return both."""
+        evidence = self.cluster.evidence
+        for what, count in report.sometimes.items():
+            if what.startswith("fault "):
+                evidence.struck[what.removeprefix("fault ")] = count
+        for fault in self._injected:
+            evidence.orders.expect(no_effect_words(fault.kind), met=fault.kind in evidence.struck)
+        sometimes = {**report.sometimes, **+evidence.sometimes}
+        return replace(report, sometimes=sometimes, setup_ns=self._origin_ns or 0), self.cluster
+
+
+def no_effect_words(kind: str) -> str:
+    return f"the fault {kind} never had an effect: check that it suits its target, or run more seeds"

@@ -1,0 +1,185 @@
+"""Tries generated mutants on the runs of ordinary profiles, each mutant in a forked process."""
+
+from __future__ import annotations
+
+import gc
+import signal
+import time
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from importlib import import_module
+from itertools import islice
+from multiprocessing import get_context
+from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
+from operator import itemgetter
+from typing import Any, Final, TypeVar
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.replay import seed_line
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.selftest.score.mutations import Mutation, Switches, switchable
+from quorker_sim.selftest.score.verdicts import MutantVerdict, Result
+
+RAFT_RUNS: Final = 10
+"""Profiles without a job store run this many times more seeds, because their runs are short."""
+HANG_FACTOR: Final = 20
+HANG_S: Final = 3.0
+"""A run hangs if it needs `HANG_FACTOR` times its usual CPU time, and this much more."""
+CRASHES: Final = ("exception", "entries make sense", "event budget")
+"""These oracles only report an exception, an exception that the store caught, or a livelock."""
+
+T = TypeVar("T")
+R = TypeVar("R")
+
+
+@dataclass(frozen=True, slots=True)
+class Baseline:
+    """Describes a run without an active mutant. `effects` counts how often each mutant would have
+    behaved differently from the original code."""
+
+    profile: str
+    seed: int
+    digest: str
+    events: int
+    cpu_s: float
+    effects: Mapping[str, int]
+    is_clean: bool = True
+
+    @property
+    def weight(self) -> int:
+        return RAFT_RUNS if PROFILES[self.profile].jobs else 1
+
+
+def measure(
+    mutations: Sequence[Mutation], profiles: Sequence[str], seeds: int, runs: int, jobs: int = 1
+) -> Iterator[Result]:
+    """Yield the verdict on each mutant, which is tried on up to `runs` of the profiles' runs.
+
+    Raise `InvalidInput` if a run fails without a mutant, because it would detect every mutant.
+    """
+    if any(PROFILES[name].real for name in profiles):
+        import_module("quorker_sim.real.cluster")  # Otherwise each fork would import it.
+    with switchable(mutations) as switches:
+        baselines: list[Baseline] = []
+        for profile, recorded in in_forks(partial(_record, switches, seeds), profiles, jobs):
+            baselines += _require_clean(profile, recorded)
+        for mutation, result in in_forks(partial(_try, switches, baselines, runs), mutations, jobs):
+            yield result or Result(mutation, MutantVerdict.CRASHED, "its process hung or died")
+
+
+def _record(switches: Switches, seeds: int, name: str) -> list[Baseline]:
+    profile, runs = PROFILES[name], list[Baseline]()
+    for seed in range(seeds if profile.jobs else RAFT_RUNS * seeds):
+        switches.effects = Counter()
+        begun = time.process_time()
+        report = run_case(expand(seed, profile))
+        cpu_s, is_clean = time.process_time() - begun, report.violation is None
+        runs.append(Baseline(name, seed, report.digest, report.events, cpu_s, switches.effects, is_clean))
+    return runs
+
+
+def _require_clean(profile: str, runs: list[Baseline] | None) -> list[Baseline]:
+    if runs is None:
+        raise InvalidInput(f"a run crashes without a mutant. Find it: quorker sim fuzz --profile {profile}")
+    for run in runs:
+        if not run.is_clean:
+            raise InvalidInput(f"a run fails without a mutant. Fix it first: {seed_line(run.seed, profile)}")
+    return runs
+
+
+def runs_for(name: str, baselines: Iterable[Baseline], runs: int) -> Iterator[Baseline]:
+    """Yield up to `runs` runs that the mutant affects. Runs without a job store are short, so
+    `RAFT_RUNS` of them count as one.
+
+    Runs come first if the mutant takes effect often in relation to their cost. The nth run of a
+    profile counts as n times as costly, so that the other profiles are tried too.
+    """
+    priced = [
+        (run.events * run.weight / run.effects[name], run) for run in baselines if run.effects.get(name)
+    ]
+    ranks: Counter[str] = Counter()
+    turns: list[tuple[float, str, int, Baseline]] = []
+    for price, run in sorted(priced, key=itemgetter(0)):
+        ranks[run.profile] += 1
+        turns.append((price * ranks[run.profile], run.profile, run.seed, run))
+    left = runs * RAFT_RUNS
+    for *_, run in sorted(turns):
+        if run.weight <= left:
+            left -= run.weight
+            yield run
+
+
+def _try(switches: Switches, baselines: Sequence[Baseline], runs: int, mutation: Mutation) -> Result:
+    if not any(mutation.name in each.effects for each in baselines):
+        return Result(mutation, MutantVerdict.UNREACHED)
+    switches.active = mutation.name
+    signal.signal(signal.SIGPROF, signal.SIG_DFL)  # The signal ends the process.
+    changed, tried = "", 0
+    for run in runs_for(mutation.name, baselines, runs):
+        tried += 1
+        where = f"{run.profile} seed {run.seed}"
+        signal.setitimer(signal.ITIMER_PROF, HANG_FACTOR * run.cpu_s + HANG_S)
+        try:
+            report = run_case(expand(run.seed, PROFILES[run.profile]))
+        except Exception as error:  # noqa: BLE001  a mutant can raise anything
+            return Result(mutation, MutantVerdict.CRASHED, f"{where}: {type(error).__name__}")
+        if report.violation is not None:
+            oracle = report.violation.oracle
+            return Result(
+                mutation,
+                MutantVerdict.CRASHED if oracle in CRASHES else MutantVerdict.FOUND,
+                f"{where}: {oracle}",
+            )
+        if report.digest != run.digest:
+            changed = changed or f", changed {where}"
+    return Result(
+        mutation, MutantVerdict.SURVIVED if changed else MutantVerdict.UNCHANGED, f"runs: {tried}{changed}"
+    )
+
+
+def in_forks(work: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[tuple[T, R | None]]:
+    """Call `work` for each item in a new forked process, `jobs` at a time.
+
+    Yield each item with its result, or with None if its process died. A pool would not do, because
+    a mutant can damage the caches of its process, or never return.
+    """
+    context, waiting = get_context("fork"), iter(items)
+    running: dict[Any, tuple[T, BaseProcess]] = {}
+    try:
+        while True:
+            for item in islice(waiting, jobs - len(running)):
+                reader, writer = context.Pipe(duplex=False)
+                child = context.Process(target=_send_result, args=(partial(work, item), reader, writer))
+                child.start()
+                writer.close()
+                running[reader] = item, child
+            if not running:
+                return
+            ready = wait(running)[0]
+            item, process = running.pop(ready)
+            yield item, _receive_result(ready, process)
+    finally:
+        for _, process in running.values():
+            process.kill()
+            process.join()
+
+
+def _send_result(work: Callable[[], object], reader: Connection, writer: Connection) -> None:
+    reader.close()  # Otherwise the write could block forever if the parent is killed.
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
+    gc.freeze()  # A collection would copy all inherited pages.
+    writer.send(work())
+
+
+def _receive_result(reader: Any, process: BaseProcess) -> Any:
+    try:
+        return reader.recv()
+    except EOFError:
+        return None
+    finally:
+        reader.close()
+        process.join()

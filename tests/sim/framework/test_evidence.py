@@ -1,0 +1,132 @@
+"""A pass says what it has tested, and warns if that is little."""
+
+import json
+from collections import Counter
+
+import pytest
+import trio
+
+from quorker.cli.sim.check import run_tests
+from quorker_core import self_checks
+from quorker_core.errors import InvalidInput
+from quorker_sim import ExactlyOnce, Oracle, Simulation, Stream, Violation, Workload
+from quorker_sim.world.warning import SimulationWarning
+from tests.sim.framework.targets import TARGETS
+
+HOSTS = TARGETS["hosts"][0]
+
+
+class Asks(Workload):
+    def request(self, client, draw):
+        yield client.ask(1, "hello")
+
+
+class Hopes(Oracle):
+    def on_returned(self, call):
+        self.cluster.sometimes("a call times out", call.unknown)
+
+
+class OnlyPrepares(Workload):
+    def setup(self, client):
+        yield client.ask(1, "hello")
+
+    def request(self, client, draw):
+        pass
+
+
+class Applied(Oracle):
+    def on_applied(self, machine):
+        raise AssertionError
+
+
+def freeze_the_dead(cluster):
+    yield cluster.inject("crash", 2, ms=50) & cluster.inject("pause", 2, ms=10)
+
+
+def test_pass_counts_the_faults_and_situations_that_its_runs_show():
+    simulation = Simulation(HOSTS, Asks, Hopes, faults=["crash", "isolate"])
+    search, runs = simulation.check(8), [*map(simulation.run, range(8))]
+    faults = [event.details for run in runs for event in run.story.events if event.kind == "fault"]
+    assert search.struck == Counter(each["fault"] for each in faults if "missed" not in each)
+    timed_out = sum(any(call.unknown for call in run.history) for run in runs)
+    assert f"{search.struck['crash']} crash" in search.evidence()
+    assert f"sometimes, a call times out: in {timed_out} of 8 runs" in search.evidence()
+
+
+@pytest.mark.parametrize(("parts", "names"), [((Hopes,), ()), ((), ["a call times out"])])
+def test_situation_that_no_run_reaches_fails_the_check(parts, names):
+    with pytest.raises(Violation, match="'a call times out' happened in none of 2 runs"):
+        Simulation(HOSTS, Asks, *parts, faults=[], sometimes=names).check(2)
+
+
+@pytest.mark.parametrize(
+    ("parts", "warning"),
+    [
+        ((OnlyPrepares,), "no call succeeded outside of `setup` and `check`"),
+        ((Asks, Applied), "Applied.on_applied was never called"),
+        ((Asks, ExactlyOnce(written=lambda _: None, found=lambda _: [])), "never saw an acknowledged write"),
+        ((Asks, freeze_the_dead), "the fault pause never had an effect"),
+    ],
+)
+def test_search_that_proves_little_warns(parts, warning):
+    with pytest.warns(SimulationWarning, match=warning) as caught:
+        search = Simulation(HOSTS, *parts, faults=[]).check(2)
+    assert search.warnings == [str(each.message) for each in caught]
+
+
+def test_requested_fault_that_never_strikes_is_named():
+    class Puts(Workload):
+        def request(self, client, draw):
+            yield TARGETS["machine"][1](client)
+
+    with pytest.warns(SimulationWarning, match="the fault isolate never had an effect"):
+        Simulation(TARGETS["machine"][0], Puts, members=1, faults=["isolate"]).search(1)
+
+
+@pytest.mark.slow
+def test_command_reports_evidence_on_stdout_and_progress_and_warnings_on_stderr(
+    tmp_path, monkeypatch, capsys
+):
+    file = tmp_path / "hopeful_sim.py"
+    file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, Hopes, faults=[])")
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("quorker_sim.framework.search.PROGRESS_SECONDS", 0)
+    assert run_tests(str(file), seeds=2, to=tmp_path / "shrunk.toml", output="json") == 1
+    out, err = capsys.readouterr()
+    document = json.loads(out)
+    assert (document["struck"], document["sometimes"]) == ({}, {"a call times out": 0})
+    assert "no failure up to seed 1: 2 runs" in err
+    assert f"warning: {document['warnings'][0]}" in err
+
+
+@pytest.mark.parametrize(("fraction", "per_million"), [(0.0, 0), (0.25, 250_000), (1.0, 1_000_000)])
+def test_chance_takes_a_fraction(fraction, per_million):
+    assert all(Stream(seed).chance(fraction) == Stream(seed).chance(per_million) for seed in range(100))
+
+
+def test_misuse_of_draw_is_named():
+    class Guesses(Workload):
+        def request(self, client, draw):
+            draw.randint(1, 6)
+
+    assert "`draw` has below, between, chance" in str(Simulation(HOSTS, Guesses).run().violation)
+    with pytest.warns(SimulationWarning, match="only in steps of 1"):
+        Stream(0).between(0.1, 0.5)
+
+
+@pytest.mark.parametrize("name", ["app", "programs"])
+def test_run_inside_trio_is_refused(name):
+    async def test():
+        Simulation(TARGETS[name][0], Hopes).run()
+
+    with pytest.raises(InvalidInput, match="call it from a sync test"):
+        trio.run(test)
+
+
+def test_guarded_assertions_of_the_core_are_on(monkeypatch):
+    class Looks(Oracle):
+        def check(self, client):
+            assert self_checks.ON
+
+    monkeypatch.setattr(self_checks, "ON", None)
+    assert Simulation(HOSTS, Looks).run().violation is None

@@ -1,0 +1,20 @@
+"""The framework stands apart from quorker's self-tests, also under its former path."""
+
+import subprocess
+import sys
+
+import pytest
+
+PROGRAM = """
+import sys
+from quorker_sim.custom.simulation import Search, Simulation, SimulationRun
+import quorker_sim
+from quorker_sim import Hosts, Linearizable, Programs
+assert Simulation is quorker_sim.Simulation
+print([name for name in sys.modules if "selftest" in name or "real.application" in name])
+"""
+
+
+@pytest.mark.slow
+def test_former_path_works_as_the_first_import_and_no_self_test_is_loaded():
+    assert subprocess.check_output([sys.executable, "-c", PROGRAM], text=True) == "[]\n"

@@ -1,0 +1,168 @@
+"""The simulator judges machines that use time, upgrades them, and finds what one process hides."""
+
+import importlib
+import runpy
+import sys
+from pathlib import Path
+
+import pytest
+
+from quorker_sim import Linearizable, Simulation, Violation, Workload
+from quorker_sim.framework import checkers
+from quorker_sim.world.warning import SimulationWarning
+
+Locks = runpy.run_path(str(Path(__file__).parents[3] / "examples/locks/locks.py"))["Locks"]
+
+
+class Contend(Workload):
+    requests = 10
+
+    def request(self, client, draw):
+        call = yield client.submit(["acquire", "a", f"c{client.id}", draw.between(20, 300)])
+        yield self.cluster.sleep(draw.below(200))
+        yield client.read("a")
+        if call.value:
+            yield client.submit(["renew", "a", call.value, 100])
+
+
+def first_violation(machine, *parts):
+    return Simulation(machine, Contend, *parts, faults=[]).search(5).failure.violation
+
+
+@pytest.mark.slow
+def test_lock_service_is_linearizable_under_faults():
+    search = Simulation(Locks, Contend, Linearizable).check(8)
+    assert (search.undecided, search.calls["ok"] > 50) == (0, True)
+
+
+def test_model_with_time_finds_a_lease_that_never_ends():
+    class Endless(Locks):
+        def apply(self, command):
+            return super().apply([*command[:3], 10**6])
+
+    assert first_violation(Endless, Linearizable(Locks)).oracle == "Linearizable"
+
+
+def test_search_that_ends_early_is_undecided(monkeypatch):
+    monkeypatch.setattr(checkers, "STEPS_MAX", 1)
+    with pytest.warns(SimulationWarning, match="Linearizable never reached a verdict"):
+        assert "undecided in 1 runs" in str(Simulation(Locks, Contend, Linearizable, faults=[]).check(1))
+
+
+def test_workload_can_wait_for_a_long_lease_and_its_timer():
+    class Waits(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield client.submit(["acquire", "a", "ada", 20_000])
+            yield self.cluster.sleep(21_000)
+            assert self.cluster.machine.held == {}
+
+    Simulation(Locks, Waits, members=1, faults=[], wait_seconds=40).check(1)
+
+
+def upgrade_to(machine):
+    def deploy(cluster):
+        yield cluster.sleep(900)
+        yield cluster.upgrade(machine)
+
+    return deploy
+
+
+class Doubles(Locks):
+    name = "Locks"
+
+    def apply(self, command):
+        self.last_token += 1
+        return super().apply(command)
+
+
+def test_upgrade_with_a_version_keeps_every_answer():
+    class Versioned(Doubles):
+        code_version, previous_code = 2, Locks
+
+    simulation = Simulation(Locks, Contend, Linearizable, upgrade_to(Versioned), faults=[])
+    outlines = [simulation.run(seed).check().outline() for seed in range(3)]
+    assert any("switch to code_version 2" in outline for outline in outlines)
+
+
+def test_upgrade_without_a_version_is_found():
+    assert "members agree" in first_violation(Locks, upgrade_to(Doubles)).oracle
+
+
+class Drains(Locks):
+    def snapshot(self):
+        state, self.held = super().snapshot(), {}
+        return state
+
+
+class Trims(Locks):
+    def snapshot(self):
+        for lock in self.held.values():
+            lock["owner"] = ""
+        return super().snapshot()
+
+
+class KeepsItsTimer(Locks):
+    def on_timer(self):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("machine", "oracle"),
+    [
+        (Drains, "a snapshot changes nothing"),
+        (Trims, "a snapshot changes nothing"),
+        (KeepsItsTimer, "a timer ends"),
+    ],
+)
+def test_mistake_is_named(machine, oracle):
+    assert first_violation(machine).oracle == oracle
+
+
+@pytest.mark.parametrize("attribute", ["ok", "value"])
+def test_forgotten_yield_is_named(attribute):
+    class Forgets(Workload):
+        def request(self, client, draw):
+            assert getattr(client.read("a"), attribute)
+
+    assert "`yield` is missing" in first_violation(Locks, Forgets).detail
+
+
+SOURCE = """
+import os
+from quorker.machines import StateMachine
+
+class Machine(StateMachine):
+    seen = None
+    def apply(self, command):
+        {}
+    def read(self, query): pass
+    def snapshot(self): return self.seen
+    def restore(self, state): self.seen = state
+"""
+
+
+@pytest.mark.sim_self_test
+@pytest.mark.parametrize(
+    "line", ["return hash(command[0])", "self.seen = [*set('abcdefghij')]", "self.seen = os.getpid()"]
+)
+def test_dependence_on_the_process_is_found(line, tmp_path, monkeypatch):
+    (tmp_path / "own_machine.py").write_text(SOURCE.format(line))
+    monkeypatch.syspath_prepend(tmp_path)
+    machine = importlib.import_module("own_machine").Machine
+    try:
+        with pytest.raises(Violation, match=r"deterministic.*in another process"):
+            Simulation(machine, Contend, members=1, faults=[]).check(1)
+    finally:
+        del sys.modules["own_machine"]
+
+
+@pytest.mark.slow
+def test_correct_machine_passes_in_other_processes(monkeypatch, caplog):
+    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "examples/locks")
+    try:
+        Simulation(importlib.import_module("locks").Locks, Contend, members=1, faults=[]).check(1)
+    finally:
+        del sys.modules["locks"]
+    assert "cannot repeat" not in caplog.text

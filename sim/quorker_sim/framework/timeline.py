@@ -27,6 +27,9 @@ from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.violation import Violation
 
 POLL_NS: Final = 10 * MS
+# Shrinking may leave a chaos phase of a few milliseconds. Its requests can inject faults for this
+# long, so that a saved failure does not depend on the latency of a single call.
+SHORTEST_NS: Final = 250 * MS
 SETUP_NS: Final = 120 * SECOND
 Resolve: TypeAlias = Callable[[Fault], Fault]
 """Replaces the names in a fault by numbers. Raises `InvalidInput` if the fault cannot strike."""
@@ -61,6 +64,7 @@ class Timeline:
         self._plan = [*map(resolve, cluster.case.plan)]
         self._origin_ns: int | None = None  # the end of the setup
         self._injected_until_ns = 0
+        self._takes_faults = True
         self._injected: list[Fault] = []
         cluster.resolve, cluster.on_inject = resolve, self._inject
 
@@ -101,6 +105,9 @@ class Timeline:
             env.process(self._perform(replace(fault, for_ns=length_of(fault, self._case))))
         # A millisecond more lets what is due at the last instant happen first.
         yield env.timeout(self._case.chaos_ns + MS)
+        while env.now - self._origin_ns < SHORTEST_NS and self.director.owed():
+            yield env.timeout(POLL_NS)
+        self._takes_faults = False
         yield env.until(self._injected_until_ns + MS)
 
     def _perform(self, fault: Fault) -> ProcessGenerator:
@@ -111,12 +118,11 @@ class Timeline:
         """Begin a fault for `inject`, unless the duration is over. `call` names it in warnings."""
         evidence, now_ns = self.cluster.evidence, self._env.now
         fault = replace(fault, at_ns=0 if self._origin_ns is None else now_ns - self._origin_ns)
-        is_in_time = fault.at_ns <= self._case.chaos_ns
         evidence.orders.expect(
             f"{call} did not strike, because the duration was over: pass a longer `duration` to Simulation",
-            met=is_in_time,
+            met=self._takes_faults,
         )
-        if not is_in_time:
+        if not self._takes_faults:
             evidence.has_late_fault = True
             return
         if rule_of(fault.kind).lasts:

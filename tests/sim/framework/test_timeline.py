@@ -85,6 +85,16 @@ def test_bad_network_and_traps_wait_for_the_end_of_the_setup(name):
     assert not run.history[-1].ok
 
 
+def test_request_at_the_end_of_a_shrunk_case_still_injects_its_fault():
+    class Crashes(Workload):
+        def request(self, client, draw):
+            yield self.cluster.sleep(20)
+            yield self.cluster.inject("crash", 3, ms=100)
+
+    case = Case(chaos_ns=3 * MS, jobs=JobsKnobs(), custom=(CustomStep(3 * MS, "Crashes"),))
+    assert ms_of(Simulation(TARGETS["hosts"][0], Crashes).run(case), "start") == [0, 123]
+
+
 def test_no_client_waits_at_a_spare_node_in_the_setup():
     class Everybody(Oracle):
         def setup(self, client):

@@ -5,7 +5,8 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import Case, Fault, FaultKind, Target
-from quorker_sim.cases.fault_table import YEAR_MS, why_idle
+from quorker_sim.cases.fault_rules import why_idle
+from quorker_sim.cases.fault_table import YEAR_MS
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.schedules import LAG_MS, Punctual, ScheduleChecks
 from quorker_sim.runs.jobs_cluster import JobsCluster

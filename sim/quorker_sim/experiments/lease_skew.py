@@ -36,8 +36,8 @@ from quorker_sim.members.world import SimWorld
 from quorker_sim.mutants.mutant import Original, around
 from quorker_sim.network.connection import SimConnection
 from quorker_sim.oracles.beliefs import Beliefs, Believer
-from quorker_sim.runs.cluster import collection_paused
 from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.runs.reports import collection_paused
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS, SECOND
@@ -84,7 +84,13 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
 
 def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]) -> Iterator[Overlap]:
     """Run the lease experiment for each clock skew with each seed. For each run, yield how long two
-    processes both believed that they held the same job."""
+    processes both believed that they held the same job.
+
+    Args:
+        lease_time: The clock by which leases expire.
+        skews_ms: How far the wall clock of the first holder is behind.
+        seeds: The seeds of the runs.
+    """
     for skew_ms, seed in product(skews_ms, seeds):
         yield measure_one(lease_time, skew_ms, seed)
 

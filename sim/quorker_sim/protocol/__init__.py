@@ -6,9 +6,10 @@ its steps separately: `find` returns the first failing run, `shrink` makes it sm
 it and `run` repeats it.
 
 This package is a thin layer on `Simulation(Hosts(...))`, with the `Service` as its only workload.
+It is kept for programs that use it. Write new simulations with `Hosts`.
 """
 
-from quorker_sim.custom.hosts import Host
+from quorker_sim.framework.hosts import Host
 from quorker_sim.protocol.search import check, find, run, shrink, tell
 from quorker_sim.protocol.service import Service
 

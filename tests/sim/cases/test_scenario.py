@@ -166,7 +166,7 @@ def test_job_store_with_default_settings_survives_writing_and_reading() -> None:
         ('spares=1\ndisk={files=true}\n' + FAULT + 'kind="wipe"', r"plan\[0\].kind: wipe strikes no files where the"),
         (FAULT + 'kind="client-crash"', r"plan\[0\].kind: client-crash is about clients of a job store; add \[jobs\]"),
         (FAULT + 'kind="line-reset"', r"plan\[0\].kind: line-reset is about clients of a job store; add \[jobs\]"),
-        ('[[plan]]\nat="2s"\nfor="1ms"\nkind="crash"', r"plan\[0\].at: 2s is after the chaos of 1s; strike earlier, or"),
+        ('chaos="1s"\n[[plan]]\nat="2s"\nfor="1ms"\nkind="crash"', r"plan\[0\].at: 2s is after the chaos of 1s; strike earlier, or"),
         (FAULT + 'kind="crash"\npeer=2', r"plan\[0\].peer: only link and slow-pair have one; leave it out"),
         (FAULT + 'kind="link"\npeer=4', r"plan\[0\].peer: 4 must be one of the nodes 1 to 3"),
         (FAULT + 'kind="link"\npeer=1', r"plan\[0\].peer: 1 is the target itself; name another node"),
@@ -324,8 +324,16 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     machines are described in docs/state-machines.md, and `runs/test_machines.py` breaks each.
     Those for users' programs are in docs/choose-a-simulation.md, and `programs/` breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())
-    ours -= {ROOT / "sim/quorker_sim/oracles/machines.py", ROOT / "sim/quorker_sim/custom/other_process.py"}
-    of_programs = ("custom/on_hosts.py", "custom/simulation.py", "real/programs/process.py")
+    ours -= {
+        ROOT / "sim/quorker_sim/oracles/machines.py",
+        ROOT / "sim/quorker_sim/framework/other_process.py",
+    }
+    of_programs = (
+        "framework/on_hosts.py",
+        "framework/search.py",
+        "framework/simulation_run.py",
+        "framework/programs/process.py",
+    )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}
     assert raised == set(ORACLES)

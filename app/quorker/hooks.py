@@ -77,7 +77,7 @@ class WorkerHooks(TracedApp):
                 )
             self.loop_choice.add(hook, hook_name(hook), runs_in)
             if inspect.iscoroutinefunction(hook):
-                self.loop_choice.preparing_hooks.append((hook, runs_in))
+                self.loop_choice.worker_hooks.append((hook, runs_in))
             hooks.append((hook, runs_in))
             return hook
 

@@ -143,7 +143,13 @@ class Task(Generic[P, R]):
     @property
     def only_avoids_asyncio(self) -> bool:
         """Return whether the task is on trio only because asyncio would refuse its sync code."""
-        return self._runs_in is None and self.host.loop_choice.only_avoids_asyncio(self.function)
+        chain = self.host.filters_for(self.name)
+        hooks = [
+            *(each for pair in chain.around_attempts for each in pair if each),
+            *chain.electing,
+            *chain.applied,
+        ]
+        return self._runs_in is None and self.host.loop_choice.only_avoids_asyncio(self.function, hooks)
 
     # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.
     if not TYPE_CHECKING:

@@ -60,7 +60,7 @@ states. So a job is found even if it wakes up or begins to wait during the listi
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
 _RAISES: Final = (
-    "the code raises {}, and quorker 0.4.0 or 0.3.0 gave it other values: see the changelog of 0.6.0"
+    "the code raises {}, but not with the values that quorker {} passed: see the changelog of 0.6.0"
 )
 GUESSES_MAX: Final = 200
 _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)
@@ -175,6 +175,12 @@ def check_job(app: AppHost, job: SavedJob) -> JobCheck:
     Context().run(_replay, task, run, args, kwargs)
     if isinstance(run.report, EndRun):
         return JobCheck(run.report.reason)
+    for release in run.readings.releases_that_differ() if run.raised else ():
+        (earlier := BodyRun(code, job.grant, None)).start_from(job.records, release)
+        with suppress(Exception):  # Validators may raise anything.
+            Context().run(_replay, task, earlier, (), {})
+            if run.raised and earlier.raised is None and earlier.report is None:
+                return JobCheck(_RAISES.format(one_line(describe(run.raised)), release))
     keyed = [
         each.place for each in job.records if is_keyed(each.place) and each.place not in run.matcher.reached
     ]
@@ -202,8 +208,7 @@ def _replay(task: RegisteredTask, run: BodyRun, args: Sequence[object], kwargs: 
         with suppress(Suspended):
             await replay(run, args, kwargs)
             calls_to_undo(run)
-            if run.raised is not None and run.only_replays and await run.releases_that_differ():
-                run.quarantine(_RAISES.format(one_line(describe(run.raised))))
+            await run.arguments()  # so that `readings` can compare them between releases
 
     if task.runs_in == "trio":
         trio.run(main)

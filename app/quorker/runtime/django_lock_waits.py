@@ -28,6 +28,8 @@ FIRST_POLLS: Final = 3
 UNKNOWN_HOLDER_SECONDS: Final = 30
 """A suspended job may also hold a lock through another library, such as asyncpg. So while the loop
 has other jobs, no query waits for a lock after this time."""
+UNASKED_SECONDS: Final = 5
+"""If the server cannot be asked, a query beside another job's transaction ends after this time."""
 SQLITE_MS: Final = 500
 _ACTIVE, _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 1, 2, 3  # libpq's PGTransactionStatusType
 _BLOCKERS: Final = """
@@ -163,7 +165,7 @@ class _PostgresCalls(_Calls):
         else:  # The server admits no further connection, or a pooler hides its process ids.
             states = _IN_TRANSACTION, _IN_FAILED_TRANSACTION
             holders = [name for name, info in others if info.transaction_status in states]
-            may_wait = any(blockers.values()) if blockers else bool(holders) and is_overdue
+            may_wait = any(blockers.values()) if blockers else bool(holders) and seconds >= UNASKED_SECONDS
         if is_overdue:
             holders.append("another job, if it is the holder,")
         return holders[0] if may_wait and holders else ""

@@ -26,7 +26,7 @@ from __future__ import annotations
 import dis
 import inspect
 import logging
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextvars import ContextVar
 from types import CodeType
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, TypeAlias
@@ -82,7 +82,7 @@ class LoopChoice:
         self._packages: dict[UserFunction, dict[str, LibraryUse]] = {}
         self._own_choices: dict[UserFunction, Choice | None] = {}
         self._added: dict[str, tuple[UserFunction, str | None]] = {}
-        self.preparing_hooks: list[tuple[UserFunction, str | None]] = []  # each with its `runs_in`
+        self.worker_hooks: list[tuple[UserFunction, str | None]] = []  # each with its `runs_in`
         self._unread: list[UserFunction] = []
         self._trio_of_program: Choice | None = None
 
@@ -97,24 +97,26 @@ class LoopChoice:
         """Call `add` for the async methods of a filter that run in the worker."""
         for name in ("performing", "performed", "electing", "applied"):
             self.add(getattr(type(added), name), f"{type(added).__name__}.{name}")
-        performing: UserFunction = getattr(added, "performing")  # noqa: B009  # `Filter` is in a higher layer.
-        if not str(getattr(performing, "__module__", "")).startswith("quorker."):
-            self.preparing_hooks.append((performing, None))
 
     def choice_of(self, function: UserFunction) -> Choice:
         """Return the event loop that runs the function, and why."""
         return self._default or self._own_choice(function) or self._choice_of_program()
 
-    def only_avoids_asyncio(self, function: UserFunction) -> bool:
+    def only_avoids_asyncio(self, function: UserFunction, filter_hooks: Iterable[UserFunction]) -> bool:
         """Return whether the function gets trio for its sync code alone, so that another thread can
         run it. It stays on the worker's loop if the program may hand it trio objects, or if a hook
-        prepares jobs there, because that hook may set thread-local state such as a tenant."""
+        of the user runs there, which may set or clear thread-local state such as a tenant."""
+        of_filters = [
+            (each, None)
+            for each in filter_hooks
+            if not str(getattr(each, "__module__", "")).startswith("quorker.")
+        ]
         return (
             self.choice_of(function) in (_NEVER_AWAITS, _STARTS_LOOP)
             and self._choice_of_program().loop == "asyncio"
             and all(
                 inspect.iscoroutinefunction(hook) and (runs_in or self.choice_of(hook).loop) == "asyncio"
-                for hook, runs_in in self.preparing_hooks
+                for hook, runs_in in (*self.worker_hooks, *of_filters)
             )
         )
 

@@ -168,7 +168,7 @@ class Attempts:
         """Return the failure of the job, or None if it must return to its queue. Raises the part of
         the error that ends the worker."""
         if isinstance(error, Postponed):
-            job.postpone_ms = _postpone_ms(job.grant)
+            job.postpone_ms = job.postpone_ms or _postpone_ms(job.grant)
         if isinstance(error, LeaseOver | Postponed):
             stop_running(job, str(error))
             return None

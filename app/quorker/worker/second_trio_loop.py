@@ -2,8 +2,8 @@
 
 In a Django project, that code waits for the database. On the worker's own trio loop, a long query
 would keep leases from being renewed. These jobs share one other loop, so that they still take turns
-only at an `await`. A job that does not get its turn soon returns to its queue, so a blocked loop
-neither keeps jobs from other workers nor spends their timeouts.
+only at an `await`. If one job blocks that loop for long, the jobs behind it return to their queue,
+where another worker can take them. So does a job whose timeout ends before its turn has come.
 """
 
 from __future__ import annotations
@@ -23,8 +23,10 @@ from quorker.context import own_task
 from quorker.runtime.importing import Postponed
 from quorker.worker.backlog import GrantedJob
 from quorker.worker.loops import Start
+from quorker.worker.reports import POSTPONE_MS
 
 TURN_SECONDS: Final = 5.0
+_latest_turn: Final[list[object]] = [None]  # changes whenever a job begins on the loop
 
 
 async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
@@ -33,6 +35,7 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     token, scope, ended = _loop_of(os.getpid()), trio.CancelScope(), Future[object]()
 
     async def call() -> None:
+        _latest_turn[0] = scope
         own_task.set(trio.lowlevel.current_task())
         with suppress(RuntimeError), scope:  # Trio raises if the job has left a cancel scope open.
             try:
@@ -44,8 +47,11 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     context = copy_context()
     token.run_sync_soon(lambda: trio.lowlevel.spawn_system_task(call, context=context))
     try:
-        with trio.move_on_after(TURN_SECONDS):
-            return await wait_for(ended)
+        turn: object = object()
+        while turn is not _latest_turn[0] and not ended.running():
+            turn = _latest_turn[0]
+            with trio.move_on_after(TURN_SECONDS):
+                return await wait_for(ended)
         if not ended.cancel():
             return await wait_for(ended)
     except trio.Cancelled:
@@ -53,6 +59,7 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
             raise
         token.run_sync_soon(scope.cancel)
     if ended.cancelled():
+        job.postpone_ms = POSTPONE_MS  # A growing delay would leave the loop idle.
         raise Postponed("it has not begun, because the sync code of another async job blocks its event loop")
     with trio.CancelScope(shield=True):
         await wait_for(ended)  # The job's scope takes the other loop's `Cancelled` for its own.

@@ -1,5 +1,6 @@
 """A job keeps the values that an earlier release gave it, and gets later values as sent."""
 
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import NewType
@@ -118,3 +119,16 @@ def test_check_reports_a_branch_that_raises_with_todays_values_after_its_records
         store.drain()
     (saved,) = run_sync(app, "", read_unfinished(app))
     assert check_job(app, saved).problem.startswith("the code raises AttributeError")
+
+
+def test_check_passes_a_branch_that_raises_with_the_values_of_every_release(app, store):
+    @app.task(durable=True)
+    def order(order_id: OrderId):
+        with suppress(ZeroDivisionError):
+            current_job.gather(lambda: 1 / 0)
+        current_job.receive("shipped")
+
+    order.enqueue(ORDER)
+    store.drain()
+    (saved,) = run_sync(app, "", read_unfinished(app))
+    assert check_job(app, saved).problem == ""

@@ -194,7 +194,7 @@ def test_query_is_given_up_only_at_the_limit_if_the_server_cannot_be_asked(monke
     monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
     holder = holds["asyncio"].enqueue("row")
     is_only_slow.enqueue().result(SECONDS)
-    monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+    monkeypatch.setattr(django_lock_waits, "UNASKED_SECONDS", 0)
     with pytest.raises(JobFailed, match="a job of holds"):
         wants["asyncio"].enqueue("row").result(SECONDS)
     event("go").set()
@@ -356,6 +356,15 @@ def test_task_stays_in_the_thread_of_the_code_that_prepares_it(tmp_path, setter)
             return await (await task.aenqueue()).aresult(SECONDS)
 
     assert anyio.run(program, backend="trio" if setter == "trio program" else "asyncio") == 7
+
+
+@pytest.mark.parametrize("hook", ["performing", "performed", "electing", "applied"])
+def test_only_the_filters_of_a_task_keep_it_in_their_thread(hook):
+    other, own = App("other"), type("Own", (Filter,), {hook: lambda self, _: None})()
+    filtered, plain = other.task(name="filtered", filters=[own])(reads_tenant), other.task(reads_tenant)
+    assert (filtered.only_avoids_asyncio, plain.only_avoids_asyncio) == (False, True)
+    other.add_filter(own)
+    assert not plain.only_avoids_asyncio
 
 
 @app.task(retry=NO_RETRY, timeout=0.2)

@@ -264,6 +264,7 @@ def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
 def test_playground_imports_only_packages_that_its_web_page_loads():
     script = """
 import runpy, sys
+sys.modules["quorker"] = None  # as on the page, where an import of it fails
 known = {*sys.modules, *runpy.run_path(sys.argv[1])["PACKAGES"], *sys.stdlib_module_names}
 from quorker_sim.experiments.playground.page import PlaygroundPage
 PlaygroundPage().start_lesson("lease", False)

@@ -127,8 +127,10 @@ def test_failure_is_shrunk_and_explained():
 
 @pytest.mark.slow
 def test_every_supported_fault_and_operation_runs():
+    # These faults end their member, so that the next faults of that member would have no effect.
+    nodes = {FaultKind.FSYNC_ERROR: 3, FaultKind.FILE_ERROR: 1}
     plan = [
-        Fault((600 + 20 * at) * MS, kind, 15 * MS, node=2, amount=rule_of(kind).bounds[1])
+        Fault((600 + 20 * at) * MS, kind, 15 * MS, node=nodes.get(kind, 2), amount=rule_of(kind).bounds[1])
         for at, kind in enumerate(reversed(FAULTS))
     ]
     kinds = sorted({*OPS} - {OpKind.SPREAD})  # SPREAD alone would take a second

@@ -126,9 +126,10 @@ def help_of(verbs):
 
 def flags(verbs=()):
     """Every command with its flags, as the help shows them."""
-    own, _, commands = help_of(verbs).partition("Commands ─")
+    shown = help_of(verbs)
+    own = shown.partition("Commands ─")[0]
     found = {" ".join(verbs): sorted(set(re.findall(r"(?<![\w-])--?[a-z][a-z-]*", own)))}
-    for line in commands.split("╰")[0].splitlines():
+    for line in shown.splitlines():  # The commands may be in several groups.
         word = re.match(r"│ ([a-z][a-z-]*)\s", line)
         if word:
             found |= flags((*verbs, word[1]))

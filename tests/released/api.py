@@ -126,10 +126,9 @@ def help_of(verbs):
 
 def flags(verbs=()):
     """Every command with its flags, as the help shows them."""
-    shown = help_of(verbs)
-    own = shown.partition("Commands ─")[0]
+    own, _, commands = help_of(verbs).partition("Commands ─")
     found = {" ".join(verbs): sorted(set(re.findall(r"(?<![\w-])--?[a-z][a-z-]*", own)))}
-    for line in shown.splitlines():  # The commands may be in several groups.
+    for line in commands.split("╰")[0].splitlines():
         word = re.match(r"│ ([a-z][a-z-]*)\s", line)
         if word:
             found |= flags((*verbs, word[1]))

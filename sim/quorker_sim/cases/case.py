@@ -272,7 +272,7 @@ class Op:
     resource: int = within(0, 0, DRAW_MAX)  # which lock
     wait: bool = False  # wait until the lock is free
     release: bool = False  # release the lock before its time to live is over
-    hold_ms: int = within(50, 0, HOUR_MS)
+    hold_ms: int = within(50, 0, HOUR_MS)  # until the release; without `real`, waiting counts too
     ttl_ms: int = within(100, 0, HOUR_MS)
     after_ms: int = within(5, 0, HOUR_MS)  # how long `cancel-lock` waits for the lock
     for_ms: int = within(50, 0, HOUR_MS)
@@ -485,6 +485,7 @@ class Case:
     custom: tuple[CustomStep, ...] = ()
     store: StoreKnobs | None = None
     moves: tuple[Move, ...] = ()
+    cold_start: bool = False  # a simulation's times count from its start, as in failures saved by 0.5.0
 
     @property
     def nodes(self) -> range:

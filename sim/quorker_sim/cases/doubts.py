@@ -10,7 +10,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.fault_rules import struck_client
-from quorker_sim.cases.fault_table import OF_CLIENTS, rule_of
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, rule_of
 from quorker_sim.cases.oracle_names import OF_JOBS, OF_RAFT
 from quorker_sim.cases.units import duration_text
 from quorker_sim.world.violation import plain_name
@@ -30,11 +30,11 @@ def doubts_of(case: Case) -> Iterator[str]:
     ends: dict[object, int] = {}
     for number, fault in enumerate(case.plan):
         found = [*doubts_of_amount(fault), *_of_client(fault, case), *_of_length(fault, case)]
-        if fault.kind in OF_SWITCHES and fault.target is Target.ANY and not case.simulation:
-            key = fault.kind, fault.node, fault.client
+        if fault.kind in OF_SWITCHES and not case.simulation:
+            key = fault.kind, fault.target, fault.node, fault.client
             if fault.at_ns < ends.get(key, 0):
                 found.append(
-                    f"at: this {fault.kind} overlaps another, and the first end ends both; join them"
+                    f"at: this {fault.kind} overlaps another, and on one process the first end ends both; join them"
                 )
             ends[key] = fault.at_ns + fault.for_ns
         for doubt in found:
@@ -79,3 +79,11 @@ def unstruck(reports: Sequence[RunReport]) -> list[str]:
     """Return the kinds of planned faults that had an effect in none of these runs."""
     kinds = dict.fromkeys(fault.kind for report in reports for fault in report.case.plan)
     return [str(kind) for kind in kinds if not any(f"fault {kind}" in each.sometimes for each in reports)]
+
+
+def has_missed_the_leader(report: RunReport) -> bool:
+    """Return whether the run has faults for the leader, and none of them has found a leader."""
+    aimed = sum(
+        fault.target is Target.LEADER and fault.kind not in OF_NO_MEMBER for fault in report.case.plan
+    )
+    return 0 < aimed <= report.sometimes.get("no leader to strike", 0)

@@ -194,6 +194,8 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
     is_drawn = is_saved_failure(heading)
     if "chaos" not in body and not is_drawn:
         case = _with_room(case, has_budget="events_max" in body)
+    if is_drawn and case.simulation and heading.found.version in ("", "0.5.0"):
+        case = replace(case, cold_start=body.get("cold_start", True))
     if heading.timing:
         case = with_timing(case, heading.timing, body, where)
     if case.changes_versions and "supports" not in body.get("jobs", {}):
@@ -307,6 +309,12 @@ def judge(scenario: Scenario, report: RunReport) -> str:
         if expect.names(violation.oracle)
         else f"breaks {violation}; expected was {plain_name(expect.oracle)}"
     )
+
+
+def warn_of_unreached(scenario: Scenario, report: RunReport) -> None:
+    """Warn if the only run of a scenario passes without a situation that the scenario requires."""
+    if scenario.seeds == 1 and report.violation is None and (missed := unreached(scenario, [report])):
+        warn(f"{scenario.name}.sometimes: this run does not reach {', '.join(map(repr, missed))}")
 
 
 def unreached(scenario: Scenario, reports: list[RunReport]) -> list[str]:

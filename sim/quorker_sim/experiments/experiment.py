@@ -22,10 +22,10 @@ from quorker_core.raft.effects import Role
 from quorker_sim.campaign.shrink import RUNS_MAX, ShrinkStep, shrink
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import found_in, warn_of_another_course
-from quorker_sim.cases.doubts import unstruck
+from quorker_sim.cases.doubts import has_missed_the_leader, unstruck
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
-from quorker_sim.cases.scenario import SUFFIX, Found, Scenario, judge, load, parse, save
+from quorker_sim.cases.scenario import SUFFIX, Found, Scenario, judge, load, parse, save, warn_of_unreached
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import duration_text, instant_ns
 from quorker_sim.experiments.narration.summary import summary
@@ -85,6 +85,10 @@ def warn_of_idle_faults(reports: Sequence[RunReport]) -> None:
     """Warn if these runs passed, although a kind of fault in their plan never had an effect."""
     if all(each.violation is None for each in reports) and (kinds := unstruck(reports)):
         warn(f"these planned faults had no effect: {', '.join(kinds)}; change their time or their target")
+    if reports and all(each.violation is None and has_missed_the_leader(each) for each in reports):
+        warn(
+            "no member led when the faults for the leader began, so they struck their `node`; plan them later"
+        )
 
 
 class Run(Pictures):
@@ -130,6 +134,7 @@ class Run(Pictures):
         warn_of_another_course(self.scenario, self.report)
         if not wrong:
             warn_of_idle_faults([self.report])
+            warn_of_unreached(self.scenario, self.report)
             return self
         error = self.violation or AssertionError(f"{self.title}, {wrong}")
         note = f"repeat it: {self.replay}"

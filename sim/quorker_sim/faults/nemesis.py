@@ -126,6 +126,8 @@ class Nemesis:
         named = self._nodes[fault.node]
         if fault.target is Target.LEADER and leader is not None:
             return leader
+        if fault.target is Target.LEADER and fault.kind not in OF_NO_MEMBER:
+            self._world.note("no leader to strike")
         if fault.target is Target.FOLLOWER and named is leader:
             return self._nodes[fault.node % len(self._nodes) + 1]
         return named

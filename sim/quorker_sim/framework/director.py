@@ -8,7 +8,7 @@ from collections.abc import Callable, Generator, Iterable, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
 from traceback import extract_tb
-from typing import Final, TypeAlias, cast
+from typing import Any, Final, TypeAlias, cast
 
 import simpy
 from simpy.events import ProcessGenerator
@@ -16,11 +16,13 @@ from simpy.events import ProcessGenerator
 from quorker_core.errors import InvalidInput
 from quorker_core.signatures import signature_of
 from quorker_sim.cases.case import CustomStep
+from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.handles import PATIENT_MS, TIMEOUT_MS, ClientCall, SimulatedCluster
 from quorker_sim.framework.parts import CustomFault, Oracle, Workload
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import Violation
+from quorker_sim.world.warning import warn
 
 Background: TypeAlias = Callable[[SimulatedCluster], ProcessGenerator]
 Part: TypeAlias = type[Oracle] | Oracle | Background
@@ -108,20 +110,20 @@ class Director:
             yield from _as_process(name, oracle.setup, self.cluster.clients[0])
         self.cluster.timeout_ms = TIMEOUT_MS
 
-    def start(self) -> None:
+    def start(self, origin_ns: int) -> None:
         """Start a process for each request and fault of the case, and the background processes.
-        Their times count from now."""
+        Their times count from `origin_ns`."""
         env = self.cluster.env
         for step in self.cluster.case.custom:
-            process = env.process(self._perform(step))
+            process = env.process(self._perform(step, origin_ns))
             if isinstance(self._oracles[step.name], Workload):
                 self._requests[process] = step
         for name, function in self._background.items():
-            env.process(_as_process(name, function, self.cluster))
+            env.process(_as_process(name, self._follow, name, function, self.cluster))
 
-    def _perform(self, step: CustomStep) -> ProcessGenerator:
-        cluster, part, draw = self.cluster, self._oracles[step.name], Stream(step.draw, step.name)
-        yield cluster.env.timeout(step.at_ns)
+    def _perform(self, step: CustomStep, origin_ns: int) -> ProcessGenerator:
+        cluster, part, draw = self.cluster, self._oracles[step.name], _UsersStream(step.draw, step.name)
+        yield cluster.env.until(origin_ns + step.at_ns)
         if self._story is not None:
             self._story.follow(NOTHING)
         if isinstance(part, Workload):
@@ -129,7 +131,14 @@ class Director:
         elif isinstance(part, CustomFault) and not cluster.is_calm:
             if self._story is not None:
                 self._story.begin(NEMESIS, EventKind.OPERATION, f"{step.name} strikes")
-            yield from _as_process(step.name, part.strike, draw)
+            yield from _as_process(step.name, self._follow, step.name, part.strike, draw)
+
+    def _follow(self, name: str, hook: Callable[..., object], argument: object) -> object:
+        """Call a hook for which the run does not wait."""
+        script = hook(argument)
+        return (
+            _followed(name, script, self.cluster.evidence.proofs) if inspect.isgenerator(script) else script
+        )
 
     def owed(self) -> str:
         """Return a message about the first request that has not ended, or "" if all have ended."""
@@ -166,6 +175,31 @@ class Director:
         for name, oracle in self._oracles.items():
             with _blaming(name):
                 oracle.on_returned(call)
+
+
+class _UsersStream(Stream):
+    def chance(self, per_million: float) -> bool:
+        if isinstance(per_million, int) and 0 < per_million <= 100:
+            warn(f"chance({per_million}) means {per_million} in a million: write a float, such as 0.5 or 1.0")
+        return super().chance(per_million)
+
+
+def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
+    """Run a generator, and demand that some run continues after each line at which it waits. An
+    endless loop meets that demand, unlike a script that is longer than the run."""
+    resume, value = script.send, cast("object", None)
+    while True:
+        try:
+            event = resume(value)
+        except StopIteration:
+            return
+        warning = f"{name} never continued after line {script.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
+        demands.expect(warning)
+        try:
+            resume, value = script.send, (yield event)
+        except Exception as error:  # noqa: BLE001  # It is raised again inside the generator.
+            resume, value = script.throw, error
+        demands.expect(warning, met=True)
 
 
 def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> ProcessGenerator:

@@ -25,15 +25,17 @@ class FastStage(Phases[HostT]):
     @property
     def voters(self) -> list[HostT]:
         """Return the nodes that run in the setup. A spare node would refuse each client's calls."""
-        return [*self.nodes.values()][: self.case.voters]
+        return [*self.nodes.values()][: None if self.case.cold_start else self.case.voters]
 
     def live(self) -> None:
         kernel, traps, budget = self.world.kernel, self.world.traps, self.case.events_max
         for node in self.voters:
             node.start()  # A trap may strike here, because no other start finds an empty disk.
         self._traps = traps.armed.copy(), traps.reached.copy()
-        self.heal()
-        self.world.network.connect()
+        traps.armed.clear()
+        if not self.case.cold_start:
+            self.heal()
+            self.world.network.connect()
         self.begin()
         course, renewed_ns = kernel.process(self.timeline.run()), 0
         while not kernel.finish(course, budget):
@@ -45,6 +47,8 @@ class FastStage(Phases[HostT]):
         network, traps = self.world.network, self.world.traps
         armed, traps.reached = self._traps
         traps.armed.update(armed)
+        if self.case.cold_start:
+            return
         network.degrade(self.case.network)
         network.connect()  # so that an injected reset loses the messages in flight
         for node in self.nodes.values():

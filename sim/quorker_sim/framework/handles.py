@@ -3,6 +3,7 @@ history of their calls."""
 
 from __future__ import annotations
 
+import sys
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -176,7 +177,7 @@ class SimulatedCluster(ABC):
         fault = injection.fault(injection.length_ns(ms, duration), amount, peer, self.resolve)
         for doubt in injection.doubts:
             self.evidence.orders.expect(f"{injection.call}: {doubt}")
-        self.on_inject(fault, injection.call)
+        self.on_inject(fault, f"line {sys._getframe(1).f_lineno}: {injection.call}")  # pyright: ignore[reportPrivateUsage]
         return self.env.timeout(fault.for_ns)
 
     def sometimes(self, name: str, condition: object = True) -> None:

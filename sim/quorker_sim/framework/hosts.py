@@ -261,7 +261,9 @@ class ServiceMachine:
     def _before_call(self, operation: str, path: str) -> None:
         self._require(self.process)
         self._call = (operation, path)
-        if self._story is not None and self.trouble.failing_sync and operation in SYNCS:
+        if fails := self.trouble.failing_sync and operation in SYNCS:
+            self.world.note("fsync failed")
+        if self._story is not None and fails:
             text = f"{operation} {path}".rstrip()
             self._story.begin(f"n{self.id}", EventKind.DISK_FAILED, f"{text} fails", (self._fault,))
         self.trouble(operation, path)

@@ -26,7 +26,7 @@ from quorker_sim.cases.course import warn_of_another_course
 from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of
-from quorker_sim.cases.scenario import is_saved_failure, load
+from quorker_sim.cases.scenario import is_saved_failure, load, warn_of_unreached
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.director import Part, named
@@ -129,10 +129,12 @@ class Simulation:
 
     def _draw_steps(self, case: Case) -> Iterator[CustomStep]:
         assert case.jobs is not None
+        # A short run gives its faults a head start.
+        first_ms = 0 if self._duration_ns else case.chaos_ns // MS // 4
         for name, most in self._counts().items():
             draw = Stream(case.seed, "custom", name)
             for _ in range(draw.between(most // 2, most)):
-                at_ns = draw.between(case.chaos_ns // MS // 4, case.chaos_ns // MS - 1) * MS
+                at_ns = draw.between(first_ms, case.chaos_ns // MS - 1) * MS
                 yield CustomStep(at_ns, name, draw.between(1, case.jobs.clients), draw.below(DRAW_MAX))
 
     def _reference(self) -> str:
@@ -158,6 +160,7 @@ class Simulation:
         run, evidence = self._observe(case)
         if saved is not None:
             warn_of_another_course(saved, run.report)
+            warn_of_unreached(saved, run.report)
             for kind in () if is_saved_failure(saved) else unstruck([run.report]):
                 evidence.orders.expect(no_effect_words(kind))
         for warning in () if run.violation else evidence.orders.unmet():

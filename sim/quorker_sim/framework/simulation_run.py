@@ -24,6 +24,7 @@ from quorker_sim.stories.calls import experience
 from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation
+from quorker_sim.world.warning import warn
 
 if TYPE_CHECKING:
     from quorker_sim.framework.simulation import Simulation
@@ -134,6 +135,8 @@ class SimulationRun(Pictures):
         if self._simulation.report(self.case, Trace(story)).digest != self.report.digest:
             text = "this differs from the first run: use no real clock, `random` or state from earlier runs"
             story.add(RUN, EventKind.OPERATION, text)
+            if self.violation is None:
+                warn(f"the story and the tables come from a second run, and {text}")
         return story
 
     def outline(self) -> str:

@@ -7,6 +7,10 @@
     check      The `check` methods run.
 
 The timeline is one simpy process. Whatever differs between the engines is a method of `Stage`.
+
+A shrunk failure often depends on the exact course of the first election. So the failures that 0.5.0
+and earlier have saved run with `cold_start`: their world is bad, and their times count, from the
+start of the run.
 """
 
 from __future__ import annotations
@@ -70,7 +74,8 @@ class Timeline:
 
     def run(self) -> ProcessGenerator:
         calm_ns = self._case.calm_ns
-        yield from self.wait_for(self._stage.unready, "no fault has struck")
+        if self._case.real or not self._case.cold_start:
+            yield from self.wait_for(self._stage.unready, "no fault has struck")
         yield from self._hooks("setup", self.director.setup(), max(calm_ns, SETUP_NS))
         first = len(self.cluster.history)
         yield from self._chaos()
@@ -98,11 +103,11 @@ class Timeline:
 
     def _chaos(self) -> ProcessGenerator:
         env = self._env
-        self._origin_ns = env.now
+        self._origin_ns = origin_ns = 0 if self._case.cold_start else env.now
         self._stage.begin_chaos()
-        self.director.start()
+        self.director.start(origin_ns)
         for fault in self._plan:
-            env.process(self._perform(replace(fault, for_ns=length_of(fault, self._case))))
+            env.process(self._perform(replace(fault, for_ns=length_of(fault, self._case)), origin_ns))
         # A millisecond more lets what is due at the last instant happen first.
         yield env.timeout(self._case.chaos_ns + MS)
         while env.now - self._origin_ns < SHORTEST_NS and self.director.owed():
@@ -110,8 +115,8 @@ class Timeline:
         self._takes_faults = False
         yield env.until(self._injected_until_ns + MS)
 
-    def _perform(self, fault: Fault) -> ProcessGenerator:
-        yield self._env.timeout(fault.at_ns)
+    def _perform(self, fault: Fault, origin_ns: int) -> ProcessGenerator:
+        yield self._env.until(origin_ns + fault.at_ns)
         self._stage.begin_fault(fault)
 
     def _inject(self, fault: Fault, call: str) -> None:
@@ -142,8 +147,13 @@ class Timeline:
         for what, count in report.sometimes.items():
             if what.startswith("fault "):
                 evidence.struck[what.removeprefix("fault ")] = count
+        for kind in ("fsync-error", "file-error"):  # These wait for a call that may never come.
+            evidence.struck[kind] = min(evidence.struck[kind], report.sometimes.get("fsync failed", 0))
+        evidence.struck = +evidence.struck
+        # Drawn faults may get in the way of an injected one, so a single such run proves nothing.
+        demands = evidence.proofs if self._plan or self._case.traps else evidence.orders
         for fault in self._injected:
-            evidence.orders.expect(no_effect_words(fault.kind), met=fault.kind in evidence.struck)
+            demands.expect(no_effect_words(fault.kind), met=fault.kind in evidence.struck)
         sometimes = {**report.sometimes, **+evidence.sometimes}
         return replace(report, sometimes=sometimes, setup_ns=self._origin_ns or 0), self.cluster
 

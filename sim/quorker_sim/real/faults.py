@@ -65,7 +65,9 @@ class Strike:
         else:
             site.note(f"fault {fault.kind}")
         began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
-        target = frozenset(self._pair()) if fault.kind in OF_PAIRS else name
+        if "missed" in details and site.case.simulation and not site.case.cold_start:
+            return  # The end of a crash would restart a process that another fault keeps down.
+        target = frozenset(self._pair()) if fault.kind in OF_PAIRS else fault.kind is K.POWER_CUT or name
         with ExitStack() as ending, trio.move_on_after(fault.for_ns / SECOND):
             ending.callback(site.overlaps.begin(fault.kind, target, self._undo.close))
             self._undo.callback(
@@ -103,6 +105,8 @@ class Strike:
         other = self._members[fault.node % len(self._members)]
         if leader is not None and fault.target is Target.LEADER:
             return f"n{leader.node_id}"
+        if fault.target is Target.LEADER and fault.kind not in OF_NO_MEMBER:
+            self._site.note("no leader to strike")
         if leader is not None and fault.target is Target.FOLLOWER and leader.node_id == fault.node:
             return other
         return f"n{fault.node}" if f"n{fault.node}" in self._members else other
@@ -201,6 +205,7 @@ class Strike:
         def fail() -> None:
             if not self._site.is_calm:
                 self._process.has_disk_error, self._process.restart_seconds = True, RESTART_SECONDS
+                self._site.note("fsync failed")
                 raise OSError(errno.EIO, "Input/output error")
 
         self._process.before_call[operation] = fail

@@ -95,8 +95,9 @@ class Questions(ABC):
     def longest_outage_ms(self, *kinds: str) -> float:
         """Return the longest time from the start of a call until any call succeeded, among the
         calls of these kinds or all. It is infinite if the calls never succeeded again. Raises
-        `InvalidInput` if no call was made."""
-        return longest_outage(self._made(kinds))[1] / MS
+        `InvalidInput` if no call was made. A skipped call counts as one that did not succeed."""
+        self._made(kinds)
+        return longest_outage(self._calls(kinds))[1] / MS
 
     def _calls(self, kinds: tuple[str, ...]) -> list[CallRecord]:
         calls = self.story.calls

@@ -64,7 +64,7 @@ ARRIVES: Final = frozenset({EventKind.DELIVER, EventKind.OPERATION, EventKind.PA
 """These kinds of events come from outside a process, so they do not depend on its earlier
 events."""
 ENDED_BY: Final = {
-    EventKind.START: ("crash", "client-crash"),
+    EventKind.START: ("crash", "stop", "client-crash"),
     EventKind.RESUME: ("pause", "client-pause"),
     EventKind.CRASH: ("pause", "client-pause"),
 }

@@ -48,7 +48,7 @@ class Stream:
 
     def between(self, low: int, high: int) -> int:
         """Return an integer in low..high, both included."""
-        if low % 1 or high % 1:
+        if low % 1 or high % 1 or (high == 1 and isinstance(high, float)):
             warn(f"between({low}, {high}) draws only in steps of 1: use a smaller unit, such as milliseconds")
         return low + self._bits(64) * (high - low + 1) // (WORD + 1)
 

@@ -97,6 +97,7 @@ OTHERS: Final = {
     "application",
     "prompt",
     "simulation",
+    "cold_start",
     "custom",
 }
 T = TypeVar("T")

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import Host, Hosts, Run, Simulation, SimulationRun, Workload, run
+from quorker_sim import Host, Hosts, Run, Simulation, SimulationRun, SimulationWarning, Workload, run
 from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/measure-a-run.md"
@@ -198,3 +198,24 @@ def test_calls_of_a_simulation_are_its_history():
         (row["request"], row["returned_ms"], row["outcome"] == "ok") for row in finished.calls("ask")
     ] == [("'hello' of n1", call.returned_ns / 1e6, call.ok) for call in finished.history]
     assert f"Clients made {len(finished.history)} `ask` calls" in finished.tell()
+
+
+def test_calls_that_a_dead_client_cannot_make_count_as_an_outage():
+    cut = run("""
+        jobs = { reliable = true }
+        ops = [{ kind = "enqueue", node = 1, at = "500ms", every = "100ms", times = 30, patience = "2s" }]
+        plan = [{ kind = "power-cut", at = "750ms", for = "2s" }]
+    """)
+    assert cut.longest_outage_ms() > 1900
+
+
+@pytest.mark.parametrize(
+    ("scenario", "warning"),
+    [
+        ('plan = [{ kind = "crash", target = "leader", at = "1ms", for = "9ms" }]', "no member led"),
+        ('voters = 1\nsometimes = ["fsync failed"]', "does not reach 'fsync failed'"),
+    ],
+)
+def test_check_warns_if_the_run_has_missed_its_subject(scenario, warning):
+    with pytest.warns(SimulationWarning, match=warning):
+        run(scenario).check()

@@ -43,6 +43,42 @@ def freeze_the_dead(cluster):
     yield cluster.inject("crash", 2, ms=50) & cluster.inject("pause", 2, ms=10)
 
 
+def outlasts_the_run(cluster):
+    yield cluster.inject("isolate", 2, duration=2)
+    yield cluster.sleep(60_000)
+    raise AssertionError
+
+
+def breaks_an_unused_disk(cluster):
+    yield cluster.inject("fsync-error", 1)
+
+
+class CrashesTwice(Oracle):
+    def setup(self, client):
+        yield self.cluster.inject("crash", 2, ms=10)
+
+    def check(self, client):
+        yield self.cluster.inject("crash", 2, ms=10)
+
+
+def test_endless_background_process_causes_no_warning():
+    def ticks(cluster):
+        while True:
+            yield cluster.sleep(50)
+
+    assert Simulation(HOSTS, Asks, ticks, faults=[]).check(2).warnings == []
+
+
+@pytest.mark.parametrize("misuse", [lambda draw: draw.chance(50), lambda draw: draw.between(0.0, 1.0)])
+def test_draw_that_cannot_be_meant_warns(misuse):
+    class Draws(Workload):
+        def request(self, client, draw):
+            yield client.ask(1, misuse(draw))
+
+    with pytest.warns(SimulationWarning, match="in a million|in steps of 1"):
+        Simulation(HOSTS, Draws, faults=[]).run(0)
+
+
 def test_pass_counts_the_faults_and_situations_that_its_runs_show():
     simulation = Simulation(HOSTS, Asks, Hopes, faults=["crash", "isolate"])
     search, runs = simulation.check(8), [*map(simulation.run, range(8))]
@@ -65,6 +101,9 @@ def test_situation_that_no_run_reaches_fails_the_check(parts, names):
         ((OnlyPrepares,), "no call succeeded outside of `setup` and `check`"),
         ((Asks, Applied), "Applied.on_applied was never called"),
         ((Asks, ExactlyOnce(written=lambda _: None, found=lambda _: [])), "never saw an acknowledged write"),
+        ((Asks, outlasts_the_run), r"outlasts_the_run never continued after line \d+"),
+        ((Asks, breaks_an_unused_disk), "the fault fsync-error never had an effect"),
+        ((Asks, CrashesTwice), "did not strike, because the duration was over"),
         ((Asks, freeze_the_dead), "the fault pause never had an effect"),
     ],
 )

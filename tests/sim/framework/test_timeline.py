@@ -2,6 +2,7 @@
 
 from dataclasses import replace
 from datetime import timedelta
+from pathlib import Path
 
 import pytest
 
@@ -9,6 +10,7 @@ from quorker_sim import Oracle, Simulation, Workload
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
+from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
@@ -176,3 +178,68 @@ def test_inject_takes_plain_numbers_in_the_units_of_a_case():
     with pytest.warns(SimulationWarning, match=r"amount=2 is a bit mask; write amount=\[1\]"):
         told = Simulation(TARGETS["programs"][0], inject, faults=[]).run().outline()
     assert [words for words in ("5% too fast", "3 ms longer", "separates a from") if words not in told] == []
+
+
+def test_requests_are_spread_over_the_whole_duration():
+    simulation = Simulation(TARGETS["hosts"][0], calling("hosts"), duration=60)
+    tenths = {step.at_ns // (6 * SECOND) for seed in range(10) for step in simulation.case(seed).custom}
+    assert tenths == {*range(10)}
+
+
+@pytest.mark.filterwarnings("ignore:the fault crash never had an effect")
+@pytest.mark.parametrize(
+    ("long", "short"), [("stop", "crash"), ("power-cut", "crash"), ("power-cut", "power-cut")]
+)
+def test_short_fault_does_not_restart_a_program_that_is_down_for_longer(long, short):
+    def overlap(cluster):
+        cluster.inject(long, 3, duration=8)
+        yield cluster.sleep(200)
+        cluster.inject(short, 3, ms=100)
+
+    run = Simulation(TARGETS["programs"][0], calling("programs"), overlap, faults=[]).run(0)
+    assert [ms // 1000 for ms in ms_of(run, "start") if ms > 0] == [8]
+
+
+SAVED_BY_0_5_0 = """
+seed = 15
+chaos = "1.556s"
+calm = "15s"
+events_max = 1053600
+simulation = "tickets.py"
+traps = [
+    { point = "persist-issued", nth = 6, for = "389ms" },
+    { point = "before-send", nth = 5, for = "1ms" },
+]
+custom = [
+    { at = "666ms", name = "Buy", draw = 1309785856 },
+]
+
+[found]
+version = "0.5.0"
+sources = "8728cecffacc"
+digest = "a2f0479a9b94dbd9cf7c336b839a6100"
+oracle = "ExactlyOnce"
+
+[raft]
+election = "224ms"
+heartbeat = "56ms"
+
+[network]
+latency = "exponential"
+median = "8ms"
+duplicate = 0.1
+in_order = true
+
+[jobs]
+colocated = 0
+retransmit = "158ms"
+supports = 7
+upgrades_to = 7
+"""
+
+
+def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug():
+    simulation = simulation_at(str(Path(__file__).parents[3] / "examples/tickets/tickets.py"))
+    case = parse(SAVED_BY_0_5_0).case
+    assert simulation.run(case).violation.oracle == "ExactlyOnce"
+    assert simulation.run(replace(case, cold_start=False)).violation is None

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import chain
 from typing import Final
 
 from cyclopts import App as Program
 from cyclopts import Group
+from cyclopts.help import HelpPanel
+from rich.console import Console, ConsoleOptions
+from rich.panel import Panel
+from rich.table import Table
 
 from quorker.cli.sim import HELP
 from quorker.cli.sim.check import check, run_tests
@@ -24,9 +29,24 @@ GROUPS: Final[dict[str, tuple[Callable[..., int], ...]]] = {
     "Measure the simulator": (mutants, score, decisions, lines, pairs),
 }
 
-sim_program = Program(name="sim", help=HELP, result_action="return_value")
-for rank, (title, verbs) in enumerate(GROUPS.items()):
-    group = Group(title, sort_key=rank)
-    for position, verb in enumerate(verbs):
-        name = "test" if verb is run_tests else None
-        sim_program.command(printed_warnings()(verb), name=name, group=group, sort_key=position)
+
+def _name_of(verb: Callable[..., int]) -> str:
+    return "test" if verb is run_tests else verb.__name__.replace("_", "-")
+
+
+def _print_groups(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
+    """Print all groups in the one box "Commands", where scripts look for them."""
+    descriptions = {entry.names[0]: entry.description for entry in panel.entries}
+    table = Table.grid(padding=(0, 2))
+    for title, verbs in GROUPS.items():
+        table.add_row(f"{title}:", style="bold")
+        for name in map(_name_of, verbs):
+            table.add_row(f"[cyan]{name}", descriptions[name])
+        table.add_row()
+    console.print(Panel(table, title=panel.title, title_align="left"))
+
+
+commands = Group("Commands", help_formatter=_print_groups)
+sim_program = Program(name="sim", help=HELP, result_action="return_value", group_commands=commands)
+for verb in chain(*GROUPS.values()):
+    sim_program.command(printed_warnings()(verb), name=_name_of(verb))

@@ -387,8 +387,8 @@ def _milder(case: Case, section: str, name: str, default: object) -> Candidates[
 
 
 def _fewer_nodes(case: Case) -> Candidates[Case]:
-    """Yield cases with fewer members, the fewest first."""
-    for voters in range(1, case.voters + 1):
+    """Yield cases with fewer members, the fewest first. A `Simulation` decides its own number."""
+    for voters in range(case.voters if case.simulation else 1, case.voters + 1):
         for spares in range(case.spares + 1):
             if (voters, spares) != (case.voters, case.spares):
                 yield _resized(case, voters, spares), f"{voters} voters and {spares} spares"

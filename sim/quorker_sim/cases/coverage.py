@@ -153,7 +153,7 @@ OTHER_TURNS: Final = (
     "found no room", "full leader handed over",
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
     "stopped leader handed over", "truncated", "wall clock set back",
-    "enqueue reported an existing job", "slot of a schedule with dates", "no leader to strike",
+    "enqueue reported an existing job", "slot of a schedule with dates", "no leader to strike", "write failed",
 )  # fmt: skip
 """Runs also record these situations, but a campaign is not required to reach them."""
 NOTED: Final = frozenset(

@@ -31,6 +31,7 @@ from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.stories.calls import NEEDLESS
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.clock import NodeClock
@@ -338,7 +339,7 @@ class SimClient(SessionClient, EnqueuingClient):
     def _lock(self, op: Op) -> None:
         resource = f"resource {op.resource}"
         if resource in self._wanted:
-            self.recorder.skip(op.kind, "the client had already asked for the lock")
+            self.recorder.skip(op.kind, NEEDLESS)
             return
         self._wanted[resource] = 0
 

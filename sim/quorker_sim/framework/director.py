@@ -185,7 +185,7 @@ class _UsersStream(Stream):
 
 
 def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
-    """Run a generator, and demand that some run continues after each line at which it waits. An
+    """Run a generator, and demand that some run continues after each line at which it sleeps. An
     endless loop meets that demand, unlike a script that is longer than the run."""
     resume, value = script.send, cast("object", None)
     while True:
@@ -193,13 +193,16 @@ def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
             event = resume(value)
         except StopIteration:
             return
-        warning = f"{name} never continued after line {script.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
-        demands.expect(warning)
+        innermost = script
+        while inspect.isgenerator(innermost.gi_yieldfrom):
+            innermost = cast("Any", innermost.gi_yieldfrom)
+        warning = f"{name} never continued after line {innermost.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
+        demands.expect(warning, met=not isinstance(event, simpy.Timeout))
         try:
             resume, value = script.send, (yield event)
-        except Exception as error:  # noqa: BLE001  # It is raised again inside the generator.
+        except BaseException as error:  # noqa: BLE001  # It is raised again inside the generator.
             resume, value = script.throw, error
-        demands.expect(warning, met=True)
+        demands.expect(warning, met=not isinstance(value, GeneratorExit))
 
 
 def _as_process(name: str, hook: Callable[..., object], *arguments: object) -> ProcessGenerator:

@@ -119,9 +119,9 @@ class SimulationRun(Pictures):
             return self
 
         def run_alike(candidate: Case) -> RunReport:
-            """Run a smaller case, but skip it if it changes the number of voters or the heartbeat
-            interval. Faster heartbeats would clutter the report."""
-            if (candidate.voters, candidate.raft.heartbeat_ms) != (case.voters, case.raft.heartbeat_ms):
+            """Run a smaller case, but skip it if it changes the heartbeat interval. Faster
+            heartbeats would clutter the report."""
+            if candidate.raft.heartbeat_ms != case.raft.heartbeat_ms:
                 return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())
 

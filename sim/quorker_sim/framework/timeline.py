@@ -147,8 +147,10 @@ class Timeline:
         for what, count in report.sometimes.items():
             if what.startswith("fault "):
                 evidence.struck[what.removeprefix("fault ")] = count
-        for kind in ("fsync-error", "file-error"):  # These wait for a call that may never come.
-            evidence.struck[kind] = min(evidence.struck[kind], report.sometimes.get("fsync failed", 0))
+        # These faults wait for a call that may never come. Fast members note both failures alike.
+        of_writes = "write failed" if self._case.real else "fsync failed"
+        for kind, failure in (("fsync-error", "fsync failed"), ("file-error", of_writes)):
+            evidence.struck[kind] = min(evidence.struck[kind], report.sometimes.get(failure, 0))
         evidence.struck = +evidence.struck
         # Drawn faults may get in the way of an injected one, so a single such run proves nothing.
         demands = evidence.proofs if self._plan or self._case.traps else evidence.orders

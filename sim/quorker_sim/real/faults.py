@@ -205,7 +205,7 @@ class Strike:
         def fail() -> None:
             if not self._site.is_calm:
                 self._process.has_disk_error, self._process.restart_seconds = True, RESTART_SECONDS
-                self._site.note("fsync failed")
+                self._site.note("fsync failed" if operation == "fdatasync" else "write failed")
                 raise OSError(errno.EIO, "Input/output error")
 
         self._process.before_call[operation] = fail

@@ -16,6 +16,7 @@ from quorker_sim.world.phrases import counted, listed, time_words
 
 OK, FAILED, UNKNOWN, SKIPPED = "ok", "failed", "unknown", "skipped"
 OUTCOME_WORDS: Final = {OK: "acknowledged", FAILED: "failed", UNKNOWN: "with an unknown outcome"}
+NEEDLESS: Final = "the client had already asked for the lock"  # A call skipped for this is no outage.
 KINDS_TOLD: Final = 2  # Calls of more kinds are summed up together.
 
 
@@ -56,7 +57,7 @@ def longest_outage(calls: Sequence[CallRecord]) -> tuple[int, float]:
     """Return the start and the length of the longest time from a call to the next acknowledgement
     of any of the calls. The length is infinite if no acknowledgement follows."""
     answers = [*sorted(call.returned_ns or 0 for call in calls if call.outcome == OK), math.inf]
-    starts = sorted(call.called_ns for call in calls)
+    starts = sorted(call.called_ns for call in calls if call.result != NEEDLESS)
     return max(((at, answers[bisect_left(answers, at)] - at) for at in starts), key=lambda each: each[1])
 
 

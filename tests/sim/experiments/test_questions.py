@@ -219,3 +219,10 @@ def test_calls_that_a_dead_client_cannot_make_count_as_an_outage():
 def test_check_warns_if_the_run_has_missed_its_subject(scenario, warning):
     with pytest.warns(SimulationWarning, match=warning):
         run(scenario).check()
+
+
+def test_repeated_request_for_a_held_lock_is_no_outage():
+    ops = [{"kind": "lock", "node": 1, "at": "500ms", "every": "100ms", "times": 2, "hold": "300ms"}]
+    held = run({"jobs": {}, "ops": ops})
+    assert [call["outcome"] for call in held.calls()] == ["ok", "skipped"]
+    assert held.longest_outage_ms() == held.longest_wait_ms()

@@ -49,6 +49,10 @@ def outlasts_the_run(cluster):
     raise AssertionError
 
 
+def delegates(cluster):
+    yield from outlasts_the_run(cluster)
+
+
 def breaks_an_unused_disk(cluster):
     yield cluster.inject("fsync-error", 1)
 
@@ -66,7 +70,11 @@ def test_endless_background_process_causes_no_warning():
         while True:
             yield cluster.sleep(50)
 
-    assert Simulation(HOSTS, Asks, ticks, faults=[]).check(2).warnings == []
+    def watchdog(cluster):
+        yield cluster.env.event()
+        raise AssertionError
+
+    assert Simulation(HOSTS, Asks, ticks, watchdog, faults=[]).check(2).warnings == []
 
 
 @pytest.mark.parametrize("misuse", [lambda draw: draw.chance(50), lambda draw: draw.between(0.0, 1.0)])
@@ -102,6 +110,7 @@ def test_situation_that_no_run_reaches_fails_the_check(parts, names):
         ((Asks, Applied), "Applied.on_applied was never called"),
         ((Asks, ExactlyOnce(written=lambda _: None, found=lambda _: [])), "never saw an acknowledged write"),
         ((Asks, outlasts_the_run), r"outlasts_the_run never continued after line \d+"),
+        ((Asks, delegates), "delegates never continued"),
         ((Asks, breaks_an_unused_disk), "the fault fsync-error never had an effect"),
         ((Asks, CrashesTwice), "did not strike, because the duration was over"),
         ((Asks, freeze_the_dead), "the fault pause never had an effect"),

@@ -115,6 +115,8 @@ class ClientCommands(DrawnCommands):
         match command:
             case c.SetRangeInHash():  # The fuzzer would also overwrite the members' own hashes.
                 return command
+            case c.EnqueueJobs():  # The fuzzer may put jobs in its place that no client has ordered.
+                return command
             case c.Transaction():
                 return replace(command, preconditions=command.preconditions[: self.draw.choice((0, 0, 1))])
             case _:

@@ -41,7 +41,7 @@ def test_message_of_a_killed_worker_runs_again(url, worker, tmp_path, monkeypatc
 
     log = tmp_path / "log"
     message = shop_actors.run_long.send(str(log))
-    while not log.exists():
+    while not (log.exists() and log.read_text()):
         assert worker.poll() is None
         time.sleep(0.05)
     os.killpg(worker.pid, signal.SIGKILL)

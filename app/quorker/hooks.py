@@ -75,9 +75,7 @@ class WorkerHooks(TracedApp):
                     f"the hook {hook!r} cannot run in {runs_in!r}: give an async def "
                     f'runs_in="asyncio" or "trio", and a sync function no runs_in'
                 )
-            self.loop_choice.add(hook, hook_name(hook), runs_in)
-            if inspect.iscoroutinefunction(hook):
-                self.loop_choice.worker_hooks.append((hook, runs_in))
+            self.loop_choice.add_hook(hook, hook_name(hook), runs_in)
             hooks.append((hook, runs_in))
             return hook
 

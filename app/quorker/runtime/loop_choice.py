@@ -82,7 +82,7 @@ class LoopChoice:
         self._packages: dict[UserFunction, dict[str, LibraryUse]] = {}
         self._own_choices: dict[UserFunction, Choice | None] = {}
         self._added: dict[str, tuple[UserFunction, str | None]] = {}
-        self.worker_hooks: list[tuple[UserFunction, str | None]] = []  # each with its `runs_in`
+        self._worker_hooks: list[tuple[UserFunction, str | None]] = []  # each with its `runs_in`
         self._unread: list[UserFunction] = []
         self._trio_of_program: Choice | None = None
 
@@ -92,6 +92,12 @@ class LoopChoice:
         if inspect.iscoroutinefunction(function):
             self._unread.append(function)
             self._added[name] = function, runs_in
+
+    def add_hook(self, hook: UserFunction, name: str, runs_in: str | None) -> None:
+        """Call `add` for a hook of the worker's start or end."""
+        self.add(hook, name, runs_in)
+        if inspect.iscoroutinefunction(hook):
+            self._worker_hooks.append((hook, runs_in))
 
     def add_filter(self, added: object) -> None:
         """Call `add` for the async methods of a filter that run in the worker."""
@@ -116,7 +122,7 @@ class LoopChoice:
             and self._choice_of_program().loop == "asyncio"
             and all(
                 inspect.iscoroutinefunction(hook) and (runs_in or self.choice_of(hook).loop) == "asyncio"
-                for hook, runs_in in (*self.worker_hooks, *of_filters)
+                for hook, runs_in in (*self._worker_hooks, *of_filters)
             )
         )
 

@@ -37,13 +37,15 @@ def _name_of(verb: Callable[..., int]) -> str:
 def _print_groups(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
     """Print all groups in the one box "Commands", where scripts look for them."""
     descriptions = {entry.names[0]: entry.description for entry in panel.entries}
+    if "test" not in descriptions:  # Each command inherits this formatter, and has no commands itself.
+        return
     table = Table.grid(padding=(0, 2))
     for title, verbs in GROUPS.items():
         table.add_row(f"{title}:", style="bold")
         for name in map(_name_of, verbs):
             table.add_row(f"[cyan]{name}", descriptions[name])
         table.add_row()
-    console.print(Panel(table, title=panel.title, title_align="left"))
+    console.print(Panel(table, title="Commands", title_align="left"))
 
 
 commands = Group("Commands", help_formatter=_print_groups)

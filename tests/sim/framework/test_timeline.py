@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorker_sim import Oracle, Simulation, Workload
+from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
@@ -243,3 +244,12 @@ def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug():
     case = parse(SAVED_BY_0_5_0).case
     assert simulation.run(case).violation.oracle == "ExactlyOnce"
     assert simulation.run(replace(case, cold_start=False)).violation is None
+
+
+def test_shrinker_keeps_the_hosts_of_a_simulation():
+    class Fails(Oracle):
+        def check(self, client):
+            raise AssertionError
+
+    simulation = Simulation(TARGETS["hosts"][0], Fails, faults=[])
+    assert shrink(simulation.case(0), lambda case: simulation.run(case).report).case.voters == 3

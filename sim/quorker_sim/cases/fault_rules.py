@@ -16,6 +16,7 @@ DAMAGE: Final = frozenset(
 """These kinds of faults destroy durable data."""
 OF_ALL_LINKS: Final = frozenset({K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET})
 """On the host of a program, these faults strike the links to clients too."""
+PAUSE_ENDED: Final = "a crash ended a pause early"
 
 
 def struck_client(fault: Fault, jobs: JobsKnobs) -> int:

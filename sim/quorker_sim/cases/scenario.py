@@ -192,12 +192,12 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
     heading = from_table(Heading, {"name": name, **given}, where)
     case = from_table(Case, {"seed": heading.seeds.first, **body}, where)
     is_drawn = is_saved_failure(heading)
-    if "chaos" not in body and not is_drawn:
-        case = _with_room(case, has_budget="events_max" in body)
     if is_drawn and case.simulation and heading.found.version in ("", "0.5.0"):
         case = replace(case, cold_start=body.get("cold_start", True))
     if heading.timing:
         case = with_timing(case, heading.timing, body, where)
+    if "chaos" not in body and not is_drawn:
+        case = _with_room(case, has_budget="events_max" in body)
     if case.changes_versions and "supports" not in body.get("jobs", {}):
         case = at_level(case, FIRST_LEVEL)  # members at the newest level could not be upgraded
     if "first" in given.get("seeds", {}) and case.seed != heading.seeds.first:
@@ -230,7 +230,8 @@ def is_saved_failure(scenario: Scenario | Heading) -> bool:
 
 
 def _with_room(case: Case, *, has_budget: bool) -> Case:
-    """Return the case with a chaos phase in which all its faults end and all its requests begin."""
+    """Return the case with a chaos phase in which all its faults end and all its requests begin. A
+    phase that has to grow also outlasts the calls, which would else end on a healed network."""
     times = [
         *(fault.at_ns for fault in case.plan),
         *(fault.at_ns + fault.for_ns for fault in case.plan if rule_of(fault.kind).lasts),
@@ -238,6 +239,8 @@ def _with_room(case: Case, *, has_budget: bool) -> Case:
         *(step.at_ns for step in case.custom),
     ]
     chaos_ns = max((ns + MS for ns in times if case.chaos_ns < ns <= DURATION_MAX_NS), default=case.chaos_ns)
+    if chaos_ns > case.chaos_ns:
+        chaos_ns = max([chaos_ns, *(min(op.at_ns + op.patience_ms * MS, DURATION_MAX_NS) for op in case.ops)])
     events_max = case.events_max if has_budget else case.events_max * chaos_ns // case.chaos_ns
     return replace(case, chaos_ns=chaos_ns, events_max=events_max)
 

@@ -16,6 +16,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session import ClientSession, SessionConfig, SessionState
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.cases.case import JobsKnobs
+from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.members.member_node import MemberNode
 from quorker_sim.members.world import SimWorld
 from quorker_sim.network.connection import SimConnection
@@ -121,6 +122,8 @@ class SessionClient(ABC):
     def crash(self, restart_after_ns: int | None) -> None:
         if not self.alive:
             return
+        if self.paused:
+            self.note(PAUSE_ENDED)
         self.alive = self.paused = False
         self.incarnation += 1
         self.inbox.clear()

@@ -11,7 +11,7 @@ from traceback import extract_tb
 from typing import Any, Final, TypeAlias, cast
 
 import simpy
-from simpy.events import ProcessGenerator
+from simpy.events import Condition, ProcessGenerator
 
 from quorker_core.errors import InvalidInput
 from quorker_core.signatures import signature_of
@@ -179,8 +179,10 @@ class Director:
 
 class _UsersStream(Stream):
     def chance(self, per_million: float) -> bool:
-        if isinstance(per_million, int) and 0 < per_million <= 100:
-            warn(f"chance({per_million}) means {per_million} in a million: write a float, such as 0.5 or 1.0")
+        if 1 < per_million <= 100 or (isinstance(per_million, int) and per_million == 1):
+            warn(
+                f"chance({per_million}) means {per_million} in a million: write a float up to 1.0, such as 0.5"
+            )
         return super().chance(per_million)
 
 
@@ -197,7 +199,7 @@ def _followed(name: str, script: Any, demands: Demands) -> ProcessGenerator:
         while inspect.isgenerator(innermost.gi_yieldfrom):
             innermost = cast("Any", innermost.gi_yieldfrom)
         warning = f"{name} never continued after line {innermost.gi_frame.f_lineno}: pass a longer `duration` to Simulation"
-        demands.expect(warning, met=not isinstance(event, simpy.Timeout))
+        demands.expect(warning, met=not isinstance(event, simpy.Timeout | simpy.Process | Condition))
         try:
             resume, value = script.send, (yield event)
         except BaseException as error:  # noqa: BLE001  # It is raised again inside the generator.

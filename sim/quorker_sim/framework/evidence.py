@@ -28,4 +28,4 @@ class Evidence:
     sometimes: Counter[str] = field(default_factory=Counter[str])  # 0 if only declared
     orders: Demands = field(default_factory=Demands)  # what even a single run should have done
     proofs: Demands = field(default_factory=Demands)  # what at least one run of a search should do
-    has_late_fault: bool = False  # True if `inject` was called after the duration
+    remarks: set[str] = field(default_factory=set[str])  # how injected faults differed from their calls

@@ -190,6 +190,8 @@ class SimulatedCluster(ABC):
         """
         if not isinstance(cast("object", name), str):
             raise InvalidInput(f"sometimes({name!r}, ...): pass the name first, and then the condition")
+        if callable(condition):
+            raise InvalidInput(f"sometimes({name!r}, {condition!r}): call the function, and pass its result")
         self.evidence.sometimes[name] += bool(condition)
 
     def upgrade(self, machine: type[StateMachine]) -> simpy.Process:

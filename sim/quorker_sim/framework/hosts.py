@@ -15,6 +15,7 @@ from zlib import crc32
 from quorker_core.disk.filesystem import FileSystem
 from quorker_core.packing import UserValue
 from quorker_sim.cases.case import Point
+from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.disk import SimDisk
 from quorker_sim.disks.file_disk import Trouble
@@ -143,6 +144,8 @@ class ServiceMachine:
     def crash(self, restart_after_ns: int | None, *, power: bool = True) -> None:
         """Kill the process. With `power`, the machine also loses what was not synced."""
         was_running, self.process = self.process is not None, None
+        if self.paused:
+            self.world.note(PAUSE_ENDED)
         self.paused = False
         self._inbox.clear()
         before = self.files.image()

@@ -94,4 +94,6 @@ class Injection:
             return round(amount, 6)
         if self._kind in OF_SIDES:
             self.doubts.append(f"amount={amount} is a bit mask; write amount={NODES.write(round(amount))}")
+        elif amount != round(amount):
+            self.doubts.append(f"amount={amount} means {unit.write(round(amount))!r}; give a {unit.hint}")
         return unit.write(round(amount))

@@ -14,7 +14,7 @@ from quorker_core.member.machine_store import check_machine
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
-from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
 from quorker_sim.cases.expansion import JOBS, expand
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.framework.director import Part
@@ -27,7 +27,7 @@ from quorker_sim.members.machine_node import MachineNode
 from quorker_sim.runs.machine_cluster import MachineCluster
 from quorker_sim.runs.reports import report_of
 from quorker_sim.stories.trace import Trace
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.kernel import MS, SECOND
 
 CALM_NS: Final = 15 * SECOND
 RESTART_MS: Final = 100
@@ -156,10 +156,14 @@ class _MachineHandle(SimulatedCluster):
     def _upgrade(self, machine: type[StateMachine]) -> ProcessGenerator:
         nodes, version = self._run.nodes, machine.code_version
         self._run.journal.machine = machine
+        self.evidence.proofs.expect(_unused_words(version))
         for node in nodes.values():
             if node.installed is not machine and not self.is_calm:
                 node.installed = machine
-                yield self.inject("crash", node.id, ms=RESTART_MS)
+                self.on_inject(
+                    Fault(0, FaultKind.CRASH, RESTART_MS * MS, node=node.id), "a restart of `upgrade`"
+                )
+                yield self.sleep(RESTART_MS)
         while not self.is_calm:
             yield self.sleep(RESTART_MS)
             running = [node.store.hosted for node in nodes.values() if node.raft is not None]
@@ -174,6 +178,13 @@ class _MachineHandle(SimulatedCluster):
             needed = "an App" if call.verb == "call" else "Hosts"
             raise InvalidInput(f"`{call.verb}` needs {needed}: use `submit` and `read` with a state machine")
         if call.verb == "submit":
+            for node in self._run.nodes.values():
+                if node.raft is not None:
+                    self.evidence.proofs.expect(_unused_words(node.store.hosted.version), met=True)
             client.submit(call.request, done, timeout_ms)
         else:
             client.read(call.request, done, timeout_ms, linearizable=call.verb == "read")
+
+
+def _unused_words(version: int) -> str:
+    return f"no command was sent to code_version {version}: upgrade earlier, or pass a longer `duration`"

@@ -43,8 +43,7 @@ class Search:
     """The number of built-in faults that struck, by kind."""
     sometimes: Counter[str] = field(default_factory=Counter[str])
     """The number of runs that reached each situation of `sometimes`."""
-    late: int = 0
-    """The number of runs in which an injected fault came after the duration."""
+    _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
     _demands: Demands = field(default_factory=Demands, repr=False)
     _shown_at: float = field(default_factory=time.process_time, repr=False, compare=False)
     _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
@@ -64,7 +63,7 @@ class Search:
         self.faults += evidence.struck.total()
         self.struck.update(evidence.struck)
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
-        self.late += evidence.has_late_fault
+        self._remarks.update(evidence.remarks)
         self._demands.add(evidence.orders)
         self._demands.add(evidence.proofs)
 
@@ -100,10 +99,7 @@ class Search:
         lines += [
             f"sometimes, {name}: in {runs} of {self.runs} runs" for name, runs in self.sometimes.items()
         ]
-        if self.late:
-            lines.append(
-                f"in {self.late} runs, an injected fault came after the duration, and did not strike"
-            )
+        lines += [f"in {runs} runs, {remark}" for remark, runs in sorted(self._remarks.items())]
         return "\n".join(lines)
 
     def require_situations(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import inspect
 import sys
+import warnings
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -22,7 +23,7 @@ from quorker_sim.cases.case import (
     RunReport,
     by_time,
 )
-from quorker_sim.cases.course import warn_of_another_course
+from quorker_sim.cases.course import CourseChanged, warn_of_another_course
 from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of
@@ -115,6 +116,8 @@ class Simulation:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
         from quorker_sim.cases.strategies import custom_cases  # Hypothesis is optional
 
+        if self._sometimes:
+            warn(f"single runs cannot demand that {self._sometimes[0]!r} happens sometimes: call `check` too")
         kinds = self.subject.faults if self._faults is None else self._faults
         return custom_cases(self.case(0), self._counts(), None if kinds is None else tuple(kinds))
 
@@ -149,15 +152,19 @@ class Simulation:
         """Run a seed, a case, a replay token or a scenario file once. A violation is stored in the
         returned run, and is not raised. A saved failure may warn with `CourseChanged`. A run that
         passes warns with `SimulationWarning` if a fault did not strike as it was asked to."""
-        saved = None
+        saved, change = None, ""
         if isinstance(what, str) and what.startswith(PREFIX):
-            case = case_of(what)[0]
+            case, change = case_of(what)
         elif isinstance(what, str | Path):
             saved = load(what)
             case = saved.case
         else:
             case = what if isinstance(what, Case) else self.case(what)
         run, evidence = self._observe(case)
+        if change and run.violation is None:
+            warnings.warn(
+                f"{change}, and miss its bug. Undo the fix to check that", CourseChanged, stacklevel=2
+            )
         if saved is not None:
             warn_of_another_course(saved, run.report)
             warn_of_unreached(saved, run.report)

@@ -21,8 +21,8 @@ from typing import Final, Protocol, TypeAlias
 
 from simpy.events import ProcessGenerator
 
-from quorker_sim.cases.case import DURATION_MAX_NS, Fault, RunReport
-from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.cases.case import DURATION_MAX_NS, Fault, FaultKind, RunReport
+from quorker_sim.cases.fault_rules import PAUSE_ENDED, length_of
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.director import Director, Part
@@ -128,7 +128,7 @@ class Timeline:
             met=self._takes_faults,
         )
         if not self._takes_faults:
-            evidence.has_late_fault = True
+            evidence.remarks.add("an injected fault came after the duration, and did not strike")
             return
         if rule_of(fault.kind).lasts:
             if fault.for_ns > max(DURATION_MAX_NS, length_of(fault, self._case)):
@@ -156,6 +156,12 @@ class Timeline:
         demands = evidence.proofs if self._plan or self._case.traps else evidence.orders
         for fault in self._injected:
             demands.expect(no_effect_words(fault.kind), met=fault.kind in evidence.struck)
+        if any(fault.kind in (FaultKind.PAUSE, FaultKind.CLIENT_PAUSE) for fault in self._injected):
+            evidence.remarks |= {PAUSE_ENDED} & {*report.sometimes}
+            demands.expect(
+                f"{PAUSE_ENDED}: to try one exact outage, pass faults=[] and inject no crash",
+                met=PAUSE_ENDED not in report.sometimes,
+            )
         sometimes = {**report.sometimes, **+evidence.sometimes}
         return replace(report, sometimes=sometimes, setup_ns=self._origin_ns or 0), self.cluster
 

@@ -19,6 +19,7 @@ from quorker_core.raft.config import RaftConfig
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import InstallSnapshot, NodeId, SnapshotMeta, VoteResponse
 from quorker_sim.cases.case import DURABLE, PERSIST_ISSUED, RELEASED, Point, RaftKnobs
+from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.disks.disk import SimDisk, SnapshotState
 from quorker_sim.members.observer import Observer
 from quorker_sim.members.world import SimWorld
@@ -148,6 +149,8 @@ class MemberHost(ABC):
             return
         self.incarnation += 1
         self._announced_index = 0
+        if self.paused:
+            self.world.note(PAUSE_ENDED)
         self.paused = False
         self._timer_ms = NO_TIMER
         self._timers += 1

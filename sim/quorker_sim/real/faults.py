@@ -13,7 +13,7 @@ from typing import Any, Final
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.cases.fault_rules import struck_client
+from quorker_sim.cases.fault_rules import PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS
 from quorker_sim.cases.fault_words import fault_words
 from quorker_sim.disks.crash_states import UNLIMITED
@@ -154,8 +154,14 @@ class Strike:
     downgrade = upgrade
 
     async def pause(self) -> None:
+        def end() -> None:
+            if was_alive and self._process.is_dead:
+                self._site.note(PAUSE_ENDED)
+            self._process.resume()
+
+        was_alive = not self._process.is_dead
         self._process.freeze()
-        self._undo.callback(self._process.resume)
+        self._undo.callback(end)
 
     async def transfer(self) -> None:
         addressed = self._deployment.nodes.get(f"n{self._fault.amount % (len(self._members) + 1)}")

@@ -114,7 +114,9 @@ class Questions(ABC):
 
     def leaders(self) -> Rows:
         """Return a table of the elections that quorker's members have won, with the columns
-        `at_ms`, `member` and `term`."""
+        `at_ms`, `member` and `term`. Raises `InvalidInput` if no member has stood for election."""
+        if not self.table(EventKind.ROLE):
+            raise InvalidInput("no member of quorker has stood for election: ask your hosts who leads them")
         firsts: dict[tuple[int, object], int] = {}  # A member of the full stack repeats its role.
         for event in self.events:
             if event.kind is EventKind.ROLE and event.details["role"] == "leader":

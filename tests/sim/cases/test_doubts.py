@@ -21,6 +21,12 @@ def test_fault_lasts_as_planned_if_the_scenario_does_not_limit_the_chaos():
     assert times_of(run(parse({"plan": [PAUSE]})).check(), "resume") == {"n1": 2.5 * SECOND}
 
 
+def test_last_call_meets_the_network_that_the_scenario_describes():
+    slow = {"timing": "default", "network": {"median": "100ms"}, "jobs": {"clients": 1, "colocated": 0}}
+    slow["ops"] = [{"kind": "enqueue", "node": 1, "at": "8s"}]
+    assert run(slow).longest_wait_ms() == run({**slow, "chaos": "20s"}).longest_wait_ms() > 100
+
+
 def test_saved_case_keeps_its_chaos_of_one_second():
     assert parse({"plan": [PAUSE], "found": {"digest": "00"}}).case.chaos_ns == SECOND
     case = Case(plan=(Fault(0, FaultKind.PAUSE, 2 * SECOND),))

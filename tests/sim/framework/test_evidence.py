@@ -10,6 +10,8 @@ from quorker.cli.sim.check import run_tests
 from quorker_core import self_checks
 from quorker_core.errors import InvalidInput
 from quorker_sim import ExactlyOnce, Oracle, Simulation, Stream, Violation, Workload
+from quorker_sim.cases.course import CourseChanged
+from quorker_sim.cases.replay import token_of
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
 
@@ -57,6 +59,24 @@ def breaks_an_unused_disk(cluster):
     yield cluster.inject("fsync-error", 1)
 
 
+def waits_for_two_sleeps(cluster):
+    yield cluster.sleep(1) & cluster.sleep(60_000)
+
+
+def waits_for_a_process(cluster):
+    yield cluster.env.process(each for each in [cluster.sleep(60_000)])
+
+
+def kills_the_frozen(cluster):
+    cluster.inject("pause", 2, ms=200)
+    yield cluster.sleep(10)
+    yield cluster.inject("crash", 2, ms=10)
+
+
+def speeds_up_without_a_unit(cluster):
+    yield cluster.inject("clock-rate", amount=1.5)
+
+
 class CrashesTwice(Oracle):
     def setup(self, client):
         yield self.cluster.inject("crash", 2, ms=10)
@@ -77,7 +97,10 @@ def test_endless_background_process_causes_no_warning():
     assert Simulation(HOSTS, Asks, ticks, watchdog, faults=[]).check(2).warnings == []
 
 
-@pytest.mark.parametrize("misuse", [lambda draw: draw.chance(50), lambda draw: draw.between(0.0, 1.0)])
+@pytest.mark.parametrize(
+    "misuse",
+    [lambda draw: draw.chance(50), lambda draw: draw.chance(50.0), lambda draw: draw.between(0.0, 1.0)],
+)
 def test_draw_that_cannot_be_meant_warns(misuse):
     class Draws(Workload):
         def request(self, client, draw):
@@ -111,6 +134,9 @@ def test_situation_that_no_run_reaches_fails_the_check(parts, names):
         ((Asks, ExactlyOnce(written=lambda _: None, found=lambda _: [])), "never saw an acknowledged write"),
         ((Asks, outlasts_the_run), r"outlasts_the_run never continued after line \d+"),
         ((Asks, delegates), "delegates never continued"),
+        ((Asks, waits_for_two_sleeps), "waits_for_two_sleeps never continued"),
+        ((Asks, waits_for_a_process), "waits_for_a_process never continued"),
+        ((Asks, speeds_up_without_a_unit), "amount=1.5 means"),
         ((Asks, breaks_an_unused_disk), "the fault fsync-error never had an effect"),
         ((Asks, CrashesTwice), "did not strike, because the duration was over"),
         ((Asks, freeze_the_dead), "the fault pause never had an effect"),
@@ -120,6 +146,62 @@ def test_search_that_proves_little_warns(parts, warning):
     with pytest.warns(SimulationWarning, match=warning) as caught:
         search = Simulation(HOSTS, *parts, faults=[]).check(2)
     assert search.warnings == [str(each.message) for each in caught]
+
+
+@pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.slow) for name in TARGETS])
+def test_pause_that_a_crash_ends_is_reported(name):
+    class Calls(Workload):
+        def request(self, client, draw):
+            yield TARGETS[name][1](client)
+
+    with pytest.warns(SimulationWarning, match="a crash ended a pause early"):
+        search = Simulation(TARGETS[name][0], Calls, kills_the_frozen, faults=[]).search(1)
+    assert "in 1 runs, a crash ended a pause early" in search.evidence()
+
+
+def test_upgrade_that_comes_too_late_is_named():
+    machine, call = TARGETS["machine"][:2]
+    newer = type("Newer", (machine,), {"name": machine.__name__, "code_version": 2, "previous_code": machine})
+
+    class Calls(Workload):
+        def request(self, client, draw):
+            yield call(client)
+
+    def upgrades(cluster):
+        yield cluster.sleep(1_950)
+        cluster.upgrade(newer)
+
+    with pytest.warns(
+        SimulationWarning, match="no command was sent to code_version 2|a restart of `upgrade`"
+    ) as caught:
+        Simulation(machine, Calls, upgrades, faults=[], duration=2).search(1)
+    assert "no command was sent" in str(caught[0].message)
+
+
+def test_token_of_other_sources_warns_if_it_passes(monkeypatch):
+    simulation = Simulation(HOSTS, Asks, faults=[])
+    token = token_of(simulation.case(0))
+    simulation.run(token)
+    monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda: "other")
+    with pytest.warns(CourseChanged, match="miss its bug"):
+        simulation.run(token)
+
+
+def test_demands_that_would_hold_in_vain_are_named():
+    with pytest.warns(SimulationWarning, match="call `check` too"):
+        Simulation(HOSTS, Asks, sometimes=["a race"]).cases()
+    with pytest.raises(InvalidInput, match="no member of quorker"):
+        Simulation(HOSTS, Asks).run().leaders()
+    passes_a_function = Simulation(HOSTS, Asks, lambda cluster: (yield cluster.sometimes("a race", bool)))
+    assert "call the function" in str(passes_a_function.run().violation)
+
+
+def test_command_prints_the_evidence_in_lines(tmp_path, monkeypatch, capsys):
+    file = tmp_path / "plain_sim.py"
+    file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, faults=[])")
+    monkeypatch.syspath_prepend(tmp_path)
+    assert run_tests(str(file), seeds=1, to=tmp_path / "shrunk.toml") == 0
+    assert capsys.readouterr().out.splitlines()[1:] == ["faults that struck: none"]
 
 
 def test_requested_fault_that_never_strikes_is_named():

@@ -57,11 +57,10 @@ def run_tests(
         try:
             found.require_situations()
         except Violation as violation:
-            print_result(
-                output, {**document, "wrong": str(violation)}, f"too little was tested: {found.evidence()}"
-            )
+            lines = f"too little was tested: {found.evidence()}".splitlines()
+            print_result(output, {**document, "wrong": str(violation)}, *lines)
             return EXIT_REFUSED
-        print_result(output, document, f"every guarantee held: {found.evidence()}")
+        print_result(output, document, *f"every guarantee held: {found.evidence()}".splitlines())
         return EXIT_OK
     seed, smallest = found.failure.case.seed, found.failure.shrink(runs)
     with writing(to):

@@ -32,7 +32,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
-from quorker_sim.selftest.score.functions import EXCUSES, function_probe
+from quorker_sim.selftest.score.functions import FLOOR_PERCENT, function_probe
 from quorker_sim.world.violation import plain_name
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
@@ -60,7 +60,7 @@ class FuzzOptions:
         bool, option("Fail if a situation worth testing never came up.", negative="")
     ] = False
     require_functions: Annotated[
-        bool, option("Fail if a function of the core never ran and is not excused.", negative="")
+        bool, option(f"Fail if less than {FLOOR_PERCENT} % of the core's functions ran.", negative="")
     ] = False
 
     def plan(self) -> FuzzPlan:
@@ -102,7 +102,7 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     """Run many seeds and look for broken guarantees. Ctrl-C stops after the current runs.
 
     Exit code 1 means a broken guarantee, or, with --require-coverage, that a situation worth
-    testing never came up, or, with --require-functions, that a function of the core never ran.
+    testing never came up, or, with --require-functions, that too few functions of the core ran.
     """
     plan = options.plan()
     totals = options.begin()
@@ -117,7 +117,8 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     if not totals.runs and not interrupted:
         raise InvalidInput(f"--time was over after {options.time:g} s, before the first run: give more")
     missing = never_seen(plan.profiles, totals.sometimes)
-    unused = function_probe().unexcused(totals.functions) if plan.watches_functions else None
+    unused = sorted(function_probe().names.difference(totals.functions)) if plan.watches_functions else None
+    ran_few = plan.watches_functions and function_probe().is_below_floor(totals.functions)
     if output != "table":
         print_json(_document(plan, totals, missing) | {"never_ran": unused}, output)
     else:
@@ -128,7 +129,7 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
         print_note(f"cannot write {path}: {error.strerror}")
     if interrupted:
         return EXIT_INTERRUPTED
-    is_wrong = totals.failures or keeper.unwritten or unused or (missing and options.require_coverage)
+    is_wrong = totals.failures or keeper.unwritten or ran_few or (missing and options.require_coverage)
     return EXIT_REFUSED if is_wrong else EXIT_OK
 
 
@@ -230,6 +231,4 @@ def _print_functions(totals: Totals, unused: Sequence[str]) -> None:
     ran, total = len(totals.functions), len(function_probe().names)
     for name in unused:
         print(f"never ran: {name}")
-    print(f"{ran} of {total} functions of the core ran, and {total - ran - len(unused)} more are excused.")
-    if unused:
-        print(f"Run more profiles or seeds, extend the simulator, or give a reason in {EXCUSES}.")
+    print(f"{ran} of {total} functions of the core ran; at least {FLOOR_PERCENT} % must.")

@@ -19,11 +19,11 @@ from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.selftest.score import mutations
 from quorker_sim.selftest.score.decisions import (
-    GOAL_PERCENT,
+    FLOORS,
     JOB_STORE,
     STORE_RUNS,
+    by_floor,
     conditions,
-    excuse_for,
     reach_of,
     undecided,
 )
@@ -38,6 +38,7 @@ PROFILES_OF_SCORE: Final = (
 PROFILES_OF_LINES: Final = f"product,workflows,history,api,{PROFILES_OF_SCORE}"
 
 SHOWN_MAX: Final = 10
+SEEDS_OF_FLOORS: Final = 10
 
 
 def score(
@@ -113,33 +114,46 @@ def decisions(
     profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES_OF_LINES,
     seeds: Annotated[
         int, option(f"Seeds of each profile; {RAFT_RUNS} times more for bare Raft, {STORE_RUNS} for store.")
-    ] = 10,
+    ] = SEEDS_OF_FLOORS,
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
     output: Output = "table",
 ) -> int:
     """List the conditions of quorker_core that decide nothing in any simulated run.
 
-    A bug in such a condition cannot show. Conditions with an excuse are counted as missed, but not
-    listed. The exit code is 1 if the job store misses its goal.
+    A bug in such a condition cannot show. The exit code is 1 if a part of the core is below its
+    floor. With --only, other profiles or fewer seeds, only the floor of the job store applies.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     watched = _selected(conditions, only)
     missed = undecided(watched, plan.profiles, seeds, plan.jobs)
     parts = reach_of(watched, missed)
+    is_whole = not only and profile == PROFILES_OF_LINES and seeds >= SEEDS_OF_FLOORS
+    floors = FLOORS if is_whole else {JOB_STORE: FLOORS[JOB_STORE]}
+    short = [each.part for each in by_floor(parts) if each.percent < floors.get(each.part, 0)]
     if output == "table":
-        for each in (each for each in missed if not excuse_for(each)):
+        for each in missed:
             print_line(f"{each.name} in {each.function}: {each.change}")
-        rows = [(each.part, each.conditions, each.decided, f"{each.percent:.1f} %") for each in parts]
-        print_table(("part", "conditions", "decided", "share"), rows)
-        print_line(f"The goal for {JOB_STORE} is {GOAL_PERCENT} %.")
+        rows = [
+            (
+                each.part,
+                each.conditions,
+                each.decided,
+                f"{each.percent:.1f} %",
+                f"{floors.get(each.part, 0)} %",
+            )
+            for each in by_floor(parts)
+        ]
+        print_table(("part", "conditions", "decided", "share", "floor"), rows)
     else:
         document = {
             "parts": [{**asdict(each), "percent": each.percent} for each in parts],
-            "undecided": [{**asdict(each), "excuse": excuse_for(each)} for each in missed],
+            "undecided": [
+                {**asdict(each), "excuse": ""} for each in missed
+            ],  # Released versions have this key.
+            "below_floor": short,
         }
         print_json(document, output)
-    is_short = any(each.part == JOB_STORE and each.percent < GOAL_PERCENT for each in parts)
-    return EXIT_REFUSED if is_short else EXIT_OK
+    return EXIT_REFUSED if short else EXIT_OK
 
 
 def lines(

@@ -9,14 +9,11 @@ The conditions are the switches that `mutations` compiles for dropped conditions
 
 from __future__ import annotations
 
-import tomllib
 from collections import Counter
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
-from fnmatch import fnmatchcase
 from functools import cache, partial
 from importlib import import_module
-from pathlib import Path
 from typing import Final, TypeVar
 
 from quorker_core.errors import InvalidInput
@@ -29,10 +26,10 @@ from quorker_sim.selftest.score.mutations import Mutation, Switches, generate, s
 
 T = TypeVar("T")
 
-EXCUSES: Final = Path(__file__).with_name("undecided.toml")
 JOB_STORE: Final = "jobs/"
-GOAL_PERCENT: Final = 90
-"""This share of the job store's conditions must decide something. Excused ones count as missed."""
+REST: Final = "the rest"
+FLOORS: Final = {JOB_STORE: 90, "raft/": 78, "member/": 68, "disk/": 68, "wire/": 52, REST: 84}
+"""At least this percentage of each part's conditions must decide something with the default seeds."""
 STORE_RUNS: Final = 50
 """The profile `store` runs this many times more seeds, because it has the most to decide."""
 
@@ -108,22 +105,14 @@ def _part(condition: Mutation) -> str:
     return "".join(condition.file.partition("/")[:2])
 
 
-def excuse_for(condition: Mutation) -> str:
-    """Return why no run needs to reach this condition, or "" if a run should."""
-    return next((reason for pattern, reason in excuses().items() if is_meant(condition, pattern)), "")
-
-
-def is_meant(condition: Mutation, pattern: str) -> bool:
-    """Return whether a pattern of the file of excuses matches the condition."""
-    function, _, text = pattern.partition(" ")
-    return text in condition.change and fnmatchcase(f"{condition.file}:{condition.function}", function)
-
-
-@cache
-def excuses() -> dict[str, str]:
-    """Return the patterns of the conditions that need not decide anything, each with its reason."""
-    groups = tomllib.loads(EXCUSES.read_text(encoding="utf-8"))["excuse"]
-    return {pattern: group["reason"] for group in groups for pattern in group["conditions"]}
+def by_floor(parts: Sequence[Reach]) -> list[Reach]:
+    """Return the counts for each key of `FLOORS`, which adds up the small parts."""
+    total, decided = Counter[str](), Counter[str]()
+    for each in parts:
+        part = each.part if each.part in FLOORS else REST
+        total[part] += each.conditions
+        decided[part] += each.decided
+    return [Reach(part, total[part], decided[part]) for part in FLOORS if total[part]]
 
 
 def fewest_reaching(decided: Mapping[T, Collection[str]]) -> list[T]:

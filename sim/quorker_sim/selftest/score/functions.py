@@ -1,15 +1,11 @@
-"""Records which functions of the core run, and finds those that never ran and are not listed as
-exceptions."""
+"""Records which functions of the core run."""
 
 from __future__ import annotations
 
 import ast
-import tomllib
-from collections.abc import Generator, Iterable
+from collections.abc import Collection, Generator
 from contextlib import contextmanager
-from fnmatch import filter as matching
 from functools import cache
-from pathlib import Path
 from typing import Final
 
 from quorker_sim.selftest.score.instrument import (
@@ -21,7 +17,8 @@ from quorker_sim.selftest.score.instrument import (
     probe_call,
 )
 
-EXCUSES: Final = Path(__file__).with_name("not_simulated.toml")
+FLOOR_PERCENT: Final = 90
+"""This share of the functions must run in a campaign with `--require-functions`."""
 
 
 class FunctionProbe:
@@ -51,11 +48,8 @@ class FunctionProbe:
         with installed(self._codes):
             yield self._called
 
-    def unexcused(self, called: Iterable[str]) -> list[str]:
-        """Return the functions that are not in `called`, except those that `excuses` says need not
-        run."""
-        missing = self.names.difference(called)
-        return sorted(missing.difference(*(matching(missing, pattern) for pattern in excuses())))
+    def is_below_floor(self, called: Collection[str]) -> bool:
+        return 100 * len(called) < FLOOR_PERCENT * len(self.names)
 
 
 @cache
@@ -63,9 +57,3 @@ def function_probe() -> FunctionProbe:
     """Return this process's `FunctionProbe`. It is cached, so that the core is compiled only
     once."""
     return FunctionProbe()
-
-
-def excuses() -> dict[str, str]:
-    """Return the patterns of the functions that need not run, each with its reason."""
-    groups = tomllib.loads(EXCUSES.read_text(encoding="utf-8"))["excuse"]
-    return {pattern: group["reason"] for group in groups for pattern in group["functions"]}

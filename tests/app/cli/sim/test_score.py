@@ -1,12 +1,11 @@
 """`quorker sim score`, and `quorker sim fuzz --require-functions`."""
 
-import fnmatch
 import json
 
 import pytest
 
 from quorker.cli import main
-from quorker_sim.selftest.score.functions import excuses, function_probe
+from quorker_sim.selftest.score.functions import function_probe
 from quorker_sim.selftest.score.mutations import generate
 
 
@@ -41,18 +40,14 @@ def test_bad_option_is_refused(capsys, options, text):
 
 
 @pytest.mark.sim_self_test
-def test_campaign_fails_if_a_function_never_ran_and_is_not_listed_as_exempt(capsys, tmp_path):
+def test_campaign_fails_if_too_few_functions_ran(capsys, tmp_path):
     options = ["--seeds", "1", "--jobs", "1", "--require-functions", "--failures", str(tmp_path)]
     assert main(["sim", "fuzz", *options]) == 1
     lines = capsys.readouterr().out.splitlines()
     missing = [line.removeprefix("never ran: ") for line in lines if line.startswith("never ran: ")]
     assert "jobs/kernel/store.py:KernelStore.apply" in missing
     assert "raft/log.py:RaftLog.term_at" not in missing
-    assert function_probe().unexcused(function_probe().names) == []
-    for pattern, reason in excuses().items():
-        assert reason.endswith(".")
-        assert fnmatch.filter(function_probe().names, pattern), f"{pattern} excuses no function"
-        assert not fnmatch.filter(missing, pattern)
+    assert not function_probe().is_below_floor(function_probe().names - {*missing[:100]})
 
 
 @pytest.mark.sim_self_test
@@ -72,4 +67,15 @@ def test_sim_decisions_lists_the_conditions_that_one_run_leaves_undecided(capsys
     document = json.loads(capsys.readouterr().out)
     (part,) = document["parts"]
     assert 0 < part["decided"] == part["conditions"] - len(document["undecided"])
-    assert {bool(each["excuse"]) for each in document["undecided"]} == {True, False}
+    assert document["below_floor"] == ["jobs/"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("options", "below"), [([], ["raft/", "the rest"]), (["--seeds", "1"], [])])
+def test_each_part_has_a_floor_for_the_default_seeds(capsys, monkeypatch, options, below):
+    def undecided(watched, *_):
+        return [each for each in watched if each.file.startswith(("raft/", "history/"))]
+
+    monkeypatch.setattr("quorker.cli.sim.score.undecided", undecided)
+    assert main(["sim", "decisions", "-o", "json", *options]) == bool(below)
+    assert json.loads(capsys.readouterr().out)["below_floor"] == below

@@ -3,7 +3,7 @@
 import pytest
 
 from quorker_core.jobs.commands import job_log
-from quorker_sim.selftest.score.decisions import conditions, decided_by, excuses, fewest_reaching, is_meant
+from quorker_sim.selftest.score.decisions import conditions, decided_by, fewest_reaching
 from quorker_sim.selftest.score.mutations import switchable
 
 
@@ -25,9 +25,3 @@ def test_condition_decides_only_if_the_run_would_differ_without_it():
 
 def test_fewest_runs_are_chosen_that_reach_everything():
     assert fewest_reaching({1: {"a"}, 2: {"a", "b"}, 3: {"c"}, 4: set()}) == [2, 3]
-
-
-@pytest.mark.slow
-def test_every_excuse_names_a_condition():
-    known = conditions()
-    assert [pattern for pattern in excuses() if not any(is_meant(each, pattern) for each in known)] == []

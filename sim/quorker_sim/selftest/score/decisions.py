@@ -29,7 +29,7 @@ T = TypeVar("T")
 JOB_STORE: Final = "jobs/"
 REST: Final = "the rest"
 FLOORS: Final = {JOB_STORE: 90, "raft/": 78, "member/": 68, "disk/": 68, "wire/": 52, REST: 84}
-"""At least this percentage of each part's conditions must decide something with the default seeds."""
+"""This percentage of the conditions of each part must decide something with the default seeds."""
 STORE_RUNS: Final = 50
 """The profile `store` runs this many times more seeds, because it has the most to decide."""
 

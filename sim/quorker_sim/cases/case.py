@@ -110,6 +110,9 @@ class FaultKind(StrEnum):
     FILE_ERROR = "file-error"
     FILE_FULL = "file-full"
     DISK_LOW = "disk-low"
+    SILENT_CRASH = "silent-crash"
+    CLIENT_ISOLATE = "client-isolate"
+    CLIENT_CANCEL = "client-cancel"
 
 
 class Target(StrEnum):

@@ -7,7 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Target
-from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, OF_SIDES, RULES, rule_of
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, OF_SIDES, RULES, On, rule_of
 
 K = FaultKind
 DAMAGE: Final = frozenset(
@@ -34,6 +34,8 @@ def why_idle(fault: Fault, case: Case) -> Iterator[str]:
     """Yield the reasons why the fault would have no effect in this case, each with its key and a
     remedy."""
     kind, rule = fault.kind, rule_of(fault.kind)
+    if On.FAST not in rule.on and not case.real:
+        yield f"kind: {kind} strikes the real stack only; add real = true, or simulate an App"
     if rule.of == "files" and not case.disk.files and not fault.host:
         yield f"kind: {kind} strikes files only; add disk.files = true"
     if kind in DAMAGE and case.disk.files and case.spares:

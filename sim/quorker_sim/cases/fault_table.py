@@ -469,6 +469,28 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         on=On.FAST | On.MACHINE,
         of="clients",
     ),
+    K.SILENT_CRASH: FaultRule(
+        "like crash, but no connection is closed; a peer gets a reset only if it sends, after the restart",
+        "{who} loses power without closing its connections, and stays down for {time}",
+        on=On.APP,
+    ),
+    K.CLIENT_ISOLATE: FaultRule(
+        "a client neither sends nor receives",
+        "{who} is cut off from everybody for {time}",
+        LINKS_WORK,
+        on=On.APP,
+        strikes=Strikes.CLIENT,
+        of="clients",
+    ),
+    K.CLIENT_CANCEL: FaultRule(
+        "each async call that a client begins is cancelled at its moment number `amount`",
+        "the calls of {who} are cancelled at their moment {amount}, for {time}",
+        on=On.APP,
+        strikes=Strikes.CLIENT,
+        bounds=(1, 12),
+        of="clients",
+        needs_amount=True,
+    ),
 }
 
 

@@ -25,7 +25,7 @@ from quorker_sim.cases.case import (
     by_time,
 )
 from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
-from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.fault_table import On, kinds_on, rule_of
 from quorker_sim.cases.limits import UNNOTICED
 from quorker_sim.world.kernel import MS
 
@@ -41,7 +41,7 @@ def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = Fals
     beside = {kind for kind in FaultKind if missing.get(rule_of(kind).of)}
     beside |= DAMAGE if spares else set()
     beside |= {*UNNOTICED} if steady else set()
-    return tuple(kind for kind in FaultKind if kind not in beside)
+    return tuple(kind for kind in kinds_on(On.FAST) if kind not in beside)
 
 
 @st.composite

@@ -11,7 +11,14 @@ from quorker_sim.cases.case import Case, FaultKind
 from quorker_sim.cases.doubts import OF_SWITCHES
 
 K = FaultKind
-ON_REAL_STACK: Final = OF_SWITCHES | {K.CRASH, K.CLIENT_CRASH, K.POWER_CUT, K.THROTTLE, K.SLOW_PAIR}
+ON_REAL_STACK: Final = OF_SWITCHES | {
+    K.CRASH,
+    K.SILENT_CRASH,
+    K.CLIENT_CRASH,
+    K.POWER_CUT,
+    K.THROTTLE,
+    K.SLOW_PAIR,
+}
 
 
 class Overlaps:

@@ -37,6 +37,7 @@ from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.framework.handles import Done
 from quorker_sim.real.app_support import GRACE_SECONDS, Members, replacements
+from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
 from quorker_transport.connection import Connection
@@ -62,11 +63,13 @@ class AppProcess:
             self._nursery.start_soon(self._call, function, seconds, done)
 
     async def _call(self, function: UserFunction, seconds: float, done: Done) -> None:
-        run = self._asyncio_loop.run if inspect.iscoroutinefunction(function) else run_in_thread
+        start = partial(run_in_thread, function)
+        if inspect.iscoroutinefunction(function):
+            start = partial(self._asyncio_loop.run, cancellable(self._process, function))
         ended: tuple[object, Exception | None] = None, Unknown("the process ended, or the time ran out")
         try:
             with self._process.judging(), trio.move_on_after(seconds):
-                ended = await _outcome_of(partial(run, function))
+                ended = await _outcome_of(start)
         finally:
             done(*((None, Unknown("the process died")) if self._process.is_dead else ended))
 

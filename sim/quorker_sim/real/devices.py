@@ -137,6 +137,9 @@ class Computer:
     is_retired: bool = False
     rejoins_if_empty: bool = False
     lost_records: Ranges = ()  # the records that the last crash took from the history
+    is_silent: bool = False  # from a `silent-crash` until the next start
+    half_open: list[Socket] = field(default_factory=list["Socket"])  # Their peers were not told of a crash.
+    cancels_at: list[int] = field(default_factory=list[int])  # the amounts of the `client-cancel` faults
 
 
 class Directory(ForgetfulFileSystem):
@@ -184,6 +187,9 @@ class Process:
         self.machine = Machine(
             self._monotonic_ns, self, site.seconds, seeded, seeded.randbytes(INSTANCE_BYTES), self, self
         )
+        computer.is_silent = False
+        for socket in [*computer.half_open]:
+            socket.reset_if_addressed()
 
     @property
     def is_running(self) -> bool:
@@ -310,7 +316,8 @@ class Process:
 
     async def dial(self, port: int) -> Socket:
         await trio.sleep(self.latency(self.site.case.network))
-        listener = self.site.listeners.get(port)
+        while (listener := self.site.listeners.get(port)) and listener.process.computer.is_silent:  # noqa: ASYNC110
+            await trio.sleep(RETRANSMIT_SECONDS)
         if listener is None or listener.process.is_dead or self.is_dead:
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         near, far = Socket(self), Socket(listener.process)
@@ -406,6 +413,19 @@ class Socket(trio.abc.Stream):
             self._is_closed = True
             self.process.sockets.remove(self)
             self._waiting.cancel()
+            if self.process.computer.is_silent:
+                self.process.computer.half_open.append(self)
+                while self._inbox and self._inbox[0][0] <= self._site.seconds():
+                    self._inbox.popleft()  # TCP has acknowledged these bytes, so nobody repeats them.
+            else:
+                self.other.arrive(b"", ())
+
+    def reset_if_addressed(self) -> None:
+        """End a connection that a `silent-crash` left open, if the computer runs again and the peer
+        has sent something, which TCP repeats until it is answered."""
+        computer = self.process.computer
+        if self._inbox and not computer.is_silent and self in computer.half_open:
+            computer.half_open.remove(self)
             self.other.arrive(b"", ())
 
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
@@ -415,6 +435,8 @@ class Socket(trio.abc.Stream):
         self._inbox.append((self._busy_until + delay + self.process.latency(site.case.network), data, sent))
         if len(self._inbox) == 1:
             self._waiting.deadline = self._inbox[0][0]
+        if self._is_closed:
+            self.reset_if_addressed()
 
     def encode(self, data: bytes) -> bytes:
         return data

@@ -30,7 +30,7 @@ SYNC_WAIT_SECONDS: Final = 0.05
 RESTART_SECONDS: Final = 0.1  # the restart delay of a member whose disk has failed
 OF_PROCESSES: Final = (
     K.CRASH, K.STOP, K.PAUSE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CAMPAIGN, K.SNAPSHOT, K.FILE_FULL, K.FILE_ERROR,
-    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET,
+    K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.SILENT_CRASH,
 )  # fmt: skip
 
 
@@ -62,7 +62,7 @@ class Strike:
         text, details = self._words(name)
         if self._misses():
             details["missed"] = 1
-        else:
+        elif fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
             site.note(f"fault {fault.kind}")
         began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
         if "missed" in details and site.case.simulation and not site.case.cold_start:
@@ -115,6 +115,12 @@ class Strike:
 
     async def crash(self) -> None:
         await self._cut_power([self._process.name])
+
+    async def silent_crash(self) -> None:
+        if not self._process.is_dead:
+            self._process.computer.is_silent = True
+            self._process.kill()
+            self._undo.callback(self._deployment.start, self._process.name)
 
     async def power_cut(self) -> None:
         await self._cut_power([*self._members])
@@ -178,6 +184,11 @@ class Strike:
         if node := self._deployment.nodes.get(self._process.name):
             node.replica.request_snapshot()
             node.wake()
+
+    async def client_cancel(self) -> None:
+        moments = self._process.computer.cancels_at
+        moments.append(self._fault.amount)
+        self._undo.callback(moments.remove, self._fault.amount)
 
     client_crash, client_pause = crash, pause
 
@@ -257,6 +268,11 @@ class Strike:
 
     async def isolate(self) -> None:
         await self._cut(self._around(self._process.name))
+
+    async def client_isolate(self) -> None:
+        await self._cut(
+            [link for link in permutations(self._deployment.computers, 2) if self._process.name in link]
+        )
 
     async def deaf(self) -> None:
         await self._cut([(other, self._process.name) for other in self._members])

@@ -17,10 +17,10 @@ from quorker_sim.cases.case import (
     Case,
     ClockKnobs,
     DiskKnobs,
-    FaultKind,
     OpKind,
 )
 from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.numbered_ops import parts_of
 from quorker_sim.cases.strategies import bounds_of, faults, kinds_of_faults
@@ -161,7 +161,7 @@ def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[
 @pytest.mark.sim_self_test
 def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     kinds = kinds_of_faults(jobs=True, files=True, spares=0)
-    assert {*kinds} == {*FaultKind}, "even those that no seed draws"
+    assert {*kinds} == {*kinds_on(On.FAST)}, "even those that no seed draws"
     for kind in kinds:
         assert {fault.kind for fault in drawn(faults((kind,), 3, 500), 3)} == {kind}
     for case in expanded:

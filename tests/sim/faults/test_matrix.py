@@ -1,6 +1,7 @@
 """Each row of the table of faults strikes whom it names, for as long as it was asked to, in each
 kind of simulation that the row lists. In the others, it is refused or causes a warning."""
 
+import asyncio
 import warnings
 from itertools import combinations, permutations
 
@@ -10,6 +11,7 @@ from quorker_sim import Oracle, Simulation
 from quorker_sim.cases.case import Case, DiskKnobs, JobsKnobs, NetworkKnobs
 from quorker_sim.cases.fault_table import RULES, On
 from quorker_sim.world.kernel import MS
+from quorker_transport.machine import this_machine
 from tests.sim.faults import symptoms
 from tests.sim.faults.symptoms import LATENCY_MS, NAMES, NODES, TICK_MS, Symptoms
 from tests.sim.framework.targets import KeyValue, app, work
@@ -71,6 +73,9 @@ EXPECTED = {  # the arguments besides target 2, the symptom, who has it, and fro
     "file-error": ({}, "disk", {2}, ONCE),
     "file-full": ({}, "disk", {2}, LASTS),
     "disk-low": ({}, "disk", {2}, LASTS),
+    "silent-crash": ({}, "down", {2}, LASTS),
+    "client-isolate": ({}, "link", {("c2", node) for node in NODES}, LASTS),
+    "client-cancel": ({"amount": 1}, "cancelled", {"c2"}, LASTS),
 }
 OF_MEMBERS = On.MACHINE | On.APP
 
@@ -116,8 +121,15 @@ def observe(on, kind, arguments):
             if on is On.PROGRAMS:
                 yield client.call(symptoms.feel, seen, f"c{client.id}", timeout_ms=5_000)
             else:
-                yield client.submit(["put", "a", 1]) if on is On.MACHINE else client.call(work.enqueue)
+                yield client.submit(["put", "a", 1]) if on is On.MACHINE else client.call(enqueue, client.id)
                 yield cluster.sleep(50)
+
+    async def enqueue(number):
+        try:
+            await work.aenqueue()
+        except asyncio.CancelledError:
+            seen.note("cancelled", f"c{number}", this_machine().devices.site.now_ns() // MS)
+            raise
 
     def watch(cluster):
         while sample and not cluster.is_calm:

@@ -63,19 +63,24 @@ def _has_thread(threads: Any) -> bool:
 
 
 async def with_own_connections(
-    name: str, call: Callable[[], Awaitable[T]], lent: Mapping[str, object] | None = None
+    name: str,
+    call: Callable[[], Awaitable[T]],
+    lent: Mapping[str, object] | None = None,
+    *,
+    blocks_worker: bool = False,
 ) -> T:
     """Await `call`, and give it and its subtasks their own Django database connections, which are
     closed afterwards.
 
     `name` is the name of the task or hook. `lent` maps database aliases to existing connections of
     this thread. The call uses those connections instead of new ones, and leaves them open.
+    `blocks_worker` says that the call runs on the worker's own loop, which all jobs need.
     """
     if not uses_django_databases():
         return await call()
     from quorker.runtime.django_sync_orm import JobConnections
 
-    with closing(JobConnections(name, lent or {})):
+    with closing(JobConnections(name, lent or {}, blocks_worker)):
         return await call()
 
 

@@ -43,7 +43,7 @@ class Job(Protocol):
     own: list[Any]  # Django's connections
     thread: int | None  # None when the job has ended
 
-    def neighbours(self) -> Sequence[Job]: ...
+    def neighbours(self, seconds: float) -> Sequence[Job]: ...
 
 
 def limit_lock_waits(connection: Any, job: Job) -> None:
@@ -83,11 +83,11 @@ class _Calls:
         """Note the end of a call. If it was given up, return who holds the lock."""
         raise NotImplementedError
 
-    def _other_sessions(self) -> list[tuple[str, Any]]:
+    def _other_sessions(self, seconds: float = 0) -> list[tuple[str, Any]]:
         """Return the drivers' connections of the other jobs to this database, and who has each."""
         return [
             (f"a job of {job.name}", session)
-            for job in self._job.neighbours()
+            for job in self._job.neighbours(seconds)
             for each in job.own
             if _database_of(each) == _database_of(self._connection)
             and (session := each.connection) is not None
@@ -142,7 +142,7 @@ class _PostgresCalls(_Calls):
             session = self._connection.connection
             is_same_call = session and session.info.transaction_status == _ACTIVE and call == self._ended
             polls = polls + 1 if is_same_call else 0
-            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._job.neighbours():
+            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._job.neighbours(polls * POLL_SECONDS):
                 with suppress(self._connection.Database.Error):  # The connection was lost meanwhile.
                     self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
 
@@ -154,7 +154,9 @@ class _PostgresCalls(_Calls):
                 session.cancel()
 
     def _find_holder(self, pid: int, seconds: float) -> str:
-        others = [(name, session.info) for name, session in self._other_sessions() if not session.closed]
+        others = [
+            (name, session.info) for name, session in self._other_sessions(seconds) if not session.closed
+        ]
         is_overdue = seconds >= UNKNOWN_HOLDER_SECONDS
         if not others and not is_overdue:
             return ""

@@ -38,6 +38,9 @@ from quorker.values.aliases import UserFunction
 from quorker_transport.assumptions import assumption
 
 logger = logging.getLogger("quorker.worker")
+OTHER_LOOPS_SECONDS: Final = 3
+"""A job of another loop may release its lock while the worker's own loop is blocked, unless it
+waits for that loop, as in `aenqueue`. It gets this time, which is less than a default lease."""
 
 
 @dataclass(slots=True, eq=False)
@@ -66,8 +69,9 @@ class JobConnections:
     them open.
     """
 
-    def __init__(self, name: str, lent: Mapping[str, Any]) -> None:
+    def __init__(self, name: str, lent: Mapping[str, Any], blocks_worker: bool) -> None:
         self.name = name
+        self._blocks_worker = blocks_worker
         self.thread: int | None = threading.get_ident()
         self.by_alias = SimpleNamespace(**lent)
         self.own: list[Any] = []
@@ -83,9 +87,11 @@ class JobConnections:
             connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
         limit_lock_waits(connection, self)
 
-    def neighbours(self) -> list[JobConnections]:
-        """Return the other jobs of this job's event loop. Any thread may call this."""
-        return [each for each in _running.copy() if each.thread == self.thread and each is not self]
+    def neighbours(self, seconds: float) -> list[JobConnections]:
+        """Return the jobs that a query of this duration is taken to block. Any thread may call
+        this."""
+        blocks_all = self._blocks_worker and seconds >= OTHER_LOOPS_SECONDS
+        return [each for each in _running.copy() - {self} if blocks_all or each.thread == self.thread]
 
     def close(self) -> None:
         """Close the connections. Subtasks that outlive the job then use those of Django."""

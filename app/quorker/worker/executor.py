@@ -194,9 +194,9 @@ def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
 
 
 def _on_trio_with_django(task: RegisteredTask, job: GrantedJob, start: Start) -> Awaitable[object]:
-    start = partial(with_own_connections, task.name, start)
-    is_moved = uses_django_databases() and task.only_avoids_asyncio
-    return run_on_second_trio_loop(job, start) if is_moved else start()
+    if uses_django_databases() and task.only_avoids_asyncio:
+        return run_on_second_trio_loop(job, partial(with_own_connections, task.name, start))
+    return with_own_connections(task.name, start, blocks_worker=True)
 
 
 def _watched(task: str, start: Start) -> Awaitable[object]:

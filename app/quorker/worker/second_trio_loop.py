@@ -8,13 +8,14 @@ where another worker can take them. So does a job whose timeout ends before its 
 
 from __future__ import annotations
 
+import math
 import os
 import threading
 from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import cache
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -26,13 +27,17 @@ from quorker.worker.loops import Start
 from quorker.worker.reports import POSTPONE_MS
 
 TURN_SECONDS: Final = 5.0
+STUCK_SECONDS: Final = 0.5
+"""Once a turn has taken too long, further jobs wait only this long for its end."""
 _latest_turn: Final[list[object]] = [None]  # changes whenever a job begins on the loop
+_stuck_turn: Final[list[object]] = [object()]
+_Calls: TypeAlias = "trio.MemorySendChannel[tuple[Start, Context]]"
 
 
 async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     """Return the result of `start`, or raise its error. As on the worker's own loop, a cancellation
     takes effect at the next `await`, and the attempt lasts until the code has ended."""
-    token, scope, ended = _loop_of(os.getpid()), trio.CancelScope(), Future[object]()
+    (token, calls), scope, ended = _loop_of(os.getpid()), trio.CancelScope(), Future[object]()
 
     async def call() -> None:
         _latest_turn[0] = scope
@@ -44,16 +49,16 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
             except BaseException as error:  # noqa: BLE001  # The task that waits raises it again.
                 ended.set_exception(error)
 
-    context = copy_context()
-    token.run_sync_soon(lambda: trio.lowlevel.spawn_system_task(call, context=context))
+    token.run_sync_soon(calls.send_nowait, (call, copy_context()))
     try:
         turn: object = object()
         while turn is not _latest_turn[0] and not ended.running():
             turn = _latest_turn[0]
-            with trio.move_on_after(TURN_SECONDS):
+            with trio.move_on_after(STUCK_SECONDS if turn is _stuck_turn[0] else TURN_SECONDS):
                 return await wait_for(ended)
         if not ended.cancel():
             return await wait_for(ended)
+        _stuck_turn[0] = turn
     except trio.Cancelled:
         if ended.cancel() and job.stop_reason:
             raise
@@ -67,13 +72,15 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
 
 
 @cache
-def _loop_of(pid: int) -> trio.lowlevel.TrioToken:
+def _loop_of(pid: int) -> tuple[trio.lowlevel.TrioToken, _Calls]:
     """Start the loop of this process. A forked process has none of its parent's threads."""
-    started = Future[trio.lowlevel.TrioToken]()
+    started = Future[tuple[trio.lowlevel.TrioToken, _Calls]]()
 
     async def serve() -> None:
-        started.set_result(trio.lowlevel.current_trio_token())
-        await trio.sleep_forever()
+        calls, received = trio.open_memory_channel[tuple[Start, Context]](math.inf)
+        started.set_result((trio.lowlevel.current_trio_token(), calls))
+        async for call, context in received:  # Trio would shuffle tasks that are spawned together.
+            trio.lowlevel.spawn_system_task(call, context=context)
 
     def run() -> None:
         try:

@@ -17,8 +17,8 @@ from django.db import IntegrityError, connection, models, transaction
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorker import NO_RETRY, App, Filter, JobFailed, Retry, current_job
-from quorker.runtime import django_lock_waits
-from quorker.worker import second_trio_loop
+from quorker.runtime import django_lock_waits, django_sync_orm
+from quorker.worker import executor, second_trio_loop
 
 POOL_SIZE = 4  # This is the default of Django's pool.
 SECONDS = 60
@@ -184,6 +184,16 @@ def test_query_that_needs_a_lock_of_a_suspended_job_fails_and_names_the_remedy(d
     assert database.balances() == [101 if lock == "row" else 100]
 
 
+def test_query_on_the_loop_of_the_worker_does_not_wait_for_a_job_of_another_loop(database, monkeypatch):
+    monkeypatch.setattr(django_sync_orm, "OTHER_LOOPS_SECONDS", 0.2)
+    holder = holds["asyncio"].enqueue("row")
+    with pytest.raises(JobFailed, match=r"OperationalError.*a job of holds\.asyncio"):
+        wants["trio"].enqueue("row").result(SECONDS)
+    event("go").set()
+    holder.result(SECONDS)
+    assert database.balances() == [101]
+
+
 @app.task(runs_in="asyncio", retry=NO_RETRY)
 async def is_only_slow():
     await until("held")
@@ -328,6 +338,35 @@ def test_job_behind_a_blocked_loop_returns_to_its_queue_and_keeps_its_attempt(
     database.execute("commit")
     app.results([job, behind], SECONDS)
     assert database.balances() == [102]
+
+
+def test_later_job_does_not_wait_as_long_for_a_loop_that_is_known_to_be_blocked(database, monkeypatch):
+    database.execute("begin; select * from shop_account for update")
+    jobs = [never_awaits.enqueue()]
+    database.wait_for_lock_waiters(1)
+    for seconds in (0.1, 2 * SECONDS):
+        monkeypatch.setattr(second_trio_loop, "TURN_SECONDS", seconds)
+        jobs.append(never_awaits.enqueue())
+        wait_until(lambda: jobs[-1].state() == "Scheduled")
+    database.execute("commit")
+    app.results(jobs, SECONDS)
+    assert database.balances() == [103]
+
+
+@app.task(retry=NO_RETRY)
+async def takes_a_number():
+    events.setdefault("order", []).append(current_job.id)
+
+
+def test_jobs_begin_on_the_second_trio_loop_in_the_order_in_which_they_reach_it(monkeypatch):
+    reached, run = [], executor.run_on_second_trio_loop
+    monkeypatch.setattr(
+        executor,
+        "run_on_second_trio_loop",
+        lambda job, start: reached.append(job.grant.job_id) or run(job, start),
+    )
+    app.results(app.enqueue_many([takes_a_number] * 60), SECONDS)
+    assert events["order"] == reached
 
 
 class SetsTenant(Filter):

@@ -4,7 +4,7 @@ beside the real members and workers of an App."""
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, Callable, Generator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Generator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -17,24 +17,25 @@ from simpy.events import ProcessGenerator
 from quorker import App
 from quorker.client.gateway import LoopGateway
 from quorker.connection_context import OpenConnection
-from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_sim.cases.case import NODES_MAX, Case, Fault, FaultKind, JobsKnobs, RunReport, Target, by_time
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import NODES_MAX, Case, Fault, FaultKind, JobsKnobs, RunReport, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, OF_SIDES, On, kinds_on, rule_of
-from quorker_sim.cases.real_stack import draw_fault
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, rule_of
 from quorker_sim.cases.units import NODES
 from quorker_sim.framework.app_process import connecting, simulating_app, working
 from quorker_sim.framework.director import Part
-from quorker_sim.framework.handles import Done, SimulatedCluster
+from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.on_app import AppSubject, RealRun, app_case
 from quorker_sim.framework.programs import asyncio_loop
+from quorker_sim.framework.programs.caller import Caller
+from quorker_sim.framework.programs.errors import ErrorJudge, ExpectedErrors
+from quorker_sim.framework.programs.fault_drawing import CLIENTS, FaultDrawing
+from quorker_sim.framework.programs.host_faults import OF_ONE_HOST, HostStrike
 from quorker_sim.framework.programs.hosts import (
-    OF_ONE_HOST,
-    HostStrike,
     Installation,
     ProgramDeployment,
 )
-from quorker_sim.framework.programs.process import here, is_bug, leaves_of, refuse
+from quorker_sim.framework.programs.process import here, refuse
 from quorker_sim.framework.programs.standard_library import Replacements, instead, simulated_library
 from quorker_sim.framework.programs.trio_sockets import TrioSockets
 from quorker_sim.framework.subjects import Subject
@@ -43,27 +44,13 @@ from quorker_sim.real.devices import Process
 from quorker_sim.real.faults import Strike
 from quorker_sim.runs.reports import report_of_real
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, EventKind
-from quorker_sim.stories.trace import Trace, What
+from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
 
-K = FaultKind
 HOST_NAME: Final = re.compile(rf"(?!([ncd]\d+|localhost|{RUN}|{LOG}|{NEMESIS})$)[a-z][a-z0-9._-]*")
 STARTUP_NS: Final = 100 * MS  # for servers to begin to listen
-CLIENTS: Final = 2
-FAULTS_MAX: Final = 6
-AIMED_MAX: Final = 3
-DRAWN: Final = (
-    K.CRASH, K.STOP, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET, K.LINE_RESET,
-    K.LINE_STALL, K.CLOCK_RATE, K.WALL_JUMP, K.WALL_STEP, K.WALL_STROBE, K.WALL_SLEW, K.WALL_FREEZE, K.POWER_CUT,
-    K.LINK, K.SLOW_PAIR, K.SPLIT, K.BRIDGE, K.SWIZZLE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE,
-    K.CLIENT_WALL_JUMP,
-)  # fmt: skip
-"""Seeds draw these faults by default. Their order decides the case of each seed."""
-LIKELY: Final = (K.CRASH, K.CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.CONNECTION_RESET, K.CONNECTION_RESET)
-HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times after a request.
 
 
 class Programs(Subject):
@@ -76,6 +63,7 @@ class Programs(Subject):
         data_dir: The directory that is on the simulated disk of each host.
         app: An App that is connected in all hosts and clients. The run then has three members too,
             and each client has a worker.
+        expected_errors: The classes of errors that the programs raise or log on purpose.
     """
 
     is_repeated = True
@@ -87,6 +75,7 @@ class Programs(Subject):
         runs_in: Literal["asyncio", "trio"] = "asyncio",
         data_dir: str | Path = "/data",
         app: App | None = None,
+        expected_errors: ExpectedErrors = (),
     ) -> None:
         _refuse_unusable(hosts)
         if runs_in not in ("asyncio", "trio"):
@@ -95,12 +84,11 @@ class Programs(Subject):
             raise InvalidInput(f"app is {app!r}: it must be a quorker.App")
         self._app, self._hosts = app, [*hosts]
         self._installation = Installation(
-            dict(hosts), runs_in, str(Path(data_dir).absolute()), app is not None
+            dict(hosts), runs_in, str(Path(data_dir).absolute()), app is not None, ErrorJudge(expected_errors)
         )
-        self._possible = OF_ONE_HOST if app is not None else kinds_on(On.PROGRAMS)
-        self._kinds = tuple(kind for kind in DRAWN if kind in self._possible)
+        self._faults = FaultDrawing(self._hosts, is_beside_app=app is not None)
         self.roles = () if app is None else [role for role in Subject.roles if role not in hosts]
-        self.faults = None if app is not None else self._kinds
+        self.faults = None if app is not None else self._faults.defaults
 
     def case(self, seed: int, members: int) -> Case:
         case = app_case(seed, len(self._hosts) if self._app is None else members)
@@ -121,34 +109,8 @@ class Programs(Subject):
                     raise InvalidInput(
                         f"faults: {kind} takes {needed} hosts, and there are {len(self._hosts)}"
                     )
-        usable = (
-            (*self._kinds, *LIKELY) if kinds is None else [each for each in kinds if each in self._possible]
-        )
-        faults = [*self._draw_faults(case, usable)] if usable else []
+        faults = self._faults.drawn(case, kinds)
         return without_idle_faults(replace(case, plan=by_time((*case.plan, *faults))))
-
-    def _draw_faults(self, case: Case, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
-        """Yield faults of hosts. Some strike while a request is under way, which faults at random
-        times seldom do."""
-        draw = Stream(case.seed, "faults of hosts")
-        faults = [draw_fault(draw, case, kinds) for _ in range(draw.between(1, FAULTS_MAX))]
-        likely = [kind for kind in LIKELY if kind in kinds] or kinds
-        for step in draw.sample(case.custom, min(len(case.custom), draw.between(1, AIMED_MAX))):
-            at_ns = min(
-                case.chaos_ns, step.at_ns + draw.below(draw.choice(HOPS) * case.network.median_ns + 1)
-            )
-            faults.append(
-                replace(draw_fault(draw, case, likely), at_ns=at_ns, for_ns=draw.log_uniform(20, 1_500) * MS)
-            )
-        for fault in faults:
-            host = draw.choice(self._hosts)
-            others = [number for number, name in enumerate(self._hosts, 1) if name != host]
-            peer = draw.choice(others) if fault.kind in OF_PAIRS and others else 0
-            if fault.kind in OF_CLIENTS:
-                yield replace(fault, target=Target.ANY, client=(fault.node - 1) % CLIENTS + 1)
-            elif fault.kind not in OF_PAIRS or others:
-                node = self._hosts.index(host) + 1 if self._app is None else 1
-                yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)
 
     def resolved(self, fault: Fault) -> Fault:
         fault = super().resolved(fault)
@@ -168,8 +130,10 @@ class Programs(Subject):
             raise InvalidInput(f"beside an App, {fault.kind} strikes only members: give their numbers")
         if fault.host and fault.kind in OF_CLIENTS:
             raise InvalidInput(f"{fault.kind} strikes a client: give its number instead of {fault.host!r}")
-        if (fault.host or self._app is None) and fault.kind not in self._possible:
-            raise InvalidInput(f"{fault.kind} cannot strike a program; one of: {', '.join(self._possible)}")
+        if (fault.host or self._app is None) and fault.kind not in self._faults.possible:
+            raise InvalidInput(
+                f"{fault.kind} cannot strike a program; one of: {', '.join(self._faults.possible)}"
+            )
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         if self._app is None and len(case.nodes) != len(self._hosts):
@@ -258,7 +222,7 @@ class ProgramRun(RealRun):
         """Run the client with this number, or the program of a host if it is 0."""
         async with self._connected(process, cluster, works=number > 0):
             if number:
-                self.processes[number] = _Caller(self.deployment, process)
+                self.processes[number] = Caller(self.deployment, process)
                 await trio.sleep_forever()
             await self.deployment.run(process, self.deployment.installation.mains[process.name])
             process.kill("ends")
@@ -310,43 +274,3 @@ class ProgramRun(RealRun):
         else:
             super()._end_processes()
         self.deployment.unwind()
-
-
-class _Caller:
-    """Performs the calls of a workload in the process of a client."""
-
-    def __init__(self, deployment: ProgramDeployment, process: Process) -> None:
-        self._deployment, self._process = deployment, process
-        self._open: list[Done] = []
-        process.at_end.append(self._on_died)
-
-    @property
-    def is_running(self) -> bool:
-        return self._process.is_running
-
-    def call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
-        self._open.append(done)
-        self._process.spawn(partial(self._call, function, seconds, done))
-
-    async def _call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
-        process, site = self._process, self._process.site
-        ended: tuple[object, Exception | None] = None, Unknown("the time ran out")
-        try:
-            with trio.move_on_after(seconds):
-                ended = await self._deployment.run(process, function), None
-        except (NotApplied, Rejected) as error:
-            ended = None, error
-        except Exception as error:
-            if is_bug(error) or isinstance(error, InvalidInput):
-                raise
-            process.tell(f"raises {leaves_of(error)[0]!r}")
-            ended = None, Unknown(f"the function raised {error!r}")
-            ended[1].__cause__ = error
-        if done in self._open:
-            site.trace.record(site.now_ns(), What.CLIENT, 0, ended[1] is None)
-            self._open.remove(done)
-            done(*ended)
-
-    def _on_died(self) -> None:
-        while self._open:
-            self._open.pop(0)(None, Unknown("the process died"))

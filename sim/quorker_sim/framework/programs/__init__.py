@@ -10,6 +10,7 @@ connections of `real.devices`, and `sockets` gives them the interface of the mod
 `asyncio_loop` and `trio_sockets` let the two libraries wait for these sockets. `files` puts one
 directory on the simulated disk, and `dates` makes `datetime.now` follow the simulated clock.
 
-Whatever would leave the simulation ends the run: see `escapes`. `hosts` starts the processes and
-aims faults at them.
+Whatever would leave the simulation ends the run: see `escapes`. `hosts` starts the processes.
+`fault_drawing` chooses their faults and `host_faults` performs them. `caller` makes the calls of a
+workload, and `errors` decides which errors fail the run.
 """

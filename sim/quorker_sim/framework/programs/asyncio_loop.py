@@ -24,9 +24,8 @@ import trio
 from quorker.client.gateway import sync_code
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
-from quorker_sim.framework.programs.process import ProgramProcess, in_loop, in_thread, is_bug, refuse
+from quorker_sim.framework.programs.process import ProgramProcess, in_loop, in_thread, refuse
 from quorker_sim.framework.programs.sockets import getaddrinfo, socket_of
-from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
@@ -214,6 +213,11 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         return _Future(loop=self)
 
     def create_task(self, coro: Any, **named: Any) -> asyncio.Task[Any]:
+        task = self._new_task(coro, named)
+        self.process.errors.watch(self.process, task)
+        return task
+
+    def _new_task(self, coro: Any, named: dict[str, Any]) -> asyncio.Task[Any]:
         if self.get_task_factory() is not None:
             return super().create_task(coro, **named)
         if named.get("eager_start", False) is None:
@@ -249,12 +253,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         return self.process.handlers.pop(sig, None) is not None
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
-        """Fail the run for a bug in a task that nobody awaits, where asyncio would only log it."""
-        error = context.get("exception")
-        if error is not None and is_bug(error):
-            self.process.on_uncaught(error)
-        elif error is not None:
-            self.process.note(EventKind.NOTE, f"does not catch {error!r}")
+        self.process.errors.on_unhandled(self.process, context.get("exception"))
 
 
 def _variables_of(process: ProgramProcess) -> Context:

@@ -10,19 +10,17 @@ import math
 import os
 import signal
 import sys
-import sysconfig
-import threading
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextvars import Context
-from functools import cache, partial
+from functools import partial
 from itertools import count
-from pathlib import Path
-from traceback import walk_stack, walk_tb
-from types import FrameType
+from traceback import walk_stack
 from typing import Any, Final, NoReturn, TypeVar
 
 import trio
 
+from quorker_sim.framework.programs.errors import ErrorJudge, leaves_of
+from quorker_sim.framework.programs.lines import this_thread, users_line
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
 from quorker_sim.stories.story import EventKind
@@ -33,9 +31,6 @@ T = TypeVar("T")
 FIRST_DESCRIPTOR: Final = 1_000_000  # No real file descriptor is as high.
 GRACE_SECONDS: Final = 5  # how long a program may handle SIGTERM
 POWER_LOSS: Final = "loses power"
-LIBRARY_FOLDERS: Final = (sysconfig.get_path("stdlib"), "<frozen")
-PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
-_thread: Final = threading.local()
 
 
 class Died(SystemExit):
@@ -46,9 +41,17 @@ class ProgramProcess(Process):
     """Adds to a process what an operating system keeps for it: descriptors, ports and signal
     handlers. `peers` has the newest process of each host and client."""
 
-    def __init__(self, site: Site, computer: Computer, peers: Mapping[str, ProgramProcess], data_dir: str):
+    def __init__(
+        self,
+        site: Site,
+        computer: Computer,
+        peers: Mapping[str, ProgramProcess],
+        data_dir: str,
+        errors: ErrorJudge,
+    ):
         super().__init__(site, computer)
         self.peers, self.data_dir = peers, os.path.abspath(data_dir)
+        self.errors = errors
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
         self.handlers: dict[int, Any] = {}
@@ -85,26 +88,8 @@ class ProgramProcess(Process):
             self.on_uncaught(leaves_of(errors)[0])
 
     def on_uncaught(self, error: BaseException) -> None:
-        """End the process for an error that the program did not catch. Unless the program exits
-        normally or a disk fault explains the error, the run fails."""
-        is_normal = isinstance(error, SystemExit) and not error.code
-        if is_normal or (self.has_disk_error and isinstance(error, OSError)):
-            self.kill("ends" if is_normal else f"ends with {error!r}")
-        elif not self.is_dead:
-            self.site.fail(self._violation_of(error))
-
-    def _violation_of(self, error: BaseException) -> Violation:
-        if isinstance(error, Violation):
-            return error
-        text, line = str(error), users_line(reversed([*walk_tb(error.__traceback__)]))
-        if "bad yield" in text or "no running event loop" in text:
-            text += ': pass runs_in="trio" or runs_in="asyncio" to the Simulation'
-        if isinstance(error, AssertionError):
-            violation = Violation(self.name, f"{text or 'an assertion fails'} at {line}")
-        else:
-            violation = Violation("exception", f"{type(error).__name__} in {self.name} at {line}: {text}")
-        violation.__cause__ = error
-        return violation
+        """End the process, or fail the run, for an error that the program did not catch."""
+        self.errors.on_uncaught(self, error)
 
     def kill(self, text: str = POWER_LOSS) -> None:
         """End the process. Only a loss of power affects what was not synced."""
@@ -170,18 +155,6 @@ def here() -> ProgramProcess:
     return process
 
 
-def leaves_of(error: BaseException) -> list[BaseException]:
-    """Return the errors in a group, or the error itself."""
-    return [leaf for each in getattr(error, "exceptions", ()) for leaf in leaves_of(each)] or [error]
-
-
-def is_bug(error: BaseException) -> bool:
-    """Return whether no fault explains an error. Faults cause I/O errors, which libraries replace
-    by their own errors, but they cause no `KeyError`."""
-    leaves = (each for each in leaves_of(error) if not isinstance(each, OSError | EOFError))
-    return any(type(each).__module__ == "builtins" for each in leaves)
-
-
 # ---------------------------------------------------------------------- threads
 
 
@@ -191,7 +164,7 @@ def in_thread(call: Callable[[], T]) -> Callable[[], Awaitable[T]]:
     line = users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
 
     def main() -> T:
-        _thread.line = line
+        this_thread.line = line
         return call()
 
     return partial(run_in_thread, main)
@@ -223,23 +196,3 @@ def refuse(act: str, remedy: str) -> NoReturn:
     violation = Violation("programs stay in the simulation", f"{process.name} {act} at {line}: {remedy}")
     in_loop(partial(process.site.fail, violation))
     raise violation
-
-
-def users_line(frames: Iterable[tuple[FrameType, int]]) -> str:
-    """Return the first of these lines that is the user's. If there is none, return the line that
-    started the thread, or the first line in a library."""
-    places: list[tuple[str, int]] = []
-    for frame, line in frames:
-        if frame.f_globals.get("__name__") == "trio._core._run" and frame.f_code.co_name == "unrolled_run":
-            break  # The frames beyond it started the simulation.
-        if not frame.f_globals.get("__name__", "").startswith(("quorker.", "quorker_")):
-            places.append((frame.f_code.co_filename, line))
-    lines = [(is_users(file), f"{Path(file).name}:{line}") for file, line in places]
-    own = (text for is_own, text in lines if is_own)
-    return next(own, getattr(_thread, "line", lines[0][1] if lines else "an unknown line"))
-
-
-@cache
-def is_users(file: str) -> bool:
-    """Return whether a source file belongs neither to Python nor to an installed package."""
-    return not file.startswith(LIBRARY_FOLDERS) and PACKAGE_FOLDERS.isdisjoint(Path(file).parts)

@@ -25,9 +25,9 @@ import trio
 from quorker.client.gateway import async_library, wait_for
 from quorker_sim.framework.programs import dates, files, sockets
 from quorker_sim.framework.programs.escapes import ESCAPES
-from quorker_sim.framework.programs.process import block, current, here, in_thread, is_users
+from quorker_sim.framework.programs.lines import is_users
+from quorker_sim.framework.programs.process import block, current, here, in_thread
 from quorker_sim.framework.programs.trio_sockets import TrioSocket
-from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
 
 Replacements: TypeAlias = Mapping[str, Callable[..., Any]]
@@ -121,11 +121,7 @@ def _get_handler(number: int) -> object:
 
 
 def _log(_: logging.Logger, record: logging.LogRecord) -> None:
-    process = here()
-    if process.site.trace.story is not None and not process.is_dead:
-        cause = f": {record.exc_info[1]!r}" if record.exc_info else ""
-        text, is_grave = f"logs: {record.getMessage().strip()}{cause}", record.levelno >= logging.ERROR
-        process.site.tell(process.name, EventKind.NOTE, text, outlined=int(is_grave))
+    here().errors.on_log(here(), record)
 
 
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {

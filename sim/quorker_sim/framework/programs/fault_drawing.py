@@ -1,0 +1,67 @@
+"""Draws the faults that strike the hosts and clients of programs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import Final
+
+from quorker_sim.cases.case import Case, Fault, FaultKind, Target
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
+from quorker_sim.cases.real_stack import draw_fault
+from quorker_sim.framework.programs.host_faults import OF_ONE_HOST
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
+
+K = FaultKind
+CLIENTS: Final = 2
+FAULTS_MAX: Final = 6
+AIMED_MAX: Final = 3
+DRAWN: Final = (
+    K.CRASH, K.STOP, K.PAUSE, K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET, K.LINE_RESET,
+    K.LINE_STALL, K.CLOCK_RATE, K.WALL_JUMP, K.WALL_STEP, K.WALL_STROBE, K.WALL_SLEW, K.WALL_FREEZE, K.POWER_CUT,
+    K.LINK, K.SLOW_PAIR, K.SPLIT, K.BRIDGE, K.SWIZZLE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CLIENT_CLOCK_RATE,
+    K.CLIENT_WALL_JUMP,
+)  # fmt: skip
+"""Seeds draw these faults by default. Their order decides the case of each seed."""
+LIKELY: Final = (K.CRASH, K.CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.CONNECTION_RESET, K.CONNECTION_RESET)
+HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times after a request.
+
+
+class FaultDrawing:
+    """Knows which kinds of fault can strike these hosts, and draws the faults of each seed."""
+
+    def __init__(self, hosts: Sequence[str], *, is_beside_app: bool) -> None:
+        self._hosts, self._is_beside_app = hosts, is_beside_app
+        self.possible = OF_ONE_HOST if is_beside_app else kinds_on(On.PROGRAMS)
+        self.defaults = tuple(kind for kind in DRAWN if kind in self.possible)
+
+    def drawn(self, case: Case, kinds: Sequence[FaultKind] | None) -> list[Fault]:
+        """Return the faults of a case. `kinds` is None for the default kinds."""
+        usable = (
+            (*self.defaults, *LIKELY) if kinds is None else [each for each in kinds if each in self.possible]
+        )
+        return [*self._draw_faults(case, usable)] if usable else []
+
+    def _draw_faults(self, case: Case, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
+        """Yield faults of hosts. Some strike while a request is under way, which faults at random
+        times seldom do."""
+        draw = Stream(case.seed, "faults of hosts")
+        faults = [draw_fault(draw, case, kinds) for _ in range(draw.between(1, FAULTS_MAX))]
+        likely = [kind for kind in LIKELY if kind in kinds] or kinds
+        for step in draw.sample(case.custom, min(len(case.custom), draw.between(1, AIMED_MAX))):
+            at_ns = min(
+                case.chaos_ns, step.at_ns + draw.below(draw.choice(HOPS) * case.network.median_ns + 1)
+            )
+            faults.append(
+                replace(draw_fault(draw, case, likely), at_ns=at_ns, for_ns=draw.log_uniform(20, 1_500) * MS)
+            )
+        for fault in faults:
+            host = draw.choice(self._hosts)
+            others = [number for number, name in enumerate(self._hosts, 1) if name != host]
+            peer = draw.choice(others) if fault.kind in OF_PAIRS and others else 0
+            if fault.kind in OF_CLIENTS:
+                yield replace(fault, target=Target.ANY, client=(fault.node - 1) % CLIENTS + 1)
+            elif fault.kind not in OF_PAIRS or others:
+                node = self._hosts.index(host) + 1 if not self._is_beside_app else 1
+                yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)

@@ -1,0 +1,96 @@
+"""Performs faults on the hosts of programs."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from typing import Any, Final
+
+import trio
+
+from quorker_sim.cases.case import Fault
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
+from quorker_sim.disks.crash_states import UNLIMITED
+from quorker_sim.faults.network import links_across
+from quorker_sim.framework.programs.hosts import ProgramDeployment
+from quorker_sim.framework.programs.process import ProgramProcess
+from quorker_sim.real.devices import Link
+from quorker_sim.real.faults import Strike
+from quorker_sim.world.kernel import SECOND
+
+OF_ONE_HOST: Final = tuple(
+    kind for kind in kinds_on(On.PROGRAMS) if rule_of(kind).strikes is Strikes.NODE and kind not in OF_SIDES
+)
+
+
+class HostStrike(Strike):
+    """Performs a fault on a host instead of a member. The faults of one host cut it off from all
+    other computers, including clients."""
+
+    def __init__(self, deployment: ProgramDeployment, fault: Fault) -> None:
+        super().__init__(deployment, fault)
+        self._members = deployment.hosts
+
+    def _target(self) -> str:
+        names = self._clients() if self._fault.kind in OF_CLIENTS else self._members
+        return self._fault.host or names[((self._fault.client or self._fault.node) - 1) % len(names)]
+
+    def _words(self, name: str) -> tuple[str, dict[str, Any]]:
+        def named(text: str) -> str:
+            text = re.sub(
+                r"(?<![\w.-])n(\d+)(?![\w.-])", lambda found: self._members[int(found[1]) - 1], text
+            )
+            return text.replace("the other members", "all others").replace(" members", " hosts")
+
+        text, details = super()._words(name)
+        return named(text), {**details, "ends": named(details["ends"])}
+
+    def _others(self) -> list[str]:
+        return [name for name in self._deployment.computers if name != self._process.name]
+
+    def _clients(self) -> list[str]:
+        return self._deployment.hosts_of_clients
+
+    def _around(self, name: str) -> list[Link]:
+        others = (other for other in self._deployment.computers if other != name)
+        return [link for other in others for link in ((name, other), (other, name))]
+
+    def _pair(self) -> Link:
+        return self._process.name, self._members[int(super()._pair()[1][1:]) - 1]
+
+    def _across(self) -> list[Link]:
+        pairs = links_across(self._fault.amount, range(1, len(self._members) + 1))
+        return [(self._members[one - 1], self._members[other - 1]) for one, other in pairs]
+
+    async def _cut_power(self, names: Sequence[str]) -> None:
+        """Crash at once, or wait for an fsync during up to half of the fault."""
+        with trio.move_on_after(self._draw.below(2) * self._fault.for_ns / SECOND / 2):
+            await super()._cut_power(names)
+
+    async def deaf(self) -> None:
+        await self._cut([(other, self._process.name) for other in self._others()])
+
+    async def mute(self) -> None:
+        await self._cut([(self._process.name, other) for other in self._others()])
+
+    async def connection_reset(self) -> None:
+        for socket in [*self._process.sockets]:
+            socket.close()
+            socket.other.close()
+
+    async def line_reset(self) -> None:
+        for socket in [each for each in self._process.sockets if each.other.process.name in self._clients()]:
+            socket.close()
+            socket.other.close()
+
+    async def clock_rate(self) -> None:
+        await super().clock_rate()
+        assert isinstance(self._process, ProgramProcess)
+        self._process.wake()  # Its timers are due at other true times.
+
+    client_clock_rate = clock_rate
+
+    async def file_full(self) -> None:
+        files = self._process.files
+        files.capacity = files.used_bytes + self._fault.amount
+        self._undo.callback(setattr, files, "capacity", UNLIMITED)

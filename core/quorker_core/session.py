@@ -163,6 +163,10 @@ class ClientSession:
         jobs and locks."""
         return self._renewed_ms + int(self.config.ttl_ms * LEASE_SHARE)
 
+    @property
+    def renew_at_ms(self) -> int:
+        return self._renewed_ms + ceil(self.config.ttl_ms * RENEW_SHARE)
+
     # ------------------------------------------------------------------ to the leader
 
     def take_group(self) -> bytes | None:
@@ -338,7 +342,7 @@ class ClientSession:
             return
         if self._outstanding and now_ms >= self._resend_at_ms():
             self.on_route_changed()
-        if now_ms >= self._renewed_ms + self.config.ttl_ms * RENEW_SHARE and not self._will_renew():
+        if now_ms >= self.renew_at_ms and not self._will_renew():
             self._renew()
 
     def _resend_at_ms(self) -> int:
@@ -400,7 +404,7 @@ class ClientSession:
             return min(times)
         if self._outstanding:
             times.append(self._resend_at_ms())
-        renew_ms = self._renewed_ms + ceil(self.config.ttl_ms * RENEW_SHARE)
+        renew_ms = self.renew_at_ms
         if now_ms < renew_ms or not self._will_renew():
             times.append(renew_ms)
         return min(times)

@@ -93,6 +93,7 @@ REASON_SECONDS: Final = 0.5  # how long to wait for a member to say which member
 IDLE_SECONDS: Final = 30.0
 # If a request is open and the member is silent for this long, the client tries another member.
 STUCK_MS: Final = 3_000
+STUCK_SHARE: Final = 0.3  # With a short lease, the client waits only for this share of it.
 
 OnBroadcast: TypeAlias = Callable[[str, bytes], None]
 """Gets the topic and the data of a broadcast. It must not block."""
@@ -146,6 +147,7 @@ class Client:
         self._job_waits = JobWaits(self.query)
         self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # the topic prefixes of each listener
         self._received_ms = 0
+        self._stuck_ms = min(STUCK_MS, int(session.ttl_ms * STUCK_SHARE))
         self._task_scopes: list[trio.CancelScope] = []
 
     # ------------------------------------------------------------------ Connection
@@ -383,7 +385,7 @@ class Client:
         self._prompt_requests += pending.is_prompt
         try:
             self._send(pending)
-            self._alarm.set(self._received_ms + STUCK_MS)
+            self._alarm.set(self._received_ms + self._stuck_ms)
             await pending.done.wait()
         finally:
             del self._requests[number]
@@ -420,7 +422,9 @@ class Client:
     def start(self, nursery: trio.Nursery) -> None:
         """Start the client's tasks in `nursery`. Only `stop` ends them, because a cancelled caller
         that releases what it holds still waits for an answer or a timeout."""
-        follow = partial(follow_members, self.route, self._status_if_any, self._wants_leader)
+        follow = partial(
+            follow_members, self.route, self._status_if_any, self._wants_leader, self.driver.is_late
+        )
         for run in (self.route.run, self._run_pump, self._run_timer, follow):
             self._task_scopes.append(scope := trio.CancelScope(shield=True))
             nursery.start_soon(self._run_task, scope, run, name=run)
@@ -495,7 +499,7 @@ class Client:
         """Set the alarm to the next deadline. There is no deadline while the client has neither a
         session nor an unanswered request."""
         if self._is_waiting:
-            self._alarm.set(self._received_ms + STUCK_MS)
+            self._alarm.set(self._received_ms + self._stuck_ms)
         if self.driver.session.state is not SessionState.CLOSED:
             self._alarm.set(self.driver.next_deadline())
 
@@ -505,7 +509,7 @@ class Client:
             now = monotonic_ms()
             self._start_silence_timer()
             self.driver.tick(now)
-            is_stuck = self._is_waiting and now - self._received_ms >= STUCK_MS
+            is_stuck = self._is_waiting and now - self._received_ms >= self._stuck_ms
             if is_stuck:
                 self._received_ms = now
             self._flush()
@@ -593,13 +597,15 @@ class Client:
     def _saw(self, index: int, *, is_read: bool = False) -> None:
         """Record that an answer as of log index `index` has arrived, and restart the timer that
         detects a stuck member. While commands are waiting, the answer to a read does not restart
-        the timer, because a member that is cut off from the others still answers reads."""
+        the timer, because a member that is cut off from the others still answers reads. No answer
+        restarts it while a lease waits for its renewal, because a slow member may answer ever
+        later."""
         self.seen_index = max(self.seen_index, index)
-        if not (is_read and self._awaits_commit):
+        if not (is_read and self._awaits_commit) and not self.driver.is_late():
             self._received_ms = monotonic_ms()
 
     def _on_reply(self, reply: Reply) -> None:
-        self._saw(reply.applied_index)
+        self.seen_index = max(self.seen_index, reply.applied_index)
         for session_id, seq, value in requests.unpack_replies(reply.replies):
             session = self.driver.session
             if session_id:
@@ -607,6 +613,8 @@ class Client:
                     self.driver.on_reply(seq, value)
             elif seq == session.nonce:
                 self._on_opening_reply(value)
+        if not self.driver.is_late():  # as in `_saw`, but the replies may have renewed the lease
+            self._received_ms = self.driver.session.now_ms
         if self.driver.session.has_unsent:
             self._wake()
 
@@ -635,6 +643,8 @@ class Client:
         if failed.failure in (FailureKind.NOT_APPLIED, FailureKind.BUSY):
             session.on_refused((), failed.retry_after_ms)
         session.on_route_changed()
+        if failed.failure == FailureKind.UNKNOWN:
+            self.route.may_have_new_leader = True
         self._woken.set()
 
     def _on_unsupported(self, kind: int) -> None:

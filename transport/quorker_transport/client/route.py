@@ -1,4 +1,9 @@
-"""Keeps a client connected to one member, and moves on to the next when the connection ends."""
+"""Keeps a client connected to one member, and moves on to the next when the connection ends.
+
+A worker that gives up a silent member has less than two seconds of its lease left. A frozen machine
+refuses no connection, and one member may have several addresses. So the route never waits for one
+address alone: after `NEXT_DIAL_SECONDS` it dials the next one too, and uses the first that answers.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +19,7 @@ from typing import Final
 import trio
 
 from quorker_core.errors import ConfigurationError, NotApplied, ProtocolError, QuorkerError
+from quorker_core.raft.messages import NodeId
 from quorker_core.wire import requests
 from quorker_core.wire.frames import Frame
 from quorker_core.wire.handshake import TLS_OPTIONS, Hello, PeerIdentity
@@ -42,6 +48,7 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream
 log = logging.getLogger("quorker.transport.client")
 
 STABLE_SECONDS: Final = 10.0  # a connection that lasted this long counts as stable
+NEXT_DIAL_SECONDS: Final = 0.5
 WARN_SECONDS: Final = 10.0  # warn after this long without a connection; a restart or an election is faster
 WARN_AGAIN_SECONDS: Final = 300.0
 NEAR_PAUSE_MAX: Final = 0.1  # seconds between attempts if all addresses are on this machine
@@ -86,8 +93,15 @@ class Route:
         self._on_up = on_up
         self._encoder = Encoder()
         self._stream: FrameStream | None = None
-        self._address: Endpoint | Path | None = None  # the address that was dialled last
-        self._wanted: Endpoint | None = None  # the address to dial next
+        self._address: Endpoint | Path | None = None  # the address of the latest connection
+        self._turn = 0  # the position of the address to dial next
+        self._dialling: set[Endpoint | Path] = set()  # the addresses with an attempt or a connection
+        # The member that was given up, once for each of the next attempts that must not end there.
+        self._avoided: list[NodeId] = []
+        all_near = all(isinstance(address, Path) for address in addresses)
+        self._backoff = Backoff(this_machine().random, NEAR_PAUSE_MAX if all_near else PAUSE_MAX)
+        self._nursery: trio.Nursery
+        self.may_have_new_leader = False  # tells `follow_members` to ask the member
         # When to warn about a lost connection. `wait_up` reports a failure of the first connection.
         self._warn_at = math.inf
         self.connections = 0  # how many connections have been made so far
@@ -127,7 +141,9 @@ class Route:
 
     def give_up(self) -> None:
         """Disconnect from a member that does not answer, if there is another address to dial."""
-        if self._stream is not None and len(self.addresses) > 1:
+        if self._stream is not None and self.remote is not None and len(self.addresses) > 1:
+            self._avoided = [self.remote.node_id] * (len(self.addresses) - 1)
+            self._backoff.reset()
             self._stream.close()
 
     async def move_to(self, member: str) -> None:
@@ -136,16 +152,10 @@ class Route:
         address = parse_endpoint(member)
         if len(self._given) < 2 or address not in self._given or isinstance(self._address, Path):
             return
-        try:
-            async with self._connected(address) as framed:
-                framed.close()
-        except (OSError, ConnectionLost, ConnectionRefused, ProtocolError) as error:
-            log.info("%s: %s", address, error)
-        else:
-            self._wanted, before = address, self.connections
-            self.give_up()
-            while self.connections == before:
-                await self._changed.wait()
+        before = self.connections
+        self._start_attempt(address, replaces=True)
+        while self.connections == before and address in self._dialling:
+            await self._changed.wait()
 
     async def wait_up(self, seconds: float, no_listener_seconds: float = math.inf) -> None:
         """Wait for the first connection, at most `no_listener_seconds` if nothing listens at any
@@ -217,17 +227,25 @@ class Route:
 
         Random pauses keep the clients of a lost member from all dialling the next member at once.
         """
-        all_near = all(isinstance(address, Path) for address in self.addresses)
-        backoff = Backoff(this_machine().random, NEAR_PAUSE_MAX if all_near else PAUSE_MAX)
+        async with trio.open_nursery() as self._nursery:
+            while True:
+                address = self.addresses[self._turn % len(self.addresses)]
+                self._turn += 1
+                self._start_attempt(address, avoided=self._avoided.pop() if self._avoided else None)
+                with trio.move_on_after(NEXT_DIAL_SECONDS) as waiting:
+                    await self._changed.wait()
+                if self.is_up or not waiting.cancelled_caught:
+                    await self._pause()
+
+    async def _pause(self) -> None:
+        """Wait until there is no connection, and then for a moment. An earlier attempt may succeed
+        meanwhile."""
         while True:
-            for address in tuple(self.addresses):
-                began = trio.current_time()
-                await self._attempt(self._wanted or address)
-                if trio.current_time() > began + STABLE_SECONDS:
-                    backoff.reset()
-                self._notify()
-                self._warn_if_cut_off()
-                await trio.sleep(0 if self._wanted else backoff.next_pause())
+            await self.wait_down()
+            self._warn_if_cut_off()
+            await trio.sleep(self._backoff.next_pause())
+            if not self.is_up:
+                return
 
     def _warn_if_cut_off(self) -> None:
         """Log why reconnecting fails. An idle worker makes no call that could raise the error."""
@@ -239,14 +257,25 @@ class Route:
         changed, self._changed = self._changed, trio.Event()
         changed.set()
 
-    async def _attempt(self, address: Endpoint | Path) -> None:
-        """Dial an address and use the connection until it ends. Record its error."""
-        self._address, self._wanted = address, None
+    def _start_attempt(
+        self, address: Endpoint | Path, *, avoided: NodeId | None = None, replaces: bool = False
+    ) -> None:
+        if address not in self._dialling:
+            self._dialling.add(address)
+            self._nursery.start_soon(self._attempt, address, avoided, replaces)
+
+    async def _attempt(self, address: Endpoint | Path, avoided: NodeId | None, replaces: bool) -> None:
+        """Dial an address and use the connection until it ends. Record its error. The connection is
+        not used if it reaches the member `avoided`, or if there is one that it does not replace."""
         text = text_of(address)
         before = str(self._errors.get(text, ""))
         try:
             async with self._connected(address) as framed:
-                await self._use(framed)
+                if replaces and self._stream is not None:
+                    self._stream.close()
+                    await self.wait_down()
+                if not self.is_up and framed.established.remote.node_id != avoided:
+                    await self._use(address, framed)
         except ConnectionRefused as error:
             self._errors[text] = error.refusal.to_error(text)
         except ProtocolError as error:
@@ -264,6 +293,8 @@ class Route:
             self._errors.pop(text, None)
         if text in self._errors and str(self._errors[text]) != before:
             log.info("%s: %s", text, self._errors[text])
+        self._dialling.remove(address)
+        self._notify()
 
     def _hint(self, address: Endpoint | Path) -> str:
         """Return a hint about TLS for a connection that ended during the handshake, or "". There is
@@ -280,9 +311,12 @@ class Route:
         async with dialled(dial_unix(address) if isinstance(address, Path) else dial_tcp(address)) as stream:
             yield await handshake_dialled(stream, self._credentials, hello, host, private=private)
 
-    async def _use(self, framed: FrameStream) -> None:
-        self._stream, self.remote = framed, framed.established.remote
+    async def _use(self, address: Endpoint | Path, framed: FrameStream) -> None:
+        self._address, self._stream, self.remote = address, framed, framed.established.remote
         self.connections += 1
+        self.may_have_new_leader = True
+        self._avoided.clear()
+        began = trio.current_time()
         try:
             self._on_up()
             self._notify()
@@ -291,6 +325,10 @@ class Route:
             framed.close()
             self._stream = self.remote = None
             self._warn_at = trio.current_time() + WARN_SECONDS
+            if address in self.addresses:
+                self._turn = self.addresses.index(address) + 1
+            if trio.current_time() > began + STABLE_SECONDS:
+                self._backoff.reset()
 
     def _on_frames(self, frames: list[Frame]) -> None:
         records: list[WireRecord] = []

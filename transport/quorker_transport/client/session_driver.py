@@ -259,6 +259,12 @@ class SessionDriver:
         clock."""
         return (self.session.lease_deadline_ms - monotonic_ms()) / 1000
 
+    def is_late(self) -> bool:
+        """Return whether the session may hold jobs or locks, and its renewal is due."""
+        session = self.session
+        is_due = session.state is _OPEN and session.now_ms >= session.renew_at_ms
+        return is_due and (self.worker is not None or len(self.locks.holders) > 0)
+
     # ------------------------------------------------------------------ fed by the owner
 
     def on_opened(self, session_id: int) -> None:

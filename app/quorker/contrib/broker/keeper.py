@@ -111,7 +111,9 @@ class LeaseKeeper:
         session = self._client.driver.session
         self._told_session = session.session_id
         if self._pipes is not None:
-            self._pipes.send(session.session_id, session.lease_deadline_ms - int(self._ttl_ms * LEASE_SHARE))
+            renewed_ms = session.lease_deadline_ms - int(self._ttl_ms * LEASE_SHARE)
+            members = [str(each) for each in self._client.route.addresses if not isinstance(each, Path)]
+            self._pipes.send(session.session_id, renewed_ms, *members)
 
     def _take_reports(self) -> None:
         """A member sends the notices of a session to the connection that has last used it. So after

@@ -101,14 +101,20 @@ class Keeper:
         """Return when the worker has ended. Its forks may keep the pipe open, so the parent process
         is checked too."""
         while not self._pipes.is_closed and os.getppid() == self._worker:
-            is_late = monotonic_ms() >= self._renewed_ms + self._ttl_ms * LATE_SHARE
             if self._silent_ms >= self._hang_ms:
                 self._step_back("has reached its hang_timeout, so it loses its tasks: kill and restart it")
-            elif self._session and is_late and not is_stopped(self._worker):
+            elif self._is_needed:
                 self._renew()
             await self._pipes.wait(STEP_SECONDS)
-            for session, renewed_ms in self._pipes.receive():
+            for session, renewed_ms, *members in self._pipes.receive():
+                self.route.learn(members)
                 self._on_told(session, renewed_ms)
+
+    @property
+    def _is_needed(self) -> bool:
+        is_late = monotonic_ms() >= self._renewed_ms + self._ttl_ms * LATE_SHARE
+        may_renew = self._session != 0 and self._silent_ms < self._hang_ms
+        return is_late and may_renew and not is_stopped(self._worker)
 
     @property
     def _silent_ms(self) -> int:
@@ -152,6 +158,8 @@ class Keeper:
 
     def on_up(self) -> None:
         self._stuck_at_ms = monotonic_ms() + STUCK_MS
+        if self._sent_ms and self._is_needed:
+            self._renew()
 
     def on_records(self, records: list[WireRecord]) -> None:
         """Report each reply and notice, because it may have been meant for the worker. The member

@@ -1,0 +1,168 @@
+"""One failed member of three costs no worker its lease, with the default timing."""
+
+import os
+from itertools import permutations
+
+import pytest
+import trio
+
+from quorker.contrib.broker import keeper_process
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, KeepAlive, NewJob
+from quorker_core.wire.handshake import PeerIdentity
+from quorker_core.wire.requests import DiallerRole, Failed, FailureKind
+from quorker_transport.client.client import open_client
+from quorker_transport.client.route import Route
+from quorker_transport.clock import monotonic_ms
+from quorker_transport.network.endpoint import parse_addresses
+from quorker_transport.network.handshake import Credentials
+from tests.support.loopback_members import Mood
+from tests.support.virtual_members import virtual_members
+
+pytestmark = pytest.mark.trio
+ORDERS = [*permutations((1, 2, 3)), (1, 11, 2, 3)]
+
+
+@pytest.fixture(autouse=True)
+def _given_order(monkeypatch):
+    monkeypatch.setattr("quorker_transport.client.route._in_order_of_trial", lambda given, _: list(given))
+
+
+def addresses(ports):
+    return [f"127.0.0.1:{port}" for port in ports]
+
+
+def announce_leader(members, leader):
+    for member in members.all:
+        status = {**member.status(), "leader": leader, "addresses": [*enumerate(members.addresses, 1)]}
+        member.status = status.copy
+
+
+def freeze(members, network):
+    members.all[0].mood = Mood.DEAF
+    network.frozen.add(1)
+
+
+def accept_connections_only(members, network):
+    members.all[0].mood = Mood.DEAF
+
+
+async def stopped_jobs(members, client, fail):
+    """Run a job, let member 1 fail just after a renewal, and return why the job was stopped."""
+    stopped = []
+    async with client.worker(["default"], 1, lambda _, reason: stopped.append(reason)) as worker:
+        await client.submit(EnqueueJobs((NewJob("send", b"", "default"),)))
+        await worker.receive()
+        await client.submit(KeepAlive())
+        assert client.route.remote.node_id == 1
+        fail()
+        await trio.sleep(12)
+    return stopped
+
+
+@pytest.mark.parametrize("ports", ORDERS, ids=str)
+@pytest.mark.parametrize("fail", [freeze, accept_connections_only])
+@pytest.mark.parametrize("lease", [5, 10])
+async def test_job_outlasts_the_failure_of_the_leader(autojump_clock, ports, fail, lease):
+    async with virtual_members() as (members, network):
+        announce_leader(members, 1)
+
+        def replace_leader():
+            fail(members, network)
+            announce_leader(members, 2)
+
+        async with open_client(addresses(ports), follows_leader=True, session_ttl=lease) as client:
+            assert await stopped_jobs(members, client, replace_leader) == []
+
+
+async def test_job_outlasts_a_member_that_answers_ever_later(autojump_clock):
+    async with virtual_members() as (members, _), trio.open_nursery() as nursery:
+        slow, (delayed, backlog) = members.all[0], trio.open_memory_channel(1000)
+        serve = slow.on_client_requests
+
+        async def serve_slowly():
+            async for link, requests in backlog:
+                await trio.sleep(2)
+                serve(link, requests[:1])
+
+        async def keep_busy():
+            while True:
+                client.submit_nowait(KeepAlive(), lambda *_: None)
+                await trio.sleep(0.2)
+
+        def slow_down():
+            slow.on_client_requests = lambda *arrived: delayed.send_nowait(arrived)
+            nursery.start_soon(serve_slowly)
+            nursery.start_soon(keep_busy)
+
+        async with open_client(members.addresses) as client:
+            assert await stopped_jobs(members, client, slow_down) == []
+            nursery.cancel_scope.cancel()
+
+
+async def test_client_connects_within_a_second_although_its_first_address_is_frozen(autojump_clock):
+    async with virtual_members() as (members, network):
+        freeze(members, network)
+        async with open_client(members.addresses, default_timeout=1) as client:
+            assert client.route.remote.node_id == 2
+
+
+async def test_client_returns_to_the_member_that_it_gave_up_if_no_other_answers(autojump_clock):
+    async with virtual_members() as (members, network), open_client(members.addresses) as client:
+        network.frozen |= {2, 3}
+        client.route.give_up()
+        await trio.sleep(2)
+        assert (client.route.connections, client.route.remote.node_id) == (2, 1)
+
+
+async def test_client_leaves_a_former_leader_within_seconds(autojump_clock):
+    async with virtual_members() as (members, _):
+        announce_leader(members, 1)
+        async with open_client(members.addresses, follows_leader=True) as client:
+            await client.submit(KeepAlive())
+            await trio.sleep(5)
+            announce_leader(members, 3)
+            members.hosts[client.session_id].send(Failed(1, FailureKind.UNKNOWN, "LEADER_CHANGED", "", 0, 3))
+            await trio.sleep(2.5)
+            assert client.route.remote.node_id == 3
+
+
+class Reports:
+    """The keeper's pipes to a worker that names its session once, and then hangs."""
+
+    is_closed = False
+
+    def __init__(self, *told):
+        self.renewed_at = []
+        self._told = [told]
+
+    async def wait(self, seconds):
+        await trio.sleep(0 if self._told else seconds)
+
+    def receive(self):
+        told, self._told = self._told, []
+        return told
+
+    def send(self, kind, *fields):
+        if kind == "renewed":
+            self.renewed_at.append(monotonic_ms())
+
+
+@pytest.mark.parametrize("ports", [(1,), (1, 11, 2, 3)], ids=str)
+@pytest.mark.parametrize("fail", [freeze, accept_connections_only])
+async def test_keeper_renews_in_time_although_its_member_has_failed(autojump_clock, ports, fail):
+    async with virtual_members() as (members, network), trio.open_nursery() as nursery:
+        async with open_client(members.addresses) as client:
+            await client.submit(KeepAlive())
+            client.stop()
+        began_ms = monotonic_ms()
+        pipes = Reports(max(members.hosts), began_ms, *members.addresses)
+        keeper = keeper_process.Keeper(os.getppid(), 10_000, 60_000, pipes)
+        options = Credentials(()), DiallerRole.CLIENT, PeerIdentity(), "keeper"
+        keeper.route = Route(parse_addresses(addresses(ports)), *options, keeper.on_records, keeper.on_up)
+        nursery.start_soon(keeper.route.run)
+        nursery.start_soon(keeper.run)
+        await trio.sleep(1)
+        fail(members, network)
+        await trio.sleep(8)
+        nursery.cancel_scope.cancel()
+    assert pipes.renewed_at[0] - began_ms < 8_000

@@ -111,8 +111,8 @@ class Lock:
 
     def _end(self, error: BaseException | None) -> Operation[None]:
         assert self._held is not None
+        held, self._held = self._held, None  # The release continues even if this call is cancelled.
         reason = yield from self._release()
-        held, self._held = self._held, None
         held.end(reason, error)
 
     def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:

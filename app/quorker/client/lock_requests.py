@@ -172,9 +172,11 @@ class _Joining:
         try:
             with trio.move_on_after(seconds):
                 await self._answered.wait()
-        finally:
-            self._is_abandoned = not self._answered.is_set()
-        if self._is_abandoned:
+        except BaseException:
+            self._abandon()  # The reply may have arrived after the cancellation.
+            raise
+        if not self._answered.is_set():
+            self._abandon()
             raise LockTimeout(
                 f"the cluster did not answer the request for {request.resource} within {seconds:g} s"
             )
@@ -184,6 +186,11 @@ class _Joining:
         if isinstance(self._error, Rejected) and self._error.reason == "lock_held":
             raise LockTimeout(self._error.detail)
         raise self._error
+
+    def _abandon(self) -> None:
+        self._is_abandoned = True
+        if self._answered.is_set() and self._error is None:
+            submit_release(self._connection, self._request.resource, self._value[1])
 
     def _resolve(self, value: Decoded, error: QuorkerError | None) -> None:
         self._value, self._error = value, error

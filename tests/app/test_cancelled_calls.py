@@ -1,0 +1,92 @@
+"""A call that is cancelled or interrupted at any moment leaves no lock, ticket or job behind."""
+
+from itertools import count
+
+import pytest
+import trio
+
+from quorker import App
+from quorker.client.lock_requests import LockRequest, release_lock, take_lock
+from quorker.connection_context import attach
+from quorker.options import WorkerSettings
+from quorker_core.jobs.commands.catalogue import AcquireLock, KeepAlive, ReleaseLock
+from quorker_transport.client.client import open_client
+from quorker_transport.hangfire_api.storage import StorageConnection
+from tests.support.virtual_members import virtual_members
+
+
+class CancelAt(trio.abc.Instrument):
+    """Cancels a scope before the step of any task that has this number."""
+
+    def __init__(self, number):
+        self.scope = trio.CancelScope()
+        self._left = number
+
+    def before_task_step(self, task):
+        self._left -= 1
+        if self._left == 0:
+            self.scope.cancel()
+
+
+async def use_lock(app, client):
+    async with app.lock("a"):
+        await trio.lowlevel.checkpoint()
+
+
+async def use_lock_with_ttl(app, client):
+    async with app.lock("a", ttl=600):
+        await trio.lowlevel.checkpoint()
+
+
+async def use_lock_for_worker_process(app, client):
+    held = await take_lock(client, LockRequest("a", 600_000, None))
+    await release_lock(client, "a", held.token, 1)
+
+
+async def use_distributed_lock(app, client):
+    async with await StorageConnection(client).acquire_distributed_lock("a", 60):
+        await trio.lowlevel.checkpoint()
+
+
+async def release_later(client, token):
+    await trio.sleep(0.01)
+    await client.submit(ReleaseLock("a", token))
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("is_held", [False, True], ids=["free", "held"])
+@pytest.mark.parametrize(
+    "use", [use_lock, use_lock_with_ttl, use_lock_for_worker_process, use_distributed_lock]
+)
+async def test_lock_is_free_after_a_cancellation_at_any_step(autojump_clock, use, is_held):
+    app = App("test")
+    async with (
+        virtual_members(1) as (members, _),
+        open_client(members.addresses) as client,
+        attach(app, client, WorkerSettings(0, None)),
+    ):
+        await client.submit(KeepAlive())
+        for step in count(1):
+            async with trio.open_nursery() as nursery:
+                if is_held:
+                    nursery.start_soon(release_later, client, (await client.submit(AcquireLock("a")))[1])
+                trio.lowlevel.add_instrument(cancel := CancelAt(step))
+                with cancel.scope:
+                    await use(app, client)
+                trio.lowlevel.remove_instrument(cancel)
+            await trio.sleep(0.01)
+            assert members.store.query("locks", {}) == [], f"cancelled at step {step}"
+            if not cancel.scope.cancel_called:
+                break
+        assert step > 5
+
+
+@pytest.mark.trio
+async def test_lock_object_can_be_used_again_after_its_block_was_cancelled(app, serve):
+    async with serve(app, workers=0):
+        lock = app.lock("a")
+        with trio.CancelScope() as scope:
+            async with lock:
+                scope.cancel()
+        async with lock as held:
+            assert not held.is_lost

@@ -472,20 +472,20 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.SILENT_CRASH: FaultRule(
         "like crash, but no connection is closed; a peer gets a reset only if it sends, after the restart",
         "{who} loses power without closing its connections, and stays down for {time}",
-        on=On.APP,
+        on=On.APP | On.PROGRAMS,
     ),
     K.CLIENT_ISOLATE: FaultRule(
         "a client neither sends nor receives",
         "{who} is cut off from everybody for {time}",
         LINKS_WORK,
-        on=On.APP,
+        on=On.APP | On.PROGRAMS,
         strikes=Strikes.CLIENT,
         of="clients",
     ),
     K.CLIENT_CANCEL: FaultRule(
         "each async call that a client begins is cancelled at its moment number `amount`",
         "the calls of {who} are cancelled at their moment {amount}, for {time}",
-        on=On.APP,
+        on=On.APP | On.PROGRAMS,
         strikes=Strikes.CLIENT,
         bounds=(1, 12),
         of="clients",

@@ -5,13 +5,18 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, TimedT
+from quorker_sim.cases.case import Case, Fault, FaultKind, TimedT, by_time
 from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import Stream
 
 DURATION_MIN_NS: Final = 100 * MS
+K = FaultKind
+OUTAGES: Final = (K.CRASH, K.SILENT_CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.LINE_STALL, K.CLIENT_ISOLATE)
+OUTAGE_SECONDS: Final = (6, 12, 35, 65)  # Each is a little more than a common timeout of libraries.
+QUIET_EVERY, OUTAGE_EVERY = 4, 8  # seeds
+QUIET_NS: Final = 3 * SECOND
 
 
 def stretched(case: Case, duration_ns: int) -> Case:
@@ -32,6 +37,25 @@ def with_long_faults(case: Case) -> Case:
         for fault in case.plan
     )
     return replace(case, plan=tuple(plan))
+
+
+def with_outage(case: Case) -> Case:
+    """In every fourth seed, move a third of the requests into a quiet period after the last fault,
+    where they show whether the programs have recovered. In every eighth seed, one fault first lasts
+    long enough for timeouts and heartbeats to act."""
+    if (case.seed + 1) % QUIET_EVERY:
+        return case
+    draw, plan = Stream(case.seed, "outage"), [*as_it_happens(case).plan]
+    outages = [number for number, fault in enumerate(plan) if fault.kind in OUTAGES]
+    if outages and not (case.seed + 1) % OUTAGE_EVERY:
+        number = draw.choice(outages)
+        plan[number] = replace(plan[number], for_ns=draw.choice(OUTAGE_SECONDS) * SECOND)
+    end_ns = max([case.chaos_ns, *(fault.at_ns + fault.for_ns for fault in plan)])
+    steps = (
+        step if draw.below(3) else replace(step, at_ns=end_ns + draw.below(QUIET_NS // MS) * MS)
+        for step in case.custom
+    )
+    return replace(case, chaos_ns=end_ns + QUIET_NS, plan=tuple(plan), custom=by_time(steps))
 
 
 def as_it_happens(case: Case) -> Case:

@@ -29,3 +29,4 @@ class Evidence:
     orders: Demands = field(default_factory=Demands)  # what even a single run should have done
     proofs: Demands = field(default_factory=Demands)  # what at least one run of a search should do
     remarks: set[str] = field(default_factory=set[str])  # how injected faults differed from their calls
+    suspicions: dict[str, str] = field(default_factory=dict[str, str])  # signs of a bug, by their kind

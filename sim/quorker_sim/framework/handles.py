@@ -114,6 +114,8 @@ class SimulatedCluster(ABC):
         self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
         self.on_returned: Callable[[ClientCall], None] = lambda _: None
         self.timeout_ms = PATIENT_MS
+        self.is_checking = False  # whether the `check` methods have begun
+        self.faults_end_ns: int | None = None  # of the built-in faults that have begun
         self.journal: Journal | None = None
         self.undecided = 0  # how many oracles have reached no verdict
         self.evidence = Evidence()

@@ -27,8 +27,8 @@ from quorker_sim.framework.director import Part
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.on_app import AppSubject, RealRun, app_case
 from quorker_sim.framework.programs import asyncio_loop
-from quorker_sim.framework.programs.caller import Caller
-from quorker_sim.framework.programs.errors import ErrorJudge, ExpectedErrors
+from quorker_sim.framework.programs.caller import Caller, missing_recovery
+from quorker_sim.framework.programs.errors import ExpectedErrors, expected_classes
 from quorker_sim.framework.programs.fault_drawing import CLIENTS, FaultDrawing
 from quorker_sim.framework.programs.host_faults import OF_ONE_HOST, HostStrike
 from quorker_sim.framework.programs.hosts import (
@@ -84,9 +84,14 @@ class Programs(Subject):
             raise InvalidInput(f"app is {app!r}: it must be a quorker.App")
         self._app, self._hosts = app, [*hosts]
         self._installation = Installation(
-            dict(hosts), runs_in, str(Path(data_dir).absolute()), app is not None, ErrorJudge(expected_errors)
+            dict(hosts),
+            runs_in,
+            str(Path(data_dir).absolute()),
+            app is not None,
+            expected_classes(expected_errors),
         )
         self._faults = FaultDrawing(self._hosts, is_beside_app=app is not None)
+        self.has_outages = app is None
         self.roles = () if app is None else [role for role in Subject.roles if role not in hosts]
         self.faults = None if app is not None else self._faults.defaults
 
@@ -222,7 +227,7 @@ class ProgramRun(RealRun):
         """Run the client with this number, or the program of a host if it is 0."""
         async with self._connected(process, cluster, works=number > 0):
             if number:
-                self.processes[number] = Caller(self.deployment, process)
+                self.processes[number] = Caller(self.deployment, process, self.timeline.cluster)
                 await trio.sleep_forever()
             await self.deployment.run(process, self.deployment.installation.mains[process.name])
             process.kill("ends")
@@ -248,6 +253,14 @@ class ProgramRun(RealRun):
             return await super()._phases()
         self.deployment.start_all()
         return await self._follow_timeline()
+
+    async def _follow_timeline(self) -> None:
+        await super()._follow_timeline()
+        errors, cluster = self.deployment.errors, self.timeline.cluster
+        errors.judge_tasks()
+        cluster.evidence.suspicions |= errors.suspicions
+        if not errors.expects_timeouts and (warning := missing_recovery(cluster)):
+            cluster.evidence.suspicions["no recovery"] = warning
 
     async def _settle(self) -> None:
         if self._app is None:

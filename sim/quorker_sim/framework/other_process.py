@@ -57,19 +57,19 @@ def repeat_elsewhere(journals: Mapping[int, Journal]) -> None:
             raise Violation("the machine is deterministic", f"{difference}: {ADVICE}")
 
 
-def rerun_elsewhere(reports: Sequence[RunReport]) -> str:
-    """Return the words "seed N" for the first of these runs that differs in a process with another
-    hash seed, or "". Nothing is checked if the user has fixed the hash seed."""
+def rerun_elsewhere(reports: Sequence[RunReport]) -> int | None:
+    """Return the seed of the first of these runs that differs in a process with another hash seed.
+    Nothing is checked if the user has fixed the hash seed."""
     if not reports or IS_CHILD in sys.argv or has_fixed_hash_seed():
-        return ""
+        return None
     question = {"path": [*map(str, sys.path)], "cases": [token_of(each.case) for each in reports]}
     try:
         digests = ask(Interpreter(hash_seed=HASH_SEEDS[0]), question, CHILD)
     except ChildFailed as error:
         log.warning("cannot repeat the runs in another process: %s", error)
-        return ""
+        return None
     pairs = zip(reports, digests, strict=True)
-    return next((f"seed {report.case.seed}" for report, digest in pairs if report.digest != digest), "")
+    return next((report.case.seed for report, digest in pairs if report.digest != digest), None)
 
 
 def _import_name(journal: Journal) -> str:

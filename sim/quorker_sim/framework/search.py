@@ -15,9 +15,10 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.framework.evidence import Demands, Evidence
 from quorker_sim.framework.other_process import repeat_elsewhere, rerun_elsewhere
-from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun
+from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun, unreliable_words
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.world.violation import Violation
+from quorker_sim.world.warning import warn
 
 PROGRESS_SECONDS: Final = 10  # of CPU time, between two lines about a long search
 WIDTH: Final = 100
@@ -43,6 +44,9 @@ class Search:
     """The number of built-in faults that struck, by kind."""
     sometimes: Counter[str] = field(default_factory=Counter[str])
     """The number of runs that reached each situation of `sometimes`."""
+    _requires_determinism: bool = field(default=False, repr=False)
+    _suspicions: dict[str, str] = field(default_factory=dict[str, str], repr=False)
+    _unreliable: str = field(default="", repr=False)  # the warning about a run that is not deterministic
     _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
     _demands: Demands = field(default_factory=Demands, repr=False)
     _shown_at: float = field(default_factory=time.process_time, repr=False, compare=False)
@@ -51,6 +55,8 @@ class Search:
 
     def add(self, run: SimulationRun) -> None:
         self.runs += 1
+        if run.difference:
+            self._unreliable = self._unreliable or unreliable_words(run.case.seed, run.difference)
         self.calls.update("ok" if call.ok else "failed" if call.failed else "unknown" for call in run.history)
         self.failure = run if run.violation is not None else None
         self.undecided += bool(run.undecided)
@@ -59,7 +65,14 @@ class Search:
         if run.is_repeated and len(self._reports) < REPEATED_FIRST and run.case.simulation != UNNAMED:
             self._reports.append(run.report)
 
-    def weigh(self, evidence: Evidence) -> None:
+    @property
+    def should_repeat(self) -> bool:
+        """Return whether to repeat the next run, even if it passes."""
+        return not self._unreliable and (self.runs < REPEATED_FIRST or not self.runs % REPEATED_EVERY)
+
+    def weigh(self, seed: int, evidence: Evidence) -> None:
+        for kind, text in evidence.suspicions.items():
+            self._suspicions.setdefault(kind, f"in seed {seed}, {text}")
         self.faults += evidence.struck.total()
         self.struck.update(evidence.struck)
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
@@ -75,8 +88,10 @@ class Search:
 
     @property
     def warnings(self) -> list[str]:
-        """Return the reasons why a search without a failure has proved less than it should."""
-        return [] if self.failure else [*self._demands.unmet(), *self._unreached()]
+        """Return the reasons why a replay is unreliable, or why a search without a failure has
+        proved less than it should."""
+        doubts = [*self._suspicions.values(), *self._demands.unmet(), *self._unreached()]
+        return [*filter(None, [self._unreliable]), *(() if self.failure else doubts)]
 
     def _unreached(self) -> list[str]:
         advice = "run more seeds, or change the requests, the faults or the `duration`"
@@ -107,12 +122,15 @@ class Search:
             raise Violation("sometimes", problem)
 
     def repeat_in_other_processes(self) -> None:
-        """Repeat some runs, or the commands of a state machine, in processes with other hash seeds.
-        Raises a `Violation` if anything differs."""
+        """Repeat the commands of a state machine, or some runs, in processes with other hash seeds.
+        Raises a `Violation` if the commands differ. If a run differs, it warns by default."""
         repeat_elsewhere(self._journals)
-        if seed := rerun_elsewhere(self._reports):
+        if not self._unreliable and (seed := rerun_elsewhere(self._reports)) is not None:
             advice = "do not let hash() or the order of a set decide, or set PYTHONHASHSEED"
-            raise Violation(DETERMINISTIC, f"{seed} takes another course in another process: {advice}")
+            difference = f"takes another course in another process: {advice}"
+            if self._requires_determinism:
+                raise Violation(DETERMINISTIC, f"seed {seed} {difference}")
+            warn(unreliable_words(seed, f"it {difference}"))
 
     def require_success(self) -> None:
         if not self.calls["ok"]:

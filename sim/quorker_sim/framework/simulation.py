@@ -31,13 +31,19 @@ from quorker_sim.cases.scenario import is_saved_failure, load, warn_of_unreached
 from quorker_sim.cases.simulation_files import import_variable, reference_to
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.director import Part, named
-from quorker_sim.framework.durations import DURATION_MIN_NS, as_it_happens, stretched, with_long_faults
+from quorker_sim.framework.durations import (
+    DURATION_MIN_NS,
+    as_it_happens,
+    stretched,
+    with_long_faults,
+    with_outage,
+)
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.injection import Duration, fault_kind, read_duration
 from quorker_sim.framework.on_machine import MachineSubject
 from quorker_sim.framework.parts import CustomFault, Workload
-from quorker_sim.framework.search import REPEATED_EVERY, REPEATED_FIRST, SEEDS, Search
+from quorker_sim.framework.search import SEEDS, Search
 from quorker_sim.framework.simulation_run import UNNAMED, SimulationRun
 from quorker_sim.framework.subjects import Subject
 from quorker_sim.framework.timeline import no_effect_words
@@ -65,8 +71,10 @@ class Simulation:
 
     `duration` is the simulated time in which requests and faults begin: seconds, a `timedelta`, or
     a text such as "2m", from 0.1 seconds to 10 minutes. Drawn faults grow with it. By default it is
-    at most 3 seconds. `sometimes` names situations that must occur in at least one run of `check`;
-    see `SimulatedCluster.sometimes`. Raises `InvalidInput`.
+    at most 3 seconds, except in those seeds of `Programs` that have a long outage. `sometimes`
+    names situations that must occur in at least one run of `check`; see
+    `SimulatedCluster.sometimes`. A search warns if two runs of one seed differ, and with
+    `require_determinism` it fails. Raises `InvalidInput`.
     """
 
     def __init__(
@@ -78,6 +86,7 @@ class Simulation:
         wait_seconds: int | None = None,
         duration: Duration | None = None,
         sometimes: Iterable[str] = (),
+        require_determinism: bool = False,
     ) -> None:
         self.subject = _subject_of(target)
         if type(members) is not int or not 1 <= members <= NODES_MAX:
@@ -95,7 +104,7 @@ class Simulation:
             raise InvalidInput("this simulation tests nothing: pass a Workload after the code to test")
         self._parts, self._members = named(parts), members
         self._faults = None if faults is None else tuple(map(fault_kind, faults))
-        self._sometimes = tuple(sometimes)
+        self._sometimes, self._requires_determinism = tuple(sometimes), require_determinism
         self._wait_ns = (wait_seconds or 0) * SECOND
         self._globals = sys._getframe(1).f_globals  # pyright: ignore[reportPrivateUsage]
 
@@ -110,7 +119,11 @@ class Simulation:
         )
         case = replace(case, custom=by_time(self._draw_steps(case)), simulation=self._reference())
         case = self.subject.with_faults(case, self._faults)
-        return as_it_happens(with_long_faults(case) if self._duration_ns else case)
+        if self._duration_ns:
+            case = with_long_faults(case)
+        elif self.subject.has_outages and self._faults is None:
+            case = with_outage(case)
+        return as_it_happens(case)
 
     def cases(self) -> SearchStrategy[Case]:
         """Return a Hypothesis strategy for cases, which shrinks to few faults and requests."""
@@ -206,14 +219,14 @@ class Simulation:
         return search
 
     def _search(self, seeds: int | Iterable[int]) -> Search:
-        search = Search()
+        search = Search(_requires_determinism=self._requires_determinism)
         for seed in range(seeds) if isinstance(seeds, int) else seeds:
             run, evidence = self._observe(self.case(seed))
-            is_due = (
-                run.violation is not None or search.runs < REPEATED_FIRST or not search.runs % REPEATED_EVERY
-            )
-            search.add(run.repeated() if is_due and self.subject.is_repeated else run)
-            search.weigh(evidence)
+            if self.subject.is_repeated and (run.violation is not None or search.should_repeat):
+                judged = run.repeated()
+                run = judged if self._requires_determinism else run
+            search.add(run)
+            search.weigh(seed, evidence)
             if search.failure is not None:
                 break
             search.show_progress(seed)

@@ -8,18 +8,18 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from quorker_sim.campaign.shrink import describe, shrink
+from quorker_sim.campaign.shrink import NothingToShrink, describe, shrink
 from quorker_sim.cases.case import (
     Case,
     RunReport,
 )
 from quorker_sim.cases.course import found_in
-from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.framework.handles import ClientCall
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.pictures.methods import Pictures
+from quorker_sim.runs.reports import consequences_in
 from quorker_sim.stories.calls import experience
 from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
@@ -32,6 +32,13 @@ if TYPE_CHECKING:
 SHRINK_RUNS: Final = 150
 DETERMINISTIC: Final = "runs are deterministic"
 UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
+
+
+def unreliable_words(seed: int, difference: str) -> str:
+    return (
+        f"seed {seed} is not deterministic, so replays, stories and shrinking are unreliable; {difference}. "
+        "To make this an error, pass require_determinism=True to the Simulation"
+    )
 
 
 class SimulationRun(Pictures):
@@ -50,6 +57,7 @@ class SimulationRun(Pictures):
     ) -> None:
         self.journal, self.undecided = journal, undecided
         self.is_repeated = False
+        self.difference = ""  # how a repetition has differed from this run
         self._simulation, self.report, self.history = simulation, report, history
 
     def __repr__(self) -> str:
@@ -86,13 +94,14 @@ class SimulationRun(Pictures):
         __tracebackhide__ = True
         if self.violation is None:
             return self
-        story = "\n".join([self.outline(), *consequences_of(self.violation.oracle)])
+        unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
+        story = "\n".join([self.outline(), *consequences_in(self.case, self.violation), *unreliable])
         self.violation.__notes__ = [f"\n{describe(self.case)}:\n{story}\n", f"Again: {self.replay}"]
         raise self.violation.with_traceback(None)
 
     def repeated(self) -> SimulationRun:
-        """Run the case again. Return this run if both runs agree, and otherwise a run that reports
-        where they differ."""
+        """Run the case again. Return this run if both runs agree. Otherwise set `difference`, and
+        return a run that reports it as a violation."""
         self.is_repeated, simulation = True, self._simulation
         stories = Story(), Story()
         again = simulation.report(self.case, Trace())
@@ -107,9 +116,10 @@ class SimulationRun(Pictures):
             if one != other
         )
         detail = next(pairs, "two runs of one seed differ")
-        advice = "look for state that outlives a run, a real clock, or the address of an object"
+        advice = "look for state that outlives a run, a set of objects, or a real clock"
+        self.difference = f"{detail}: {advice}"
         first = f" (the first run broke {self.violation})" if self.violation else ""
-        violation = Violation(DETERMINISTIC, f"{detail}: {advice}{first}")
+        violation = Violation(DETERMINISTIC, f"{self.difference}{first}")
         return SimulationRun(simulation, replace(self.report, violation=violation), self.history)
 
     def shrink(self, runs: int = SHRINK_RUNS) -> SimulationRun:
@@ -125,8 +135,15 @@ class SimulationRun(Pictures):
                 return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())
 
-        smallest = shrink(case, run_alike, runs_max=runs, reseeds=1).case
-        return self._simulation.run(replace(smallest, events_max=case.events_max))
+        try:
+            smallest = shrink(case, run_alike, runs_max=runs, reseeds=1).case
+        except NothingToShrink:
+            if self.violation is None:
+                raise
+            return self  # The failure is not deterministic, and must not get lost.
+        run = self._simulation.run(replace(smallest, events_max=case.events_max))
+        run.difference = self.difference
+        return self if run.violation is None else run
 
     @cached_property
     def story(self) -> Story:

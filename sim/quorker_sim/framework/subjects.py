@@ -34,6 +34,8 @@ class Subject(ABC):
     """The kinds of faults that seeds draw by default, or None for all that members have."""
     is_repeated = False
     """Whether a search repeats some runs, to see that they are deterministic."""
+    has_outages = False
+    """Whether some default seeds are longer, for a long outage or for requests after the faults."""
     roles: Sequence[str] = (Target.LEADER, Target.FOLLOWER)
     """The words that choose a member by its role."""
 

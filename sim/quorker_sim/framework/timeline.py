@@ -117,6 +117,11 @@ class Timeline:
 
     def _perform(self, fault: Fault, origin_ns: int) -> ProcessGenerator:
         yield self._env.until(origin_ns + fault.at_ns)
+        self._begin(fault)
+
+    def _begin(self, fault: Fault) -> None:
+        end_ns = self._env.now + (fault.for_ns if rule_of(fault.kind).lasts else 0)
+        self.cluster.faults_end_ns = max(self.cluster.faults_end_ns or 0, end_ns)
         self._stage.begin_fault(fault)
 
     def _inject(self, fault: Fault, call: str) -> None:
@@ -139,7 +144,7 @@ class Timeline:
                 fault = replace(fault, for_ns=length_of(fault, self._case))
             self._injected_until_ns = max(self._injected_until_ns, now_ns + fault.for_ns)
         self._injected.append(fault)
-        self._stage.begin_fault(fault)
+        self._begin(fault)
 
     def concluded(self, report: RunReport) -> tuple[RunReport, SimulatedCluster]:
         """Complete the engine's report and the cluster's evidence, and return both."""

@@ -106,7 +106,7 @@ def _report(case: Case, trace: Trace, build: Callable[[Case, Trace], AnyPhases])
 
 def report_of_store(run: StoreRun) -> RunReport:
     """Run a job store alone through all its moves."""
-    violation = violation_in(run.run, run.trace.story)
+    violation = violation_in(run.run, run.case, run.trace.story)
     return RunReport(
         case=run.case,
         digest=run.trace.digest(),

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
@@ -36,9 +36,19 @@ BUGS: Final = (
     TypeError,
     ValueError,
 )
+OF_ANY_CODE: Final = ("exception", "liveness", "event budget")
+"""In a `Simulation`, the user's own code can break these guarantees."""
 
 
-def violation_in(run: Callable[[], None], story: Story | None) -> Violation | None:
+def consequences_in(case: Case, violation: Violation | None) -> list[str]:
+    """Return the sentences about quorker's guarantee that follow a violation, unless the user's
+    code may be at fault."""
+    if violation is None or (case.simulation and violation.oracle in OF_ANY_CODE):
+        return []
+    return consequences_of(violation.oracle)
+
+
+def violation_in(run: Callable[[], None], case: Case, story: Story | None) -> Violation | None:
     """Call `run`, and return the violation that ends it, if any. It also ends the story."""
     violation = None
     with collection_paused():
@@ -50,25 +60,24 @@ def violation_in(run: Callable[[], None], story: Story | None) -> Violation | No
             violation = Violation("exception", error_words(error))
             violation.__cause__ = error
     if violation is not None and story is not None:
-        end_story(story, violation)
+        end_story(story, violation, consequences_in(case, violation))
     return violation
 
 
-def end_story(story: Story, violation: Violation) -> None:
+def end_story(story: Story, violation: Violation, consequences: Sequence[str] = ()) -> None:
     """Record a violation, with its guarantee and with what a user would have lost."""
     oracle, detail = violation.oracle, violation.detail
     # The process that acts when a check fails is often not the one at fault. It is only if its own
     # code has raised.
     is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
     blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
-    consequences = "\n".join(consequences_of(oracle))
-    story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
+    story.violation(oracle, detail, lanes_named(detail), blames, consequences="\n".join(consequences))
 
 
 def report_of(cluster: AnyPhases) -> RunReport:
     """Run a cluster of the fast simulator through all its phases."""
     case, trace = cluster.case, cluster.world.trace
-    violation, world = violation_in(cluster.run, trace.story), cluster.world
+    violation, world = violation_in(cluster.run, case, trace.story), cluster.world
     trace.record(world.kernel.now, What.PHASE, 0, world.oracles.commit_index, world.oracles.states[-1])
     return RunReport(
         case=case,
@@ -89,7 +98,7 @@ def report_of_real(cluster: RealStack) -> RunReport:
     site, committed = cluster.site, cluster.deployment.committed
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
-        end_story(trace.story, violation)
+        end_story(trace.story, violation, consequences_in(case, violation))
     return RunReport(
         case=case,
         digest=trace.digest(),

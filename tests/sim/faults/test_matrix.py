@@ -3,6 +3,7 @@ kind of simulation that the row lists. In the others, it is refused or causes a 
 
 import asyncio
 import warnings
+from functools import partial
 from itertools import combinations, permutations
 
 import pytest
@@ -118,15 +119,20 @@ def observe(on, kind, arguments):
 
     def keep_busy(cluster, client):
         while not cluster.is_calm:
-            if on is On.PROGRAMS:
+            if on is On.PROGRAMS and kind == "client-cancel":
+                yield client.call(noting_cancellation, client.id, partial(asyncio.sleep, 0.03))
+            elif on is On.PROGRAMS:
                 yield client.call(symptoms.feel, seen, f"c{client.id}", timeout_ms=5_000)
             else:
                 yield client.submit(["put", "a", 1]) if on is On.MACHINE else client.call(enqueue, client.id)
                 yield cluster.sleep(50)
 
     async def enqueue(number):
+        await noting_cancellation(number, work.aenqueue)
+
+    async def noting_cancellation(number, function):
         try:
-            await work.aenqueue()
+            await function()
         except asyncio.CancelledError:
             seen.note("cancelled", f"c{number}", this_machine().devices.site.now_ns() // MS)
             raise

@@ -13,11 +13,11 @@ from quorker.cli.sim.runs import Bug, Output, check_writable, with_bug, writing
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.shrink import describe
-from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.framework.search import SEEDS
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.framework.simulation_run import SHRINK_RUNS, SimulationRun
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.world.warning import printed_warnings
 
@@ -50,7 +50,9 @@ def run_tests(
     if found.failure is None:
         found.require_success()
         try:
-            found.repeat_in_other_processes()
+            with printed_warnings() as more:
+                found.repeat_in_other_processes()
+            warnings += more
         except Violation as violation:
             print_result(output, {**document, "wrong": str(violation)}, f"another process breaks {violation}")
             return EXIT_REFUSED
@@ -74,7 +76,7 @@ def run_tests(
         *(
             "",
             *story,
-            *consequences_of(smallest.violation.oracle if smallest.violation else ""),
+            *consequences_in(smallest.case, smallest.violation),
             *_traceback_of(smallest),
             "",
         ),

@@ -36,7 +36,6 @@ from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import change_of_course, found_in
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
@@ -46,6 +45,7 @@ from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.recordings.story import MemberStory, ending_of, merged, tell
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.reports import consequences_in
 from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation
@@ -248,7 +248,7 @@ def _print_wrong(judged: Judged) -> None:
     """Print a problem, its traceback if it has one, and the command that repeats it."""
     print(f"\nseed {judged.report.case.seed} {judged.wrong}")
     violation = judged.report.violation
-    for line in consequences_of(violation.oracle) if violation else ():
+    for line in consequences_in(judged.report.case, violation):
         print(line)
     if violation is not None and violation.__cause__ is not None:
         print("".join(traceback.format_exception(violation.__cause__)), end="")

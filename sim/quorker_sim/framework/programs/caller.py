@@ -2,26 +2,36 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections import Counter
+from collections.abc import Awaitable, Callable
 from functools import partial
+from traceback import walk_tb
+from typing import Any, Final
 
 import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_sim.framework.handles import Done
-from quorker_sim.framework.programs.errors import is_bug, leaves_of
-from quorker_sim.framework.programs.hosts import (
-    ProgramDeployment,
-)
+from quorker_sim.framework.handles import Done, SimulatedCluster
+from quorker_sim.framework.programs.errors import leaves_of
+from quorker_sim.framework.programs.hosts import ProgramDeployment
+from quorker_sim.framework.programs.waits import Stack, place_of, stack_of, trio_stacks
+from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
+from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
+from quorker_sim.world.violation import Violation
+
+HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a poll.
+PLACES_MAX: Final = 5  # in the story, for each process
+FAILURES_IN_A_ROW: Final = 3
+ANSWERED: Final = "calls end after the faults"
 
 
 class Caller:
     """Performs the calls of a workload in the process of a client."""
 
-    def __init__(self, deployment: ProgramDeployment, process: Process) -> None:
-        self._deployment, self._process = deployment, process
+    def __init__(self, deployment: ProgramDeployment, process: Process, cluster: SimulatedCluster) -> None:
+        self._deployment, self._process, self._cluster = deployment, process, cluster
         self._open: list[Done] = []
         process.at_end.append(self._on_died)
 
@@ -34,24 +44,96 @@ class Caller:
         self._process.spawn(partial(self._call, function, seconds, done))
 
     async def _call(self, function: Callable[[], object], seconds: float, done: Done) -> None:
-        process, site = self._process, self._process.site
+        process, site, errors = self._process, self._process.site, self._deployment.errors
+        must_end = self._cluster.is_checking and seconds >= HANG_SECONDS and not errors.expects_timeouts
         ended: tuple[object, Exception | None] = None, Unknown("the time ran out")
+        call = _Call(self._deployment, process)
         try:
-            with trio.move_on_after(seconds):
-                ended = await self._deployment.run(process, function), None
-        except (NotApplied, Rejected) as error:
+            with trio.move_on_after(seconds) as scope:
+                ended = await call.run(function), None
+            if scope.cancelled_caught:
+                self._on_timeout(call.place, seconds, must_end=must_end)
+        except (NotApplied, Rejected, CallCancelled) as error:
             ended = None, error
-        except Exception as error:
-            if is_bug(error) or isinstance(error, InvalidInput):
-                raise
+        except InvalidInput:
+            raise
+        except Exception as error:  # noqa: BLE001  # The judge sees it.
+            errors.on_raised(process, error)
             process.tell(f"raises {leaves_of(error)[0]!r}")
             ended = None, Unknown(f"the function raised {error!r}")
             ended[1].__cause__ = error
-        if done in self._open:
+        if done in self._open and not site.is_over:
             site.trace.record(site.now_ns(), What.CLIENT, 0, ended[1] is None)
             self._open.remove(done)
             done(*ended)
 
+    def _on_timeout(self, place: str, seconds: float, *, must_end: bool) -> None:
+        process, site = self._process, self._process.site
+        where = f"; it waits in {place}" if place else ""
+        process.tell(f"gives up a call after {seconds:g} s{where}")
+        if must_end and not process.is_dead:
+            for each in (*map(self._deployment.processes.__getitem__, self._deployment.hosts), process):
+                self._tell_waits(each, place)
+            detail = f"a call of {process.name} in `check` does not end within {seconds:g} s{where}"
+            site.fail(Violation(ANSWERED, detail, blames=process.name))
+
+    def _tell_waits(self, process: Process, known: str) -> None:
+        """Add to the story where the tasks of a process wait."""
+        tasks = (task for task in self._deployment.errors.tasks_of(process) if not task.done())
+        stacks = (*(stack_of(task.get_coro()) for task in tasks), *trio_stacks(process))
+        places = Counter(sorted(place for place in map(place_of, stacks) if place not in ("", known)))
+        for place, number in () if process.is_dead else places.most_common(PLACES_MAX):
+            text = f"has {number} tasks that wait" if number > 1 else "waits"
+            process.site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
+
     def _on_died(self) -> None:
         while self._open:
             self._open.pop(0)(None, Unknown("the process died"))
+
+
+class _Call:
+    """Runs one function, lets a fault cancel it, and knows where it waited at its timeout."""
+
+    def __init__(self, deployment: ProgramDeployment, process: Process) -> None:
+        self._deployment, self._process = deployment, process
+        self._awaited: object = None
+        self._stack: Stack = ()
+
+    @property
+    def place(self) -> str:
+        return place_of(self._stack)
+
+    async def run(self, function: Callable[[], object]) -> object:
+        try:
+            return await self._deployment.run(self._process, function, self._around)
+        except BaseException as error:
+            # trio and threads have been unwound by now, but asyncio has not seen the cancellation.
+            self._stack = stack_of(self._awaited) or [*walk_tb(error.__traceback__)]
+            raise
+
+    def _around(self, start: Callable[[], Awaitable[Any]]) -> Callable[[], Awaitable[Any]]:
+        def begin() -> Awaitable[Any]:
+            self._awaited = awaited = start()
+            return awaited
+
+        return cancellable(self._process, begin)
+
+
+def missing_recovery(cluster: SimulatedCluster) -> str:
+    """Return a warning if a function has worked, but several calls after the last fault have an
+    unknown outcome, and none of them succeeds. That may be so for all clients, or for one."""
+    if cluster.faults_end_ns is None:
+        return ""
+    working = [call.request[0] for call in cluster.history if call.ok]
+    after = [call for call in cluster.history if call.called_ns > cluster.faults_end_ns]
+    groups = {"a host may never answer again": after}
+    for client in cluster.clients:
+        groups[f"c{client.id} may be stuck for good"] = [call for call in after if call.client == client.id]
+    for suspicion, calls in groups.items():
+        lost = [call for call in calls if call.unknown and call.request[0] in working]
+        if len(lost) >= FAILURES_IN_A_ROW and all(call.unknown for call in calls):
+            return (
+                f"{suspicion}, because all {len(calls)} calls after the last fault fail, such as "
+                f"{lost[-1]} ({lost[-1].error}): to see where they wait, make a call of each client in `check`"
+            )
+    return ""

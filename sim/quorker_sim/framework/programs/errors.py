@@ -1,63 +1,180 @@
-"""Decides what the errors of a program mean for the verdict of a run."""
+"""Decides what the errors of a program mean for the verdict of a run.
+
+A fault makes correct programs raise errors too. Most are I/O errors, which libraries replace by
+their own, but a truncated reply can also cause a `ValueError` or a `RuntimeError`. And a correct
+program may catch and log an error on purpose. So an error that is only logged, or left in a task,
+fails the run if nothing excuses it. In doubtful cases, the search warns.
+"""
 
 from __future__ import annotations
 
 import asyncio
-import logging
+import sys
 from collections.abc import Sequence
+from itertools import count
 from traceback import walk_tb
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias, cast
+from weakref import WeakValueDictionary
 
+from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.programs.lines import users_line
+from quorker_sim.framework.programs.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.violation import Violation
+from quorker_transport.assumptions import assumption
 
+ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 ExpectedErrors: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
+BLUNDERS: Final = (AssertionError, AttributeError, NameError)
+"""No correct program logs these errors of its own code, even if it catches them."""
+MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError, RecursionError, TypeError)
+"""No fault excuses a program that lets one of these errors escape."""
+OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
+RESTART_SECONDS: Final = 0.1
+REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors` of Programs"
+
+
+def expected_classes(expected: ExpectedErrors) -> ErrorClasses:
+    """Return the user's `expected_errors` as a tuple. Raises `InvalidInput`."""
+    given = cast("Any", expected)
+    classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
+    for each in classes:
+        if not (isinstance(each, type) and issubclass(each, BaseException)):
+            raise InvalidInput(f"expected_errors has {each!r}: pass classes of errors, as in [KeyError]")
+    return classes
 
 
 class ErrorJudge:
-    """Sees each error that a program does not catch, logs, or leaves in a task."""
+    """Sees each error that the programs of one run do not catch, log, or leave in a task."""
 
-    def __init__(self, expected: ExpectedErrors) -> None:
+    def __init__(self, expected: ErrorClasses) -> None:
+        self.expects_timeouts = TimeoutError in expected
+        self.suspicions: dict[str, str] = {}  # by the class of the error
         self._expected = expected
+        self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
+        self._numbers = count()
+
+    def _unexpected(self, error: BaseException) -> list[BaseException]:
+        leaves = () if isinstance(error, self._expected) else leaves_of(error)
+        return [
+            each for each in leaves if isinstance(each, Violation) or not isinstance(each, self._expected)
+        ]
+
+    # ------------------------------------------------------------------ errors that are not caught
 
     def on_uncaught(self, process: Process, error: BaseException) -> None:
         """End the process for an error that the program did not catch. Unless the program exits
-        normally or a disk fault explains the error, the run fails."""
+        normally, a disk fault explains the error or the user expects it, the run fails."""
         is_normal = isinstance(error, SystemExit) and not error.code
         if is_normal or (process.has_disk_error and isinstance(error, OSError)):
             process.kill("ends" if is_normal else f"ends with {error!r}")
-        elif not process.is_dead:
-            process.site.fail(_violation_of(process, error))
+        elif not isinstance(error, Violation) and not self._unexpected(error):
+            process.restart_seconds = process.restart_seconds or RESTART_SECONDS
+            process.kill(f"ends with {error!r}")
+        else:
+            _fail(process, error)
 
     def on_unhandled(self, process: Process, error: BaseException | None) -> None:
         """Judge the error of a task, callback or thread, which does not end the process."""
-        if error is not None and is_bug(error):
-            self.on_uncaught(process, error)
-        elif error is not None and not process.is_dead:
+        if error is not None and not process.is_dead:
+            self.on_raised(process, error)
             process.site.tell(process.name, EventKind.NOTE, f"does not catch {error!r}", outlined=1)
 
-    def on_log(self, process: Process, record: logging.LogRecord) -> None:
-        if process.site.trace.story is not None and not process.is_dead:
-            cause = f": {record.exc_info[1]!r}" if record.exc_info else ""
-            text, is_grave = f"logs: {record.getMessage().strip()}{cause}", record.levelno >= logging.ERROR
-            process.site.tell(process.name, EventKind.NOTE, text, outlined=int(is_grave))
+    def on_raised(self, process: Process, error: BaseException) -> None:
+        """Judge an error that has ended a task or a call. Any built-in class fails the run, except
+        those of I/O."""
+        for each in self._unexpected(error):
+            if type(each).__module__ == "builtins" and not isinstance(each, OSError | EOFError):
+                self.on_uncaught(process, each)
+            else:
+                self._weigh(process, each, "raises", is_handled=False)
+
+    # ------------------------------------------------------------------ errors that are swallowed
+
+    def on_logged(self, process: Process, error: BaseException, *, is_retried: bool = False) -> None:
+        """Judge an error that is logged or printed. Its traceback begins where it was caught."""
+        caught = error.__traceback__
+        is_handled = is_retried or caught is None or is_users_frame(caught.tb_frame)
+        for each in self._unexpected(error):
+            self._weigh(process, each, "logs", is_handled=is_handled)
+
+    def _weigh(self, process: Process, error: BaseException, verb: str, *, is_handled: bool) -> None:
+        if process.is_dead or isinstance(error, OF_FAULTS):
+            return
+        is_standard = type(error).__module__.partition(".")[0] in sys.stdlib_module_names
+        is_mistake = is_standard and isinstance(error, MISTAKES)
+        is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
+        is_healthy = not any(what.startswith("fault ") for what in process.site.sometimes)
+        if is_handled:
+            fails = is_own and is_standard and isinstance(error, BLUNDERS)
+        elif is_healthy:
+            fails = is_mistake or (is_standard and isinstance(error, ValueError))
+        else:
+            fails = is_mistake and is_own
+        if fails:
+            _fail(process, error, f" ({process.name} only logs it)" if verb == "logs" else "")
+        elif is_mistake or (is_healthy and not is_handled and not _follows_io_error(error)):
+            name, when = type(error).__name__, " before any fault" if is_healthy else ""
+            text = f"{process.name} {verb} {error!r:.200} at {_line_of(error)}{when}: {REMEDY}"
+            self.suspicions.setdefault(name, text)
+
+    # ------------------------------------------------------------------ tasks
 
     def watch(self, process: Process, task: asyncio.Task[Any]) -> None:
-        """Take note of a new task of the process."""
+        """Take note of a new task of the process, without keeping it alive."""
+        if process not in self._tasks:
+            self._tasks[process] = WeakValueDictionary()
+        self._tasks[process][next(self._numbers)] = task
+
+    def tasks_of(self, process: Process) -> list[asyncio.Task[Any]]:
+        return [*self._tasks[process].values()] if process in self._tasks else []
+
+    def judge_tasks(self) -> None:
+        """Judge the errors that nobody has retrieved. asyncio reports such an error only when it
+        frees the task, and that never happens while a variable holds the task."""
+        for process in self._tasks if _tasks_mark_their_errors() else ():
+            forgotten = (task for task in self.tasks_of(process) if getattr(task, "_log_traceback", False))
+            errors = filter(None, (task.exception() for task in forgotten))
+            for error in (each for group in errors for each in self._unexpected(group)):
+                self._weigh(process, error, "never awaits a task that raises", is_handled=False)
 
 
-def _violation_of(process: Process, error: BaseException) -> Violation:
+@assumption("the mark of asyncio's unretrieved errors", otherwise="a simulation may miss the error of a task")
+def _tasks_mark_their_errors() -> bool:
+    return hasattr(asyncio.Task, "_log_traceback")
+
+
+def _follows_io_error(error: BaseException | None) -> bool:
+    """Return whether a library has made this error from one of I/O, such as a timeout."""
+    seen: set[int] = set()
+    while error is not None and id(error) not in seen and not isinstance(error, OF_FAULTS):
+        seen.add(id(error))
+        error = error.__cause__ or error.__context__
+    return isinstance(error, OF_FAULTS)
+
+
+def _line_of(error: BaseException) -> str:
+    return users_line(reversed([*walk_tb(error.__traceback__)]))
+
+
+def _fail(process: Process, error: BaseException, remark: str = "") -> None:
+    if not process.is_dead:
+        process.site.fail(_violation_of(process, error, remark))
+
+
+def _violation_of(process: Process, error: BaseException, remark: str) -> Violation:
     if isinstance(error, Violation):
         return error
-    text, line = str(error), users_line(reversed([*walk_tb(error.__traceback__)]))
+    name, text, line = process.name, str(error), _line_of(error)
     if "bad yield" in text or "no running event loop" in text:
-        text += ': pass runs_in="trio" or runs_in="asyncio" to the Simulation'
+        text += ': pass runs_in="trio" or runs_in="asyncio" to Programs'
     if isinstance(error, AssertionError):
-        violation = Violation(process.name, f"{text or 'an assertion fails'} at {line}")
+        violation = Violation(name, f"{text or 'an assertion fails'} at {line}{remark}", blames=name)
     else:
-        violation = Violation("exception", f"{type(error).__name__} in {process.name} at {line}: {text}")
+        violation = Violation(
+            "exception", f"{type(error).__name__} in {name} at {line}: {text}{remark}", blames=name
+        )
     violation.__cause__ = error
     return violation
 
@@ -65,10 +182,3 @@ def _violation_of(process: Process, error: BaseException) -> Violation:
 def leaves_of(error: BaseException) -> list[BaseException]:
     """Return the errors in a group, or the error itself."""
     return [leaf for each in getattr(error, "exceptions", ()) for leaf in leaves_of(each)] or [error]
-
-
-def is_bug(error: BaseException) -> bool:
-    """Return whether no fault explains an error. Faults cause I/O errors, which libraries replace
-    by their own errors, but they cause no `KeyError`."""
-    leaves = (each for each in leaves_of(error) if not isinstance(each, OSError | EOFError))
-    return any(type(each).__module__ == "builtins" for each in leaves)

@@ -27,11 +27,11 @@ REFUSED: Final = {
     ("calls its event loop from a thread", "return to the event loop first"): (
         "trio.from_thread:run trio.from_thread:run_sync anyio.from_thread:run anyio.from_thread:run_sync"
     ),
-    ("waits for a real file descriptor", USE_A_FAKE): (
-        "trio.lowlevel:wait_readable trio.lowlevel:wait_writable selectors:DefaultSelector.register "
-        "selectors:PollSelector.register"
-    ),
-    ("opens a socket that is not for TCP", USE_A_FAKE): "socket:socketpair socket:fromfd",
+    (
+        "waits for a real file descriptor",
+        USE_A_FAKE,
+    ): "trio.lowlevel:wait_readable trio.lowlevel:wait_writable",
+    ("opens a socket that is not for TCP", USE_A_FAKE): "socket:fromfd",
     ("asks the real name service", "use getaddrinfo"): "socket:gethostbyaddr socket:gethostbyname_ex",
     ("wraps a blocking socket in TLS", "use an async client, or no TLS"): "ssl:SSLContext.wrap_socket",
     ("connects with a driver that is written in C", USE_A_FAKE): (

@@ -26,6 +26,10 @@ DRAWN: Final = (
 """Seeds draw these faults by default. Their order decides the case of each seed."""
 LIKELY: Final = (K.CRASH, K.CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.CONNECTION_RESET, K.CONNECTION_RESET)
 HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times after a request.
+OF_NETWORK_CLIENTS: Final = (K.SILENT_CRASH, K.CLIENT_ISOLATE, K.CLIENT_CANCEL)
+"""By default, these faults come from a stream of their own, and only in some seeds."""
+CANCELS_MAX: Final = 8
+MOMENTS_MAX: Final = (2, 6, 16, 64)  # A request of redis-py waits twice, and one of httpx about 30 times.
 
 
 class FaultDrawing:
@@ -34,17 +38,28 @@ class FaultDrawing:
     def __init__(self, hosts: Sequence[str], *, is_beside_app: bool) -> None:
         self._hosts, self._is_beside_app = hosts, is_beside_app
         self.possible = OF_ONE_HOST if is_beside_app else kinds_on(On.PROGRAMS)
-        self.defaults = tuple(kind for kind in DRAWN if kind in self.possible)
+        self.defaults = tuple(kind for kind in (*DRAWN, *OF_NETWORK_CLIENTS) if kind in self.possible)
 
     def drawn(self, case: Case, kinds: Sequence[FaultKind] | None) -> list[Fault]:
         """Return the faults of a case. `kinds` is None for the default kinds."""
-        usable = (
-            (*self.defaults, *LIKELY) if kinds is None else [each for each in kinds if each in self.possible]
-        )
-        return [*self._draw_faults(case, usable)] if usable else []
+        if kinds is None:
+            usual = [kind for kind in DRAWN if kind in self.possible]
+            return [*self._draw_faults(case, [*usual, *LIKELY]), *self._draw_for_clients(case)]
+        usable = [kind for kind in kinds if kind in self.possible]
+        cancels = _draw_cancels(case) if K.CLIENT_CANCEL in usable else ()
+        return [*self._draw_faults(case, usable), *cancels] if usable else []
+
+    def _draw_for_clients(self, case: Case) -> Iterator[Fault]:
+        """Yield cancellations in half of the seeds, and each of the other faults in a quarter."""
+        draw = Stream(case.seed, "faults of network clients")
+        if draw.below(2):
+            yield from _draw_cancels(case)
+        for kind in (K.SILENT_CRASH, K.CLIENT_ISOLATE):
+            if not draw.below(4) and kind in self.possible:
+                yield from self._with_targets(draw, [draw_fault(draw, case, [kind])])
 
     def _draw_faults(self, case: Case, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
-        """Yield faults of hosts. Some strike while a request is under way, which faults at random
+        """Return faults of hosts. Some strike while a request is under way, which faults at random
         times seldom do."""
         draw = Stream(case.seed, "faults of hosts")
         faults = [draw_fault(draw, case, kinds) for _ in range(draw.between(1, FAULTS_MAX))]
@@ -56,6 +71,9 @@ class FaultDrawing:
             faults.append(
                 replace(draw_fault(draw, case, likely), at_ns=at_ns, for_ns=draw.log_uniform(20, 1_500) * MS)
             )
+        return self._with_targets(draw, faults)
+
+    def _with_targets(self, draw: Stream, faults: Sequence[Fault]) -> Iterator[Fault]:
         for fault in faults:
             host = draw.choice(self._hosts)
             others = [number for number, name in enumerate(self._hosts, 1) if name != host]
@@ -65,3 +83,13 @@ class FaultDrawing:
             elif fault.kind not in OF_PAIRS or others:
                 node = self._hosts.index(host) + 1 if not self._is_beside_app else 1
                 yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)
+
+
+def _draw_cancels(case: Case) -> Iterator[Fault]:
+    """Yield cancellations that begin just before a request. Most are so short that they strike only
+    its first call, so that each one can be shrunk away by itself."""
+    draw = Stream(case.seed, "cancellations")
+    for step in draw.sample(case.custom, draw.between(1, CANCELS_MAX)):
+        for_ns = (2 if draw.below(4) else draw.log_uniform(20, 1_000)) * MS
+        moment = draw.between(1, draw.choice(MOMENTS_MAX))
+        yield Fault(max(0, step.at_ns - MS), K.CLIENT_CANCEL, for_ns, amount=moment, client=step.client)

@@ -14,6 +14,7 @@ from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.network import links_across
 from quorker_sim.framework.programs.hosts import ProgramDeployment
 from quorker_sim.framework.programs.process import ProgramProcess
+from quorker_sim.framework.programs.sockets import UNNAMED
 from quorker_sim.real.devices import Link
 from quorker_sim.real.faults import Strike
 from quorker_sim.world.kernel import SECOND
@@ -74,7 +75,7 @@ class HostStrike(Strike):
         await self._cut([(self._process.name, other) for other in self._others()])
 
     async def connection_reset(self) -> None:
-        for socket in [*self._process.sockets]:
+        for socket in [each for each in self._process.sockets if getattr(each, "address", None) != UNNAMED]:
             socket.close()
             socket.other.close()
 

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.framework.programs.asyncio_loop import ProgramLoop
-from quorker_sim.framework.programs.errors import ErrorJudge
+from quorker_sim.framework.programs.errors import ErrorClasses, ErrorJudge
 from quorker_sim.framework.programs.process import ProgramProcess, in_thread
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Process, Site
@@ -27,7 +27,7 @@ class Installation:
     runs_in: str
     data_dir: str
     has_cluster: bool
-    errors: ErrorJudge
+    expected_errors: ErrorClasses
 
 
 class ProgramDeployment(Deployment):
@@ -36,6 +36,7 @@ class ProgramDeployment(Deployment):
     def __init__(self, installation: Installation, serve: Serve, site: Site, knobs: JobsKnobs) -> None:
         super().__init__(site, replace(knobs, colocated=0))
         self.installation, self.hosts = installation, [*installation.mains]
+        self.errors = ErrorJudge(installation.expected_errors)
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
         self._loops: dict[Process, ProgramLoop] = {}
@@ -56,7 +57,7 @@ class ProgramDeployment(Deployment):
                     self.computers[name],
                     self._peers,
                     self.installation.data_dir,
-                    self.installation.errors,
+                    self.errors,
                 )
                 self.processes[name] = self._peers[name] = process
                 process.start(partial(self._main, 0 if name in self.hosts else int(name[1:])))
@@ -73,14 +74,18 @@ class ProgramDeployment(Deployment):
             self._loops[process] = ProgramLoop(process)
         return self._loops[process]
 
-    async def run(self, process: Process, function: Callable[[], Any]) -> object:
-        """Run an async function in the process's event loop, or a sync function in a thread."""
+    async def run(
+        self, process: Process, function: Callable[[], Any], around: Callable[[Any], Any] | None = None
+    ) -> object:
+        """Run an async function in the process's event loop, or a sync function in a thread.
+        `around` wraps the async function."""
         result = None
         if not inspect.iscoroutinefunction(function):
             result = await in_thread(function)()
             if not inspect.isawaitable(result):
                 return result
         start = function if result is None else lambda: result
+        start = start if around is None else around(start)
         return await (start() if self.installation.runs_in == "trio" else self.loop_of(process).run(start))
 
     def restarting(self) -> str:

@@ -1,4 +1,4 @@
-"""Gives simulated connections the interface of the modules `socket` and `select`.
+"""Gives simulated connections the interface of the module `socket`.
 
 Each host and client has a name and the IPv4 address 10.0.0.N. There is only TCP.
 """
@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import errno
 import math
-import os
-import select
 import socket
 from collections import deque
 from collections.abc import Callable, Iterable
@@ -18,8 +16,23 @@ from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 import trio
 
-from quorker_sim.framework.programs.process import ProgramProcess, block, here, in_loop, refuse
-from quorker_sim.framework.programs.tcp import WINDOW_BYTES, Connection
+from quorker_sim.framework.programs.process import (
+    FIRST_DESCRIPTOR,
+    ProgramProcess,
+    block,
+    here,
+    in_loop,
+    refuse,
+)
+from quorker_sim.framework.programs.tcp import (
+    DEFAULTS,
+    IDLE,
+    INTERVAL,
+    PROBES,
+    WINDOW_BYTES,
+    Connection,
+    error_of,
+)
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
 from quorker_sim.stories.story import EventKind
 
@@ -27,13 +40,11 @@ T = TypeVar("T")
 Address: TypeAlias = tuple[str, int]
 ANY, LOOPBACK = "0.0.0.0", "127.0.0.1"
 ALIASES: Final = {"": ANY, ANY: ANY, "localhost": LOOPBACK, LOOPBACK: LOOPBACK}
+UNNAMED: Final = ("", 0)  # the address of both ends of a socket pair
 EPHEMERAL_PORTS: Final = range(32_768, 61_000)
 SERVICES: Final = {"http": 80, "https": 443}
+KNOWN_FLAGS: Final = int(socket.MSG_PEEK | socket.MSG_DONTWAIT | getattr(socket, "MSG_NOSIGNAL", 0))
 USE_A_FAKE: Final = "replace it with a fake, or with a program on another host"
-
-
-def error_of(number: int) -> OSError:
-    return OSError(number, os.strerror(number))
 
 
 def resolve(host: str | bytes | None) -> str:
@@ -52,6 +63,13 @@ def getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, proto: int
     address = LOOPBACK if host is None and not flags & socket.AI_PASSIVE else resolve(host)
     number = SERVICES.get(port) or int(port or 0)
     return [(socket.AF_INET, type or socket.SOCK_STREAM, proto or socket.IPPROTO_TCP, "", (address, number))]
+
+
+def _unsupported(name: str) -> Any:
+    def method(*_: object, **__: object) -> NoReturn:
+        refuse(f"calls socket.{name}, which is not simulated,", "use send, sendall, recv or recv_into")
+
+    return method
 
 
 class ProgramSocket(socket.socket):
@@ -75,6 +93,7 @@ class ProgramSocket(socket.socket):
         self._timeout = socket.getdefaulttimeout()
         self._is_connecting = False
         self._error = 0
+        self._options = {**DEFAULTS}
         self.process.descriptors[self._number] = self
 
     def fileno(self) -> int:
@@ -89,11 +108,18 @@ class ProgramSocket(socket.socket):
     def setblocking(self, flag: bool, /) -> None:
         self._timeout = None if flag else 0.0
 
-    def setsockopt(self, *_: Any) -> None:
-        """Accept any option, and ignore it."""
+    def getblocking(self) -> bool:
+        return self._timeout != 0
 
-    def set_inheritable(self, inheritable: bool) -> None:
-        """Do nothing, because a program starts no processes."""
+    @property
+    def timeout(self) -> float | None:
+        return self._timeout
+
+    def setsockopt(self, level: int, name: int, value: Any, *_: int) -> None:
+        """Keep any option. Only keepalive and `SO_LINGER` have an effect."""
+        if (level, name) in (IDLE, INTERVAL, PROBES) and not (isinstance(value, int) and value > 0):
+            raise error_of(errno.EINVAL)
+        self._options[level, name] = value
 
     def getsockopt(self, level: int, name: int, *_: int) -> Any:
         values = {
@@ -102,13 +128,25 @@ class ProgramSocket(socket.socket):
             socket.SO_TYPE: socket.SOCK_STREAM,
             **dict.fromkeys((socket.SO_SNDBUF, socket.SO_RCVBUF), WINDOW_BYTES),
         }
-        return values.get(name, 0) if level == socket.SOL_SOCKET else 0
+        kept = self._options.get((level, name), 0)
+        return values.get(name, kept) if level == socket.SOL_SOCKET else kept
+
+    def set_inheritable(self, inheritable: bool) -> None:
+        """Do nothing, because a program starts no processes."""
+
+    def get_inheritable(self) -> bool:
+        return False
 
     def getsockname(self) -> Address:
         return self._address if self.connection is None else self.connection.address
 
     def getpeername(self) -> Address:
-        return self._connected().other.address
+        return self._unbroken().other.address
+
+    def _unbroken(self) -> Connection:
+        if self._connected().is_broken:
+            raise error_of(errno.ENOTCONN)
+        return self._connected()
 
     def _connected(self) -> Connection:
         if self._number < 0 or self.connection is None:
@@ -157,7 +195,8 @@ class ProgramSocket(socket.socket):
             raise error_of(errno.EAGAIN)
         accepted = ProgramSocket()
         accepted.connection = self._backlog.popleft()
-        return accepted, accepted.getpeername()
+        accepted._options = accepted.connection.options
+        return accepted, accepted.connection.other.address
 
     def connect(self, address: Any, /) -> None:
         dial = partial(self._dial, resolve(address[0]), address[1])
@@ -178,11 +217,15 @@ class ProgramSocket(socket.socket):
             return error.errno or errno.EAGAIN
         return 0
 
+    def _cannot_reach(self, name: str) -> bool:
+        own, cuts = self.process.name, self.process.site.cuts
+        return bool(cuts[own, name] or cuts[name, own]) or self.process.peers[name].computer.is_silent
+
     async def _dial(self, host: str, port: int) -> None:
         process, site = self.process, self.process.site
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
         await trio.sleep(process.latency(site.case.network))
-        while self._number >= 0 and (site.cuts[process.name, name] or site.cuts[name, process.name]):  # noqa: ASYNC110
+        while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
         peer = process.peers[name]
         listener: ProgramSocket | None = None if peer.is_dead else peer.ports.get(port)
@@ -196,8 +239,9 @@ class ProgramSocket(socket.socket):
             )
             process.note(EventKind.NOTE, f"cannot connect to {name}:{port}{hint}")
         elif self._number >= 0 and not process.is_dead:
-            near = Connection(process, (LOOPBACK if host == LOOPBACK else process.address, self._address[1]))
-            near.other = Connection(peer, (host, port))
+            address = LOOPBACK if host == LOOPBACK else process.address, self._address[1]
+            near = Connection(process, address, self._options)
+            near.other = Connection(peer, (host, port), {**listener._options})
             near.other.other, self.connection = near, near
             listener._backlog.append(near.other)
             peer.wake()
@@ -219,7 +263,10 @@ class ProgramSocket(socket.socket):
             rest = rest[self.send(rest, flags) :]
 
     def recv(self, size: int, flags: int = 0, /) -> bytes:
-        return self._perform("recv", EVENT_READ, lambda: self._connected().receive_nowait(size), flags)
+        def receive() -> bytes:
+            return self._connected().receive_nowait(size, peeks=bool(flags & socket.MSG_PEEK))
+
+        return self._perform("recv", EVENT_READ, receive, flags)
 
     def recv_into(self, buffer: Any, nbytes: int = 0, flags: int = 0) -> int:
         view = memoryview(buffer).cast("B")
@@ -228,13 +275,15 @@ class ProgramSocket(socket.socket):
         return len(data)
 
     def shutdown(self, how: int, /) -> None:
+        connection = self._unbroken()
         if how != socket.SHUT_RD:
-            in_loop(self._connected().send_eof)
+            in_loop(connection.send_eof)
+        if how != socket.SHUT_WR:
+            in_loop(connection.stop_reading)
 
-    def _unsupported(self, *_: object, **__: object) -> NoReturn:
-        refuse("calls a method that simulated sockets lack", "use send, sendall, recv or recv_into")
-
-    sendto = recvfrom = recvfrom_into = recvmsg = recvmsg_into = sendfile = detach = dup = _unsupported
+    sendto, recvfrom, recvfrom_into = map(_unsupported, ("sendto", "recvfrom", "recvfrom_into"))
+    recvmsg, recvmsg_into, sendfile = map(_unsupported, ("recvmsg", "recvmsg_into", "sendfile"))
+    detach, dup = map(_unsupported, ("detach", "dup"))
 
     # ------------------------------------------------------------------ waiting
 
@@ -254,9 +303,10 @@ class ProgramSocket(socket.socket):
             await self.process.sleep_until(self.next_change())
 
     def _perform(self, what: str, event: int, call: Callable[[], T], flags: int = 0) -> T:
-        if flags & ~getattr(socket, "MSG_NOSIGNAL", 0):
-            refuse(f"passes the flags {flags} to {what}", "simulated sockets have none")
-        if self._timeout != 0:
+        if unknown := flags & ~KNOWN_FLAGS:
+            name = socket.MsgFlag(unknown).name or unknown
+            refuse(f"passes {name} to {what}, which is not simulated,", "leave that flag out")
+        if self._timeout != 0 and not flags & socket.MSG_DONTWAIT:
             self._wait(what, event)
         return in_loop(call)
 
@@ -270,46 +320,22 @@ class ProgramSocket(socket.socket):
             raise TimeoutError("timed out")
 
 
+def socket_pair(_: int | None = None, type: int = socket.SOCK_STREAM, proto: int = 0) -> tuple[Any, Any]:  # noqa: A002
+    """Replace `socket.socketpair` by a local connection, which no network fault breaks."""
+    one, other = ProgramSocket(-1, type, proto), ProgramSocket(-1, type, proto)
+    near, far = (Connection(here(), UNNAMED, {**DEFAULTS}) for _ in range(2))
+    near.other, far.other, one.connection, other.connection = far, near, near, far
+    return one, other
+
+
 def socket_of(process: ProgramProcess, file: Any) -> ProgramSocket:
     """Return the simulated socket for a descriptor, or for an object with `fileno`."""
-    found = process.descriptors.get(file if isinstance(file, int) else file.fileno())
+    number = file if isinstance(file, int) else file.fileno()
+    if number < 0:
+        raise ValueError(f"file descriptor cannot be a negative integer ({number})")
+    found = process.descriptors.get(number)
+    if found is None and number >= FIRST_DESCRIPTOR:
+        raise error_of(errno.EBADF)
     if not isinstance(found, ProgramSocket):
         refuse("waits for a real file descriptor", USE_A_FAKE)
     return found
-
-
-def select_sockets(readers: Any, writers: Any, _: Any, timeout: float | None = None, /) -> Any:
-    """Replace `select.select`."""
-    process = here()
-    sockets = {file: socket_of(process, file) for file in (*readers, *writers)}
-
-    def ready() -> Any:
-        wanted = ((readers, EVENT_READ), (writers, EVENT_WRITE), ((), 0))
-        return tuple([file for file in files if sockets[file].events() & event] for files, event in wanted)
-
-    async def wait() -> None:
-        with trio.move_on_after(math.inf if timeout is None else timeout):
-            while not any(ready()):
-                await process.sleep_until(min([math.inf, *(each.next_change() for each in sockets.values())]))
-
-    if timeout != 0:
-        block("select", wait)
-    return ready()
-
-
-class Poll:
-    """Replaces `select.poll`, with which HTTP clients check their idle connections."""
-
-    def __init__(self) -> None:
-        self._masks: dict[int, int] = {}
-
-    def register(self, file: Any, mask: int = -1) -> None:
-        self._masks[socket_of(here(), file).fileno()] = mask
-
-    def poll(self, timeout_ms: float | None = None) -> list[tuple[int, int]]:
-        seconds = None if timeout_ms is None or timeout_ms < 0 else timeout_ms / 1000
-        bits = (select.POLLIN, select.POLLOUT)
-        readers, writers = ([file for file, mask in self._masks.items() if mask & bit] for bit in bits)
-        readers, writers, _ = select_sockets(readers, writers, (), seconds)
-        events = ((file, bits[0] * (file in readers) | bits[1] * (file in writers)) for file in self._masks)
-        return [each for each in events if each[1]]

@@ -7,7 +7,6 @@ Each function becomes a `_Switch`. A module that has imported a function by its 
 from __future__ import annotations
 
 import asyncio
-import logging
 import random
 import signal
 import socket
@@ -26,6 +25,8 @@ from quorker.client.gateway import async_library, wait_for
 from quorker_sim.framework.programs import dates, files, sockets
 from quorker_sim.framework.programs.escapes import ESCAPES
 from quorker_sim.framework.programs.lines import is_users
+from quorker_sim.framework.programs.logs import LOGGING
+from quorker_sim.framework.programs.polling import POLLING
 from quorker_sim.framework.programs.process import block, current, here, in_thread
 from quorker_sim.framework.programs.trio_sockets import TrioSocket
 from quorker_sim.world.kernel import SECOND
@@ -120,10 +121,6 @@ def _get_handler(number: int) -> object:
     return here().handlers.get(number, signal.SIG_DFL)
 
 
-def _log(_: logging.Logger, record: logging.LogRecord) -> None:
-    here().errors.on_log(here(), record)
-
-
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "time:time": lambda: here().time_ns() / SECOND,
     "time:time_ns": lambda: here().time_ns(),
@@ -134,16 +131,15 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "time:sleep": _sleep,
     "os:urandom": _random_bytes,
     "socket:getaddrinfo": sockets.getaddrinfo,
+    "socket:socketpair": sockets.socket_pair,
     "socket:gethostbyname": sockets.resolve,
     "socket:gethostname": lambda: here().name,
     "socket:getfqdn": _full_name,
     "socket:getnameinfo": _name_info,
-    "select:select": sockets.select_sockets,
-    "select:poll": sockets.Poll,
+    **POLLING,
     "signal:signal": _set_handler,
     "signal:getsignal": _get_handler,
     "signal:raise_signal": _raise_signal,
-    "logging:Logger.callHandlers": _log,
     "trio.socket:from_stdlib_socket": _for_trio,
     "trio.to_thread:run_sync": _to_thread,
     "anyio.to_thread:run_sync": _to_thread,
@@ -157,6 +153,7 @@ def _dated(real: Any, *seconds: float | None) -> Any:
 _KEPT_BY_GLOB: Final = ("scandir", "lstat") if sys.version_info[:2] == (3, 13) else ()
 REPLACEMENTS: Final[Replacements] = {
     **ESCAPES,
+    **LOGGING,
     **{name: instead(function) for name, function in _SIMULATED.items()},
     **{f"os:{name}": function for name, function in files.OF_OS.items()},
     **{f"fcntl:{name}": function for name, function in files.OF_FCNTL.items()},

@@ -1,15 +1,21 @@
-"""Adds to a simulated connection what ordinary programs notice of TCP: half-close, resets and
-back-pressure. No call blocks."""
+"""Adds to a simulated connection what ordinary programs notice of TCP: half-close, resets,
+back-pressure and keepalive. No call blocks.
+
+As on Linux, a broken connection reports its error to one call. After that, a read finds the end of
+the stream, and a write finds a broken pipe.
+"""
 
 from __future__ import annotations
 
 import errno
 import math
+import os
+import socket
 from collections.abc import Sequence
-from typing import Final
+from typing import Any, Final, TypeAlias
 from zlib import crc32
 
-from quorker_sim.framework.programs.process import ProgramProcess
+from quorker_sim.framework.programs.process import ProgramProcess, in_loop
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
@@ -18,6 +24,18 @@ from quorker_sim.world.violation import Violation
 WINDOW_BYTES: Final = 256 << 10  # A sender waits while its peer has this much to read.
 SHOWN_BYTES: Final = 60
 TLS_HANDSHAKE: Final = b"\x16\x03"
+Options: TypeAlias = dict[tuple[int, int], Any]
+"""Holds the values of `setsockopt` by level and name."""
+KEEPALIVE: Final = (socket.SOL_SOCKET, socket.SO_KEEPALIVE)
+LINGER: Final = (socket.SOL_SOCKET, socket.SO_LINGER)
+IDLE: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_KEEPALIVE", 0)))
+INTERVAL: Final = (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL)
+PROBES: Final = (socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
+DEFAULTS: Final[Options] = {KEEPALIVE: 0, LINGER: bytes(8), IDLE: 7_200, INTERVAL: 75, PROBES: 9}  # of Linux
+
+
+def error_of(number: int) -> OSError:
+    return OSError(number, os.strerror(number))
 
 
 class Connection(Socket):
@@ -26,27 +44,45 @@ class Connection(Socket):
     process: ProgramProcess  # pyright: ignore[reportIncompatibleVariableOverride]
     other: Connection  # pyright: ignore[reportIncompatibleVariableOverride]
 
-    def __init__(self, process: ProgramProcess, address: tuple[str, int]) -> None:
+    def __init__(self, process: ProgramProcess, address: tuple[str, int], options: Options) -> None:
         super().__init__(process)
-        self.address = address
-        self.has_sent_eof = False
+        self.address, self.options = address, options
+        self.has_sent_eof = self._has_stopped_reading = False
         self._unread = 0  # the bytes that are under way to this end, or wait there
         self._is_aborted = False  # whether the peer gets a reset instead of the end of the stream
-        self._reset_at = math.inf
+        self._aborted_at = math.inf  # when that reset arrives at this end
+        self._reset_at = math.inf  # when a closed peer answers the bytes of this end with a reset
+        self._sent_in_vain_at = math.inf
+        self._error = errno.ECONNRESET  # to report if the connection breaks; 0 once it is reported
+        self._quiet_since, self._unanswered = self._site.seconds(), 0  # for keepalive
         self._is_encrypted: bool | None = None
 
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
         super().arrive(data, sent)
         self._unread += len(data)
+        self._quiet_since, self._unanswered = self._inbox[-1][0], 0
+        if self.other._is_aborted:
+            self._aborted_at = min(self._aborted_at, self._inbox[-1][0])
         self.process.wake(self._inbox[0][0])
 
     def close(self) -> None:
-        """Close this end. As on Linux, unread data turns that into a reset. So may a crash."""
-        if not self._is_closed:
-            self._is_aborted = self._unread > 0 or (self.process.is_dead and self.process.draw.random() < 0.5)
-            super().close()
-            self.process.wake()
-            self.other.process.wake()
+        """Close this end. As on Linux, unread data turns that into a reset. So does `SO_LINGER`
+        without time, and so may a crash."""
+        if self._is_closed:
+            return
+        process = self.process
+        is_abrupt = self._unread > 0 or (process.is_dead and process.draw.random() < 0.5)
+        is_unwilling = any(self.options[LINGER][:4]) and not any(self.options[LINGER][4:])
+        self._is_aborted |= is_abrupt or is_unwilling or process.computer.is_silent
+        super().close()
+        if self._is_half_open:
+            self._unread = 0  # A sender that waits for space probes the window, and so gets its reset.
+        process.wake()
+        self.other.process.wake()
+
+    def stop_reading(self) -> None:
+        self._has_stopped_reading = True
+        self.process.wake()
 
     def send_eof(self) -> None:
         if not (self.has_sent_eof or self._is_closed):
@@ -54,36 +90,78 @@ class Connection(Socket):
             self.other.arrive(b"", ())
 
     @property
-    def _is_reset(self) -> bool:
-        is_cut = self._site.cuts[self.other.process.name, self.process.name]
-        return self._is_closed or (self._reset_at <= self._site.seconds() and not is_cut)
+    def _is_half_open(self) -> bool:
+        """Return whether this end has died, and its peer does not know."""
+        return self._is_closed and self in self.process.computer.half_open
+
+    @property
+    def _is_cut(self) -> bool:
+        return bool(self._site.cuts[self.other.process.name, self.process.name])
+
+    @property
+    def is_broken(self) -> bool:
+        is_due = min(self._reset_at, self._aborted_at) <= self._site.seconds()
+        return self._is_closed or (is_due and not self._is_cut)
 
     @property
     def can_receive(self) -> bool:
-        return self._is_closed or self._is_readable()
+        if self._probe_at <= self._site.seconds():
+            in_loop(self._probe)
+        return self._is_closed or self._has_stopped_reading or self._is_readable()
 
     @property
     def can_send(self) -> bool:
-        if self.other._is_closed and self.other._unread:
-            self._expect_reset()
-        return self._is_reset or self.other._unread < WINDOW_BYTES
-
-    def _expect_reset(self) -> None:
-        if self._reset_at == math.inf:
-            self._reset_at = self._site.seconds() + 2 * self.process.latency(self._site.case.network)
+        other = self.other
+        if other._is_closed and other._unread and self._reset_at == math.inf and not other._is_half_open:
+            sent_at = min(self._sent_in_vain_at, self._site.seconds())
+            self._reset_at = sent_at + 2 * self.process.latency(self._site.case.network)
+        return self.is_broken or other._unread < WINDOW_BYTES
 
     def next_change(self) -> float:
         """Return when time alone may make this end ready."""
         now, times = self._site.seconds(), (self._inbox[0][0] if self._inbox else math.inf, self._reset_at)
-        is_cut = self._site.cuts[self.other.process.name, self.process.name]
-        return min(due if due > now else now + RETRANSMIT_SECONDS if is_cut else math.inf for due in times)
+        again = now + RETRANSMIT_SECONDS if self._is_cut else math.inf
+        return min(self._probe_at, *(due if due > now else again for due in times))
+
+    # ------------------------------------------------------------------ keepalive
+
+    @property
+    def _probe_at(self) -> float:
+        if not self.options[KEEPALIVE] or self._is_closed:
+            return math.inf
+        seconds: int = self.options[INTERVAL if self._unanswered else IDLE]
+        return self._quiet_since + seconds
+
+    def _probe(self) -> None:
+        """Send a keepalive probe, or give up after too many without an answer."""
+        peer, self._quiet_since = self.other.process, self._site.seconds()
+        if self._unanswered >= self.options[PROBES]:
+            self.process.note(EventKind.NOTE, f"gets no answer to its keepalive probes from {peer.name}")
+            self._error, self._is_aborted = errno.ETIMEDOUT, True
+            self.close()
+        elif peer.computer.is_silent or self._is_cut or self.other._is_cut:
+            self._unanswered += 1
+        else:
+            self._unanswered = 0
+            if self.other._is_half_open:
+                self.other.arrive(b"", ())
+
+    # ------------------------------------------------------------------ sending and receiving
+
+    def _take_error(self) -> int:
+        """Return the error of a broken connection, or 0 if a call has got it already."""
+        error, self._error = self._error, 0
+        return error
 
     def send(self, data: bytes) -> int:
         """Send a part of `data` and return its size, or raise `BlockingIOError`."""
-        if self._is_reset or self.has_sent_eof:
-            raise BrokenPipeError(errno.EPIPE, "Broken pipe")
-        if not self.can_send:
-            raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
+        has_space = not (self.is_broken or self.has_sent_eof) and self.can_send
+        if self.is_broken and (self._is_closed or self.other._is_aborted):
+            raise error_of(self._take_error() or errno.EPIPE)
+        if self.is_broken or self.has_sent_eof:
+            raise error_of(errno.EPIPE)
+        if not has_space:
+            raise error_of(errno.EAGAIN)
         site, draw = self._site, self.process.draw
         if self._is_encrypted is None:
             self._is_encrypted = data.startswith(TLS_HANDSHAKE)
@@ -97,6 +175,8 @@ class Connection(Socket):
             site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
         )
         self.other.arrive(data, self._tell_sent(data))
+        if self.other._is_closed and not self.other._is_half_open:
+            self._sent_in_vain_at = min(self._sent_in_vain_at, site.seconds())
         if site.trace.events > site.events_max:
             site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
         return len(data)
@@ -108,18 +188,20 @@ class Connection(Socket):
         sent = self._site.tell(self.process.name, EventKind.SEND, f"-> {to} {text}", to=to, outlined=1)
         return [(sent, (text, {}))]
 
-    def receive_nowait(self, size: int) -> bytes:
+    def receive_nowait(self, size: int, *, peeks: bool = False) -> bytes:
         """Return up to `size` bytes, b"" at the end of the stream, or raise `BlockingIOError`."""
         if not self.can_receive:
-            raise BlockingIOError(errno.EAGAIN, "Resource temporarily unavailable")
-        data = self.read_some()
-        if not data and (self._is_closed or (self.other._is_aborted and not self.other.has_sent_eof)):
-            raise ConnectionResetError(errno.ECONNRESET, "Connection reset by peer")
-        if len(data) > size:
-            self._inbox.appendleft((0, data[size:], ()))
+            raise error_of(errno.EAGAIN)
+        data, other = self.read_some(), self.other
+        is_reset = self._is_closed or (self._is_readable() and other._is_aborted and not other.has_sent_eof)
+        if not data and is_reset and self._error:
+            raise error_of(self._take_error())
+        taken = 0 if peeks else min(size, len(data))
+        if len(data) > taken:
+            self._inbox.appendleft((0, data[taken:], ()))
         if self._unread >= WINDOW_BYTES:
-            self.other.process.wake()
-        self._unread -= min(size, len(data))
+            other.process.wake()
+        self._unread -= taken
         return data[:size]
 
 

@@ -12,7 +12,7 @@ from hypothesis import Phase, given, settings
 
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
-from quorker_sim import Linearizable, Programs, Simulation, Violation
+from quorker_sim import Linearizable, Programs, Simulation, SimulationWarning, Violation
 from quorker_sim.cases.case import Fault
 from quorker_sim.cases.fault_table import OF_PAIRS, On, kinds_on
 from quorker_sim.world.kernel import MS
@@ -68,7 +68,7 @@ def test_each_kind_of_fault_strikes_programs():
             Fault(200 * MS, kind, 100 * MS, node=2, amount=amount, peer=int(kind in OF_PAIRS), host=host),
         )
         run = simulation.run(replace(case, chaos_ns=400 * MS, custom=(), plan=plan)).check()
-        assert run.report.sometimes[f"fault {kind}"] == 1
+        assert run.report.sometimes.get(f"fault {kind}", 0) == (kind != "client-cancel")  # Nobody calls.
 
 
 @pytest.mark.slow
@@ -116,9 +116,24 @@ def test_run_that_is_not_deterministic_is_reported_with_its_first_difference():
     async def main():
         Path("/data/file").write_text(f"start {next(counter)}")
 
-    simulation = Simulation(Programs({"server": main}), Writes(len), faults=[])
-    with pytest.raises(Violation, match=r"runs are deterministic: one run has `.*writes 'start \d' to file`"):
-        simulation.check(5)
+    difference = r"one run has `.*writes 'start \d+' to file`"
+    with pytest.warns(SimulationWarning, match=f"seed 0 is not deterministic.*{difference}"):
+        assert Simulation(Programs({"server": main}), Writes(len), faults=[]).check(5).runs == 5
+    strict = Simulation(Programs({"server": main}), Writes(len), faults=[], require_determinism=True)
+    with pytest.raises(Violation, match=f"runs are deterministic: {difference}"):
+        strict.check(5)
+
+
+@pytest.mark.parametrize("failing", [{0}, {0, 4}])
+def test_failure_that_does_not_repeat_is_not_lost_by_shrinking(failing):
+    counter = itertools.count()
+
+    async def main():
+        assert next(counter) not in failing
+
+    with pytest.raises(Violation, match="server: ") as caught:
+        Simulation(Programs({"server": main}), Writes(len), faults=[]).check(1)
+    assert "is not deterministic" in caught.value.__notes__[0]
 
 
 HASHING = """
@@ -130,6 +145,7 @@ class Calls(Workload):
         yield client.call(Path("/data/file").write_text, str(hash("text")))
 
 simulation = Simulation(Programs({"server": int}), Calls, faults=[])
+strict = Simulation(Programs({"server": int}), Calls, faults=[], require_determinism=True)
 """
 
 
@@ -138,10 +154,12 @@ def test_run_that_depends_on_the_hash_seed_is_reported(tmp_path, monkeypatch):
     (tmp_path / "hashing_sim.py").write_text(HASHING)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delenv("PYTHONHASHSEED", raising=False)
-    from hashing_sim import simulation
+    from hashing_sim import simulation, strict
 
-    with pytest.raises(Violation, match="seed 0 takes another course in another process"):
+    with pytest.warns(SimulationWarning, match="it takes another course in another process"):
         simulation.check(1)
+    with pytest.raises(Violation, match="seed 0 takes another course in another process"):
+        strict.check(1)
 
 
 @pytest.mark.parametrize(
@@ -153,6 +171,7 @@ def test_run_that_depends_on_the_hash_seed_is_reported(tmp_path, monkeypatch):
         (lambda: Programs({"Web": idle}), "lower-case"),
         (lambda: Programs({"web": None}), "without calling it"),
         (lambda: Programs({"web": idle}, runs_in=asyncio), 'must be "asyncio" or "trio"'),
+        (lambda: Programs({"web": idle}, expected_errors=["KeyError"]), "pass classes of errors"),
         (lambda: Programs({"web": idle}, app="shop"), "must be a quorker.App"),
         (lambda: Simulation({"web": idle}, Writes(len)), "wrap programs"),
         (

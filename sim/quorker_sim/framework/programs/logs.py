@@ -1,0 +1,59 @@
+"""Puts what a program logs into the story, and shows the errors in it to the judge.
+
+Servers catch what their handlers raise, so the log is the only place where such an error appears.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Callable
+from functools import partial
+from typing import Any, Final
+
+from quorker_sim.framework.programs.process import here, in_loop
+from quorker_sim.stories.story import EventKind
+
+
+def _is_enabled(real: Any, logger: logging.Logger, level: int) -> bool:
+    """Let no setting of a logger hide an error."""
+    return level >= logging.ERROR or bool(real(logger, level))
+
+
+def _handle(real: Any, logger: logging.Logger, record: logging.LogRecord) -> None:
+    real(logger, record)
+    if record.levelno >= logging.ERROR and record.exc_info and record.exc_info[1] is not None:
+        _judge(record.exc_info[1], is_retried=record.name.partition(".")[0] == "quorker")
+
+
+def _call_handlers(_: Any, __: logging.Logger, record: logging.LogRecord) -> None:
+    if here().site.trace.story is not None:
+        cause = f": {record.exc_info[1]!r}" if record.exc_info else ""
+        _tell(f"logs: {record.getMessage().strip()}{cause}", is_grave=record.levelno >= logging.ERROR)
+
+
+def _print_error(*_: object) -> None:
+    """Replace a method with which a server of the standard library prints the current error."""
+    if (error := sys.exception()) is not None:
+        _tell(f"prints {error!r}", is_grave=True)
+        _judge(error)
+
+
+def _tell(text: str, *, is_grave: bool) -> None:
+    process = here()
+    if not process.is_dead:
+        process.site.tell(process.name, EventKind.NOTE, text, outlined=int(is_grave))
+
+
+def _judge(error: BaseException, *, is_retried: bool = False) -> None:
+    in_loop(partial(here().errors.on_logged, here(), error, is_retried=is_retried))
+
+
+LOGGING: Final[dict[str, Callable[..., Any]]] = {
+    "logging:Logger.isEnabledFor": _is_enabled,
+    "logging:Logger.handle": _handle,
+    "logging:Logger.callHandlers": _call_handlers,
+    "socketserver:BaseServer.handle_error": _print_error,
+    "wsgiref.handlers:BaseHandler.log_exception": _print_error,
+}
+"""Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -3,6 +3,11 @@ answered, and renews the session.
 
 It has no socket and no clock. Its driver passes in the time, sends its groups of commands to the
 leader and passes in the replies. The simulator and the real node run this class.
+
+If a session has expired, the commands that were sent in it fail with `Unknown`. That would hit the
+first call of each process that has stood still. So once the local deadline has passed, new commands
+wait behind a *probe*, a renewal whose reply says whether the session lives. If it does not, they
+were never sent, and belong to the next session.
 """
 
 from __future__ import annotations
@@ -37,6 +42,7 @@ GROUP_COMMANDS_MAX: Final = 512
 COMMAND_BYTES_MAX: Final = 2304 * 1024  # fits the largest Celery result, at two bytes per character
 # At most this many urgent commands are sent in one group ahead of the other waiting commands.
 OVERTAKING_MAX: Final = 64
+PROBE_MS: Final = 24 * 3600 * 1000  # The commands behind a probe have their own deadlines.
 OVER_LIMITS: Final = DropReason.TOO_MUCH_UNCOMMITTED.name
 DISK_FULL: Final = DropReason.DISK_FULL.name
 NO_LEADER: Final = DropReason.NO_LEADER.name
@@ -100,6 +106,7 @@ class ClientSession:
     _opened_sent_ms: int = -1
     _open_first_sent_ms: int = -1
     _renewed_ms: int = 0
+    _probe: int = 0  # the sequence number of the unanswered probe, or 0
     _used_ms: int = 0  # when a caller last submitted a command
     # The packed `CloseSession` command for an idle session. If it is lost, the session expires.
     _closing_group: bytes | None = None
@@ -128,6 +135,8 @@ class ClientSession:
         Raises `InvalidInput` for a command that is too large.
         """
         self.now_ms = now_ms
+        if now_ms - self._renewed_ms >= self.config.ttl_ms * LEASE_SHARE and resolve != self._on_renewed:
+            self._start_probe()
         seq = self._next_seq
         body = self._packer.pack((seq, encode(command)))
         if len(body) > COMMAND_BYTES_MAX:
@@ -142,10 +151,22 @@ class ClientSession:
         self._unsent.append(pending)
         return seq
 
+    def _start_probe(self) -> None:
+        if self.state is SessionState.OPEN and not self._probe:
+            self._probe = self._next_seq
+            self.submit(KeepAlive(), self.now_ms, self.now_ms + PROBE_MS, self._on_probed)
+
+    def _on_probed(self, _value: object, _error: QuorkerError | None) -> None:
+        self._probe = 0
+
     def close(self, now_ms: int) -> None:
         """End the session: its jobs return to their queues, its locks go to the next waiters."""
         if self.state is SessionState.OPEN:
             self.submit(CloseSession(), now_ms, now_ms + self.config.ttl_ms, None)
+
+    @property
+    def next_seq(self) -> int:
+        return self._next_seq
 
     @property
     def unanswered(self) -> int:
@@ -187,6 +208,8 @@ class ClientSession:
         taken: list[Pending] = []
         unsent, outstanding = self._unsent, self._outstanding
         size, ceiling = 0, self._answered_below + WINDOW
+        if 0 < self._probe < ceiling:
+            ceiling = self._probe + 1
         while unsent and len(taken) < GROUP_COMMANDS_MAX:
             pending = unsent[0]
             more = size + len(pending.body)
@@ -202,6 +225,8 @@ class ClientSession:
         if self.state is not SessionState.OPEN or self.now_ms < self._overtaking_retry_at_ms:
             return None
         ceiling = self._answered_below + WINDOW
+        if 0 < self._probe < ceiling:
+            ceiling = self._probe + 1
         waiting = [pending for pending in self._unsent if self._outranks(pending) and pending.seq < ceiling]
         sizes = accumulate(len(pending.body) for pending in waiting[:OVERTAKING_MAX])
         fitting = max(1, sum(size <= GROUP_BYTES_MAX for size in sizes))
@@ -245,6 +270,13 @@ class ClientSession:
             self._open_first_sent_ms = self.now_ms
         command = OpenSession(self.config.name, self.config.ttl_ms)
         return bytes(self._packer.pack([0, 0, [[self.nonce, encode(command)]]]))
+
+    def on_reconnected(self) -> None:
+        """Renew the session on a new connection, and resend all unanswered commands."""
+        self._closing_group = None  # In another cluster, its session id may be that of another process.
+        if self.state is SessionState.OPEN:
+            self._renew()
+        self.on_route_changed()
 
     def on_route_changed(self) -> None:
         """Resend all unanswered commands, which a new leader or connection may not have received. A

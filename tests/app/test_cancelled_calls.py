@@ -1,11 +1,15 @@
 """A call that is cancelled or interrupted at any moment leaves no lock, ticket or job behind."""
 
+import asyncio
+from contextlib import suppress
 from itertools import count
 
 import pytest
 import trio
 
-from quorker import App
+from quorker import NO_RETRY, App
+from quorker.admin.declared_schedules import Version
+from quorker.client.gateway import QueryRequest
 from quorker.client.lock_requests import LockRequest, release_lock, take_lock
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
@@ -48,6 +52,14 @@ async def use_distributed_lock(app, client):
         await trio.lowlevel.checkpoint()
 
 
+async def declare_schedules(app, client):
+    version = Version(app, client)
+    try:
+        await version.join()
+    finally:
+        version.leave()
+
+
 async def release_later(client, token):
     await trio.sleep(0.01)
     await client.submit(ReleaseLock("a", token))
@@ -56,7 +68,7 @@ async def release_later(client, token):
 @pytest.mark.trio
 @pytest.mark.parametrize("is_held", [False, True], ids=["free", "held"])
 @pytest.mark.parametrize(
-    "use", [use_lock, use_lock_with_ttl, use_lock_for_worker_process, use_distributed_lock]
+    "use", [use_lock, use_lock_with_ttl, use_lock_for_worker_process, use_distributed_lock, declare_schedules]
 )
 async def test_lock_is_free_after_a_cancellation_at_any_step(autojump_clock, use, is_held):
     app = App("test")
@@ -90,3 +102,47 @@ async def test_lock_object_can_be_used_again_after_its_block_was_cancelled(app, 
                 scope.cancel()
         async with lock as held:
             assert not held.is_lost
+
+
+def test_lock_is_free_after_a_cancellation_in_any_turn_of_asyncio(app, tmp_path):
+    async def use():
+        async with app.lock("a"):
+            await asyncio.sleep(0)
+
+    async def cancel_after(turns):
+        task = asyncio.create_task(use())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+            await app.gateway().request(QueryRequest("clock", {}))
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
+        async with app.lock("a", timeout=60):
+            pass
+
+    with app.node(tmp_path, profile="fast", workers=0):
+        for turns in range(8):
+            asyncio.run(cancel_after(turns))
+
+
+@pytest.mark.parametrize("when", ["before the grant", "after the grant"])
+def test_lock_is_free_after_a_keyboard_interrupt(app, tmp_path, monkeypatch, when):
+    def interrupt(granted, gateway):
+        if when == "after the grant":
+            granted.result()
+        raise KeyboardInterrupt
+
+    with app.node(tmp_path, profile="fast", workers=0):
+        with monkeypatch.context() as patch, suppress(KeyboardInterrupt):
+            patch.setattr("quorker.client.operations._answer_blocking", interrupt)
+            with app.lock("a"):
+                pytest.fail("it was not interrupted")
+        with app.lock("a", timeout=60) as held:
+            assert not held.is_lost
+
+
+@pytest.mark.trio
+async def test_interrupted_waiter_in_a_worker_process_leaves_the_line(app, serve, sync_functions):
+    task = app.task(retry=NO_RETRY)(sync_functions.interrupt_wait_for_lock)
+    async with serve(app, workers=1):
+        assert await (await task.aenqueue()).aresult(timeout=60) == 0

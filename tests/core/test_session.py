@@ -83,6 +83,16 @@ def test_open_session_command_is_repeated_with_the_same_nonce_until_answered() -
     assert session.take_group() == first
 
 
+def test_commands_past_the_local_deadline_wait_for_one_probe_however_late_its_reply(session) -> None:
+    session.now_ms = session.lease_deadline_ms
+    submit(session, 2)
+    assert group_of(session)[2] == [1]
+    assert session.take_group() is None
+    session.tick(session.now_ms + 10 * TTL_MS)
+    session.on_reply(1, (0, True))
+    assert group_of(session)[2][:2] == [2, 3]
+
+
 def test_commands_wait_until_the_session_is_open() -> None:
     session = ClientSession(SessionConfig("s", TTL_MS, replaces=False), nonce=42)
     submit(session)

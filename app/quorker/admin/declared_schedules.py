@@ -35,14 +35,14 @@ from hashlib import blake2b
 from typing import Final, Literal
 
 from quorker.admin.declared_tasks import publish
-from quorker.client.lock_requests import submit_release
+from quorker.client.lock_requests import LockRequest, join_line, submit_release
 from quorker.client.operations import ConnectionHost, run_operation
 from quorker.recurring import managing_app
 from quorker.runtime.late_imports import trio
 from quorker.schedules import list_recurring, store_recurring
 from quorker.tasks import AppHost
 from quorker_core.errors import QuorkerError, Rejected
-from quorker_core.jobs.commands.catalogue import AcquireLock, AddToSet, RemoveFromSet, encode
+from quorker_core.jobs.commands.catalogue import AddToSet, RemoveFromSet, encode
 from quorker_core.jobs.queries.rows import LockRow, RecurringRow, TicketRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection
@@ -151,8 +151,8 @@ class Version:
         jobs."""
         with suppress(Rejected):
             if not self._ticket:
-                _, self._ticket = await self._connection.submit(
-                    AcquireLock(self._lock(self._entry), wait=True)
+                _, self._ticket = await join_line(
+                    self._connection, LockRequest(self._lock(self._entry), 0, None)
                 )
             entries = await self._entries()
             if self._entry not in entries:

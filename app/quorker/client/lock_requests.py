@@ -136,7 +136,7 @@ def _not_free(request: LockRequest) -> LockTimeout:
 async def _request_lock(connection: Connection, request: LockRequest, seconds: float) -> GrantedLock:
     """Ask the store for a lock. If the lock is held, wait up to `seconds` in its line."""
     sent_ms = monotonic_ms()
-    kind, number = await _Joining(connection, request).answer()
+    kind, number = await join_line(connection, request)
     try:
         if kind == "granted" and request.ttl_ms:
             return _with_ttl(number, sent_ms, request.ttl_ms)
@@ -148,6 +148,12 @@ async def _request_lock(connection: Connection, request: LockRequest, seconds: f
     except BaseException:
         await release_lock(connection, request.resource, number, RELEASE_SECONDS)
         raise
+
+
+async def join_line(connection: Connection, request: LockRequest) -> tuple[str, int]:
+    """Ask the store for a lock, and return ("granted", token) or ("waiting", ticket). After a
+    cancellation, neither remains."""
+    return await _Joining(connection, request).answer()
 
 
 class _Joining:
@@ -164,7 +170,6 @@ class _Joining:
         self._is_abandoned = False
 
     async def answer(self) -> tuple[str, int]:
-        """Return ("granted", token) or ("waiting", ticket)."""
         request = self._request
         command = AcquireLock(request.resource, request.ttl_ms, request.timeout != 0)
         self._connection.submit_nowait(command, self._resolve)

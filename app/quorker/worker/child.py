@@ -16,10 +16,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from typing import Final, NoReturn
 
-from quorker.client.gateway import Request, inherit_gateway
+from quorker.client.gateway import Request, SubmitOne, TakeLock, inherit_gateway
 from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
@@ -69,6 +71,7 @@ from quorker.worker.child_protocol import (
     GATHERED,
     IS_SHUTTING_DOWN,
     OF_APP,
+    WITHDRAW,
     ChildCall,
     Frame,
     PipeFrameReader,
@@ -83,7 +86,8 @@ from quorker.worker.reset import Reset
 from quorker.worker.stacks import STACK_SIGNAL
 from quorker.worker.step_watch import noting
 from quorker.worker.watchdog_process import kill_with_descendants, now
-from quorker_core.jobs.commands.catalogue import encode
+from quorker_core.errors import QuorkerError
+from quorker_core.jobs.commands.catalogue import ReleaseLock, encode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
@@ -113,7 +117,7 @@ class WorkerPipe:
         self._descriptors = [read_fd, write_fd, self._bell_fd]
         self._arrived: queue.SimpleQueue[Frame | None] = queue.SimpleQueue()
         self._write_lock = threading.Lock()
-        self._answers: dict[int, queue.SimpleQueue[object]] = {}
+        self._answers: dict[int, Callable[[object], None]] = {}
         self._numbers = itertools.count()
         self._is_closed = False
         self.is_busy = False
@@ -148,6 +152,12 @@ class WorkerPipe:
     def request(self, request: Sequence[object]) -> object:
         """Send a request to the worker, and return its reply. Leftover threads of earlier tasks
         send requests too, so each reply goes to the thread that sent the request."""
+        answer = queue.SimpleQueue[object]()
+        self.ask(request, answer.put)
+        return answer.get()
+
+    def ask(self, request: Sequence[object], on_answer: Callable[[object], None]) -> int:
+        """Send a request without waiting for its reply, and return its number."""
         if self._write_fd == _LEFT:
             raise NotConnected(
                 "a process that a task has forked cannot reach the store: call it in the task itself"
@@ -157,10 +167,10 @@ class WorkerPipe:
                 "this worker process is exiting and cannot reach the cluster through its worker: make the call "
                 "inside `with app.connect(address):`"
             )
-        number, answer = next(self._numbers), queue.SimpleQueue[object]()
-        self._answers[number] = answer
+        number = next(self._numbers)
+        self._answers[number] = on_answer
         self.send("request", number, request)
-        return answer.get()
+        return number
 
     def leave(self) -> None:
         """Close the pipe in a process that a task has forked. Otherwise the worker would not notice
@@ -202,7 +212,7 @@ class WorkerPipe:
         while data := os.read(self._read_fd, _READ_BYTES):
             for frame in reader.feed(data):
                 if frame[0] == "answer":
-                    self._answers.pop(frame[1]).put(frame[2])
+                    self._answers.pop(frame[1])(frame[2])
                 else:
                     self._arrived.put(frame)
                 if frame[0] == "fork":
@@ -231,9 +241,27 @@ class PipeGateway:
 
     def request_blocking(self, request: Request) -> Decoded:
         wire = request_to_wire(request)
-        return unwrap_answer(
-            self._pipe.request(wire if self._identity is None else [OF_APP, self._identity, wire])
-        )
+        if self._identity is not None:
+            wire = [OF_APP, self._identity, wire]
+        if isinstance(request, TakeLock):
+            return self._take_lock(request.lock.resource, wire)
+        return unwrap_answer(self._pipe.request(wire))
+
+    def _take_lock(self, resource: str, wire: Sequence[object]) -> Decoded:
+        """Wait for a lock. If a signal handler raises meanwhile, as at the timeout of a step, leave
+        the lock's line, or release the lock."""
+        answer = Future[object]()
+        number = self._pipe.ask(wire, answer.set_result)
+        try:
+            return unwrap_answer(answer.result())
+        except QuorkerError:
+            raise
+        except BaseException:
+            with suppress(QuorkerError):
+                self._pipe.request([WITHDRAW, number])
+                held = GrantedLock(*unwrap_answer(answer.result()))
+                self.request_blocking(SubmitOne(ReleaseLock(resource, held.token)))
+            raise
 
     def is_shutting_down(self) -> bool:
         """Return whether the worker is shutting down."""

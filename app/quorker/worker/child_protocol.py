@@ -127,6 +127,8 @@ _ERRORS: Final[dict[str, type[QuorkerError]]] = {
 }
 IS_SHUTTING_DOWN: Final = ["is_shutting_down"]
 """A request that the worker answers itself, with a bool."""
+WITHDRAW: Final = "withdraw"
+"""`[WITHDRAW, number]` cancels an earlier request, which is still answered."""
 FIND_CLUSTER: Final = "find_cluster"
 """`[FIND_CLUSTER, identity, tasks]` asks for the name of the cluster of an App."""
 OF_APP: Final = "of_app"

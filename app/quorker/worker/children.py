@@ -31,6 +31,7 @@ from quorker.values.failure import Failure, failure_from_wire, timed_out
 from quorker.worker.backlog import PrefetchRun
 from quorker.worker.child_protocol import (
     DISMISS_SECONDS,
+    WITHDRAW,
     ChildCall,
     Frame,
     PipeFrameReader,
@@ -133,7 +134,7 @@ class Child:
         self._order = ChildOrder()
         self._is_disconnected = False
         self._nursery = nursery
-        self._answering: set[trio.CancelScope] = set()
+        self._answering: dict[int, trio.CancelScope] = {}  # by the number of the request
         self._sending = trio.Lock()
 
     @classmethod
@@ -213,8 +214,9 @@ class Child:
                     case ["suspended", report]:
                         return Done(b"", decode(report))
                     case ["request", int(number), request]:
-                        self._answering.add(scope := trio.CancelScope())
-                        self._nursery.start_soon(self._answer, scope, number, answer_request(request))
+                        self._answering[number] = trio.CancelScope()
+                        answer = self._withdraw if request[0] == WITHDRAW else answer_request
+                        self._nursery.start_soon(self._answer, number, answer(request))
                     case ["notes", progress, lines, int(dropped)]:
                         on_notes(Notes(progress and tuple(progress), tuple(lines), dropped))
                     case ["step", step, bool(has_ended), failure]:
@@ -254,16 +256,23 @@ class Child:
                     break
         return taken
 
-    async def _answer(self, scope: trio.CancelScope, number: int, answering: Awaitable[object]) -> None:
+    async def _answer(self, number: int, answering: Awaitable[object]) -> None:
         """Send the reply to one request. This runs in a task of its own, because a leftover thread
         may wait for longer than its job runs."""
-        with scope, suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+        answer = b""
+        with self._answering[number]:
             try:
                 answer = pack_frame("answer", number, await answering)
             except Exception as error:  # noqa: BLE001  # the job is to blame, not the worker
                 answer = pack_frame("answer", number, ["error", "", [repr(error)]])
-            await self._send(answer)
-        self._answering.discard(scope)
+        del self._answering[number]
+        with suppress(trio.BrokenResourceError, trio.ClosedResourceError):
+            await self._send(answer or pack_frame("answer", number, ["error", "", ["it was withdrawn"]]))
+
+    async def _withdraw(self, request: Decoded) -> object:
+        if (scope := self._answering.get(request[1])) is not None:
+            scope.cancel()
+        return ["value", None]
 
     async def _send(self, frame: bytes) -> None:
         """Write a message to the worker process. If it fits into the pipe, this does not yield to
@@ -281,7 +290,7 @@ class Child:
             self._sending.release()
 
     def _stop_answering(self) -> None:
-        for scope in self._answering:
+        for scope in self._answering.values():
             scope.cancel()
 
     async def _receive(self) -> Frame | NoOutcome:

@@ -16,6 +16,7 @@ import threading
 import time
 import warnings
 from collections.abc import Callable
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
@@ -325,6 +326,25 @@ def use_lock(ttl: float | None) -> list[Any]:
         was_lost = first.is_lost
     with app.lock("a", ttl=ttl, timeout=0) as second:
         return [first.fence, second.fence, was_lost]
+
+
+def interrupt_wait_for_lock() -> int:
+    """Returns how many wait for a lock after the only waiter was interrupted."""
+
+    def waiting() -> int:
+        return int(app.gateway().request_blocking(QueryRequest("lock", {"resource": "a"}))["waiting"])
+
+    def interrupt() -> None:
+        while not waiting():
+            time.sleep(0.01)
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGUSR2)
+
+    with app.lock("a", ttl=600):
+        signal.signal(signal.SIGUSR2, signal.default_int_handler)
+        threading.Thread(target=interrupt).start()
+        with suppress(KeyboardInterrupt), app.lock("a", ttl=600):
+            raise AssertionError("it was free")
+        return waiting()
 
 
 @app.task

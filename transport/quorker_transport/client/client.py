@@ -3,6 +3,11 @@
 When the connection ends, the client repeats unanswered requests at the next member. Commands keep
 their session and sequence number, so they apply once. Reads never return an older state than this
 client has seen.
+
+What the client remembers ends with its cluster. It knows another cluster by its identity. A cluster
+whose directories were replaced by older copies has the same identity, and may even have the
+session. It shows itself by answering a new command at a log index that it had passed before. In
+both cases, the client gives up its session.
 """
 
 from __future__ import annotations
@@ -137,6 +142,10 @@ class Client:
         self.cluster_identity = ""
         self._token_offset = 0  # that of the connected member, which sends it before any grant
         self._carried_session = 0  # the session that this client had when the connection began
+        self._replied_index = 0  # the log index of the latest reply
+        # Commands from this sequence number on are new in this connection, so they must be applied
+        # after this log index.
+        self._fresh_seq = self._passed_index = 0
         self._missing, self._missing_known, self._missing_until = "", trio.Event(), 0.0
         self._woken = trio.Event()
         self._alarm = Alarm()
@@ -524,7 +533,8 @@ class Client:
         self._received_ms = monotonic_ms()
         session.now_ms = self._received_ms
         self._forget_former_cluster()
-        session.on_route_changed()
+        self._fresh_seq, self._passed_index = session.next_seq, self._replied_index
+        session.on_reconnected()
         self.attach()
         if self._listening:
             self._send_listen()
@@ -561,8 +571,25 @@ class Client:
             former,
         )
         self.seen_index = 0
-        if self.driver.session.state is SessionState.OPEN and self.session_id == self._carried_session:
-            self.driver.on_lost("the cluster was replaced")
+        self._end_carried_session("the cluster was replaced")
+
+    def _on_older_data(self, index: int) -> None:
+        log.warning(
+            "the cluster has returned to older data: its log is at entry %d, but had reached %d. Job ids and "
+            "fencing tokens may repeat. To return to a copy, use `quorker restore` instead of putting it back",
+            index,
+            self._passed_index,
+        )
+        self.seen_index = index
+        self._end_carried_session("the cluster has returned to older data")
+
+    def _end_carried_session(self, reason: str) -> None:
+        if self._has_carried_session:
+            self.driver.on_lost(reason)
+
+    @property
+    def _has_carried_session(self) -> bool:
+        return self.driver.session.state is SessionState.OPEN and self.session_id == self._carried_session
 
     def on_records(self, records: list[WireRecord]) -> None:
         self.driver.session.now_ms = monotonic_ms()
@@ -570,7 +597,10 @@ class Client:
         for record in records:
             match record:
                 case Reply():
+                    session_id = self.session_id
                     self._on_reply(record)
+                    if grants and self.session_id != session_id:
+                        grants = []  # They have ended with their session.
                 case requests.Answer():
                     self._on_result(record)
                     self._saw(record.applied_index, is_read=True)
@@ -606,13 +636,17 @@ class Client:
 
     def _on_reply(self, reply: Reply) -> None:
         self.seen_index = max(self.seen_index, reply.applied_index)
+        session, index, has_gone_back = self.driver.session, reply.applied_index, False
         for session_id, seq, value in requests.unpack_replies(reply.replies):
-            session = self.driver.session
             if session_id:
                 if session_id == session.session_id:
+                    has_gone_back |= index <= self._passed_index and seq >= self._fresh_seq
                     self.driver.on_reply(seq, value)
             elif seq == session.nonce:
                 self._on_opening_reply(value)
+        self._replied_index = index
+        if has_gone_back and self._has_carried_session:
+            self._on_older_data(index)
         if not self.driver.is_late():  # as in `_saw`, but the replies may have renewed the lease
             self._received_ms = self.driver.session.now_ms
         if self.driver.session.has_unsent:
@@ -624,7 +658,8 @@ class Client:
             log.warning("no session could be opened: %s: %s", reply[1], reply[2])
         elif type(reply[1]) is not int or reply[1] <= 0:
             raise ProtocolError("a session was opened without a number")
-        else:
+        elif self.driver.session.state is SessionState.OPENING:
+            self._carried_session = 0  # Older data may issue the same id again.
             self.driver.on_opened(reply[1])
 
     def _on_result(self, result: requests.Answer | Failed) -> None:

@@ -282,6 +282,8 @@ class SessionDriver:
         closed on purpose."""
         self.session.on_lost(reason)
         self.locks.wake_all()
+        if self._last_worker is not None:
+            self._last_worker.on_session_ended()
         if self.worker is not None:
             self.worker.on_lost(reason)
         if self._closing:
@@ -492,6 +494,8 @@ class JobReceiver:
             self.on_late_grants(grants)
             return
         started = self._worker.on_granted(grants)
+        if self._worker.clashing:
+            self._return_clashing()
         if self.redeclare_at_ms and any(grant.task in self._durable for grant in started):
             self.redeclare()
         if started and self.on_arrival is not None and not self._worker.stopped:
@@ -506,6 +510,15 @@ class JobReceiver:
         # Each job returns to the head of its queue, so releasing them in reverse keeps their order.
         for grant in reversed(self._worker.on_granted(grants)):
             self.release_nowait(grant)
+        self._return_clashing()
+
+    def _return_clashing(self) -> None:
+        while self._worker.clashing:
+            grant = self._worker.clashing.pop()
+            self._driver.submit_nowait(ReleaseJob(grant.job_id, grant.token), lambda _value, _error: None)
+
+    def on_session_ended(self) -> None:
+        self._worker.on_session_ended()
 
     def on_cancel_notice(self, token: int, reason: str) -> None:
         if not self._worker.on_cancelled(token) or token in self._cancelled:
@@ -564,7 +577,7 @@ class JobReceiver:
             self._unreported += 1
             self._driver.submit_nowait(command, partial(self._on_answer, resolve))
         elif resolve is not None:
-            resolve(None, Rejected("lease_lost", f"job {grant.job_id} was reported before"))
+            resolve(None, Rejected("lease_lost", f"the lease of job {grant.job_id} has ended"))
 
     def prefetch_soon(self, make_request: Callable[[], PrefetchJobs | None]) -> None:
         if not self._will_prefetch and self.held >= self._slots and self._driver.knows(PrefetchJobs):

@@ -9,6 +9,7 @@ import re
 import threading
 import time
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Sequence
+from concurrent import futures
 from contextlib import asynccontextmanager, contextmanager, suppress
 from contextvars import ContextVar
 from functools import partial
@@ -25,13 +26,22 @@ from quorker.connection_context import NO_MEMBERS, LoopThread, OpenConnection, c
 from quorker.runtime.environment import ClientSettings, client_settings, tls_paths
 from quorker.runtime.unsupported import refuse_green_threads
 from quorker.values.checks import author_or_default, in_seconds, read_lease
-from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import Command, EnqueueFollowUps, EnqueueJobs, KeepAlive, NewJob
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import (
+    Command,
+    EnqueueFollowUps,
+    EnqueueJobs,
+    FetchJobs,
+    JobGrant,
+    NewJob,
+    ReleaseJob,
+)
+from quorker_core.jobs.commands.new_job import grant_from_wire
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
 from quorker_core.packing import Decoded
-from quorker_core.session import SessionState
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
+from quorker_transport.client.session_driver import OUTCOME_DEADLINE_MS
 from quorker_transport.connection import Consistency
 from quorker_transport.forks import call_in_forked_child
 from quorker_transport.network.endpoint import parse_addresses
@@ -141,18 +151,29 @@ class ClusterClient:
         return result
 
     def submit(self, command: Command, timeout: float | None = None) -> Decoded:
-        if patience.get():
-            timeout = PATIENT_SECONDS
-            self._replace_expired_session()
-        return self.gateway.request_blocking(SubmitOne(command, timeout))
+        return self.gateway.request_blocking(
+            SubmitOne(command, PATIENT_SECONDS if patience.get() else timeout)
+        )
 
-    def _replace_expired_session(self) -> None:
-        """Find out whether the session has outlasted an outage, or a task that kept the GIL. A
-        command that is sent in an expired session would fail with `Unknown`."""
-        driver = self.connection.driver
-        if driver.lease_seconds <= 0 and driver.session.state is SessionState.OPEN:
-            with suppress(Unknown):
-                self.gateway.request_blocking(SubmitOne(KeepAlive(), PATIENT_SECONDS))
+    def fetch(self, queue: str) -> JobGrant | None:
+        """Lease the next job of a queue. If the caller is interrupted or the cluster answers too
+        late, the job returns to its queue. Otherwise it would stay with this process for ever."""
+        seconds = PATIENT_SECONDS if patience.get() else CALL_SECONDS
+        fetching = self.gateway.start(SubmitOne(FetchJobs((queue,), 1), OUTCOME_DEADLINE_MS / 1000))
+        try:
+            if not futures.wait([fetching], seconds).done:
+                raise NotApplied(f"the cluster did not answer a fetch from {queue} within {seconds:g} s")
+            return next(map(grant_from_wire, fetching.result()), None)
+        except BaseException:
+            fetching.add_done_callback(self._return_fetched)
+            raise
+
+    def _return_fetched(self, fetching: futures.Future[Decoded]) -> None:
+        with suppress(QuorkerError):
+            for grant in map(grant_from_wire, fetching.result()):
+                self.gateway.start(
+                    SubmitOne(ReleaseJob(grant.job_id, grant.token), OUTCOME_DEADLINE_MS / 1000)
+                )
 
     def submit_patiently(self, command: Command) -> Decoded:
         """Submit a command that stores the output of a running task. Failing would waste the task's

@@ -34,8 +34,7 @@ from quorker.contrib.celery.routing import (
 from quorker.values.failure import Failure, describe
 from quorker_core.errors import InvalidInput, OperationError
 from quorker_core.jobs.commands.bounds import JOBS_PER_COMMAND_MAX, SESSION_SLOTS_MAX
-from quorker_core.jobs.commands.catalogue import Command, FetchJobs, NewJob, ReleaseJob
-from quorker_core.jobs.commands.new_job import grant_from_wire
+from quorker_core.jobs.commands.catalogue import Command, NewJob, ReleaseJob
 from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.packing import Decoded
 
@@ -289,8 +288,8 @@ class QuorkerChannel(_virtual.Channel):  # type: ignore[misc]
 
     def basic_get(self, queue: str, no_ack: bool = False, **_: object) -> Untyped:
         """Return the next message of a queue, or None if the queue is empty."""
-        while grants := self._submit(FetchJobs((self._stored(queue),), 1)):
-            if (message := self._take(Delivery(grant_from_wire(grants[0]), None, self), no_ack)) is not None:
+        while (grant := _as_kombu(self.cluster.fetch, self._stored(queue))) is not None:
+            if (message := self._take(Delivery(grant, None, self), no_ack)) is not None:
                 return message
         return None
 

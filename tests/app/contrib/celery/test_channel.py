@@ -4,6 +4,7 @@ import json
 import math
 import random
 from base64 import b64decode
+from concurrent import futures
 from datetime import UTC, datetime, timedelta
 from uuid import uuid4
 
@@ -44,6 +45,21 @@ def test_messages_arrive_by_priority_and_never_before_their_eta(channel):
         send(channel, "order", priority, priority=priority)
     assert [channel.basic_get("order", no_ack=True).decode() for _ in range(3)] == [9, 5, 0]
     assert channel.basic_get("order") is None
+
+
+def test_message_returns_to_its_queue_if_its_fetch_is_interrupted(channel, monkeypatch):
+    wait = futures.wait
+
+    def interrupt(fetches, seconds):
+        wait(fetches, seconds)
+        raise KeyboardInterrupt
+
+    send(channel, "interrupted", "a")
+    with monkeypatch.context() as patch:
+        patch.setattr(futures, "wait", interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            channel.basic_get("interrupted")
+    assert channel.basic_get("interrupted", no_ack=True).decode() == "a"
 
 
 def test_queue_length_can_be_read_with_the_redis_command_llen(channel):

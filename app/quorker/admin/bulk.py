@@ -47,6 +47,7 @@ from quorker_transport.connection import Connection
 STEP_SECONDS: Final = 1.0
 ROWS_AT_A_TIME: Final = 250
 IN_FLIGHT_MAX: Final = 64
+INTERRUPTED: Final = "interrupted before the cluster answered, so the outcome is unknown"
 Change: TypeAlias = Callable[[str], Operation[ChangeResult]]
 
 
@@ -61,19 +62,26 @@ async def change_all(
     connection: Connection, change: Change, ids: Sequence[str], on_result: Callable[[ChangeResult], None]
 ) -> None:
     """Make a change for each id, many at a time. Once the cluster stops answering, the remaining
-    ids are not tried."""
-    left = iter(ids)
+    ids are not tried. After an interruption, the changes that were under way are reported with the
+    error `Unknown`."""
+    left, begun = iter(ids), set[str]()
 
     async def work() -> None:
         for each in left:
+            begun.add(each)
             result = await change_one(connection, change, each)
+            begun.discard(each)
             on_result(result)
             if isinstance(result.error, OperationError) and not isinstance(result.error, Rejected):
                 return
 
-    async with trio.open_nursery() as nursery:
-        for _ in range(min(IN_FLIGHT_MAX, len(ids))):
-            nursery.start_soon(work)
+    try:
+        async with trio.open_nursery() as nursery:
+            for _ in range(min(IN_FLIGHT_MAX, len(ids))):
+                nursery.start_soon(work)
+    finally:
+        for each in sorted(begun):
+            on_result(ChangeResult(each, "failed", INTERRUPTED, Unknown(INTERRUPTED)))
     for each in left:
         on_result(ChangeResult(each, "failed", "not tried: the cluster stopped answering"))
 

@@ -16,7 +16,7 @@ from quorker.admin.search import count_jobs, search_page
 from quorker.admin.text import age_text, count_text, duration_text, instant_text, lock_end, queue_shares
 from quorker.cli.jobs import EVERYTHING, JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program, command_group
-from quorker.cli.output import Columns, Fields, ProgressNotes, print_one, print_result
+from quorker.cli.output import Columns, Fields, ProgressNotes, noting_interruption, print_one, print_result
 from quorker.cli.resources import (
     PREVIEW_ROWS,
     Resource,
@@ -100,7 +100,8 @@ async def purge(
     async with client.connect(writes=True) as connection:
         await note_machine(connection)
         progress = ProgressNotes("jobs deleted", count)
-        deleted = await run(connection, change_matches(client.actor, DELETE, search, progress))
+        with noting_interruption(lambda: f"deleted at least {count_text(progress.count, 'job')}"):
+            deleted = await run(connection, change_matches(client.actor, DELETE, search, progress))
     text = f"{queue}  {count_text(deleted, 'job')} deleted"
     print_result(client.output, {"name": queue, "deleted": deleted}, text)
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import contextmanager
 from time import monotonic
 from typing import Literal, TypeAlias, TypeVar
 
@@ -72,6 +73,17 @@ def print_line(text: str) -> None:
     print(printable(text))
 
 
+@contextmanager
+def noting_interruption(describe: Callable[[], str]) -> Generator[None]:
+    """Say how far a change has got if Ctrl-C ends the block."""
+    try:
+        yield
+    except BaseException as error:
+        if not isinstance(error, Exception):  # Ctrl-C also arrives as a group, or as a cancellation.
+            print_note(f"interrupted: {describe()}")
+        raise
+
+
 def print_note(text: str) -> None:
     """Print a note on stderr, after flushing stdout."""
     sys.stdout.flush()
@@ -92,8 +104,10 @@ class ProgressNotes:
     def __init__(self, done: str, total: int = 0) -> None:
         self._text = f" of {total} {done}" if total else f" {done} so far"
         self._last = monotonic()
+        self.count = 0
 
     def __call__(self, count: int) -> None:
+        self.count = count
         if monotonic() - self._last >= self.SECONDS:
             self._last = monotonic()
             print_note(f"{count}{self._text}")

@@ -26,6 +26,7 @@ from quorker.cli.output import (
     Fields,
     Format,
     ProgressNotes,
+    noting_interruption,
     print_json,
     print_note,
     print_one,
@@ -36,7 +37,7 @@ from quorker.cli.values import option
 from quorker.client.operations import Operation
 from quorker.records import Page
 from quorker.values.checks import reason_and_author
-from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_transport.connection import Connection, Status
 
@@ -264,9 +265,16 @@ async def change_and_report(
         while unprinted and unprinted[-1] in results:
             print_json(results[unprinted.pop()].document(), client.output)
 
+    def so_far() -> str:
+        changed = sum(each.ending == "changed" for each in results.values())
+        unknown = sum(isinstance(each.error, Unknown) for each in results.values())
+        text = f"{done} {changed} of {count_text(len(ids), resource.kind.noun)}"
+        return f"{text}, and the outcome is unknown for {unknown} more" if unknown else text
+
     if ids:
         async with client.connect(writes=True) as connection:
-            await apply(connection, note)
+            with noting_interruption(so_far):
+                await apply(connection, note)
     ordered = [results[each] for each in ids]
     failed = [each for each in ordered if each.ending == "failed" or (are_named and each.ending == "skipped")]
     if are_named and len(ids) == 1 and failed:

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from unittest.mock import Mock
+
 import pytest
+import trio
+import trio.testing
 
 from quorker import JobNotFound, Rejected
 from quorker.admin import bulk, reads
@@ -18,6 +23,8 @@ from quorker.admin.changes import DELETE, RESTORE
 from quorker.admin.reads import run
 from quorker.admin.search import search_page
 from quorker.admin.search_language import read_search
+from quorker.cli.jobs import JOBS
+from quorker.cli.resources import change_and_report
 from quorker_core.jobs.commands.catalogue import DeleteJob, DeleteJobs, EnqueueJobs, NewJob, RestoreJob
 from tests.app.admin.test_audit import refuse, trail
 
@@ -96,3 +103,31 @@ async def test_cluster_at_an_older_format_level_purges_jobs_but_refuses_to_resto
     with pytest.raises(Rejected, match="bad_command"):
         await at_once(connection, read_search("state:deleted", 0))
     assert len(await trail(connection)) == 1
+
+
+@pytest.mark.trio
+async def test_interrupted_change_counts_the_jobs_whose_answer_is_missing(memory, monkeypatch, capsys):
+    connection = memory.connect()
+    ids = await connection.submit(EnqueueJobs((NewJob("send", b""),) * 100))
+    submit, sent = connection.submit, []
+
+    async def answering_ten(command, **options):
+        result = await submit(command, **options)
+        if isinstance(command, DeleteJob):
+            sent.append(command)
+            if len(sent) > 10:
+                await trio.sleep_forever()
+        return result
+
+    def apply(_, note):
+        return change_jobs(connection, "ann", DELETE, dict.fromkeys(ids, ("Enqueued",)), "all", note)
+
+    monkeypatch.setattr(connection, "submit", answering_ten)
+    client = Mock(output="table", connect=lambda **_: nullcontext())
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(change_and_report, client, JOBS, "deleted", ids, apply)
+        await trio.testing.wait_all_tasks_blocked()
+        nursery.cancel_scope.cancel()
+    assert [await run(connection, reads.job_state(each)) for each in ids].count("Deleted") == 74
+    assert (await trail(connection))[-1] == "ann: Delete: 74 jobs (outcome unknown for 64) matching all"
+    assert "deleted 10 of 100 jobs, and the outcome is unknown for 64 more" in capsys.readouterr().err

@@ -4,6 +4,7 @@ The tests in virtual time run on the machines of `bench/latency.py`.
 """
 
 import threading
+import time
 from functools import partial
 from importlib import import_module
 from itertools import pairwise
@@ -13,6 +14,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from quorker_core.member import disk_trouble
 from quorker_core.member.config import ReplicaConfig
 from quorker_core.member.replica import Replica
 from quorker_core.raft.config import RaftConfig
@@ -130,3 +132,30 @@ async def test_real_leader_writes_in_a_thread_and_steps_down_if_that_write_stall
         ids += await enqueue(leader)
         assert len(leader.replica.store.jobs) == len(ids)
         assert all(job_id in leader.replica.store.jobs for job_id in ids)
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_follower_whose_disk_stalls_writes_and_seals_only_in_a_thread(tmp_path, monkeypatch):
+    monkeypatch.setattr(log_writer, "SEAL_WITHIN_MS", 20)
+    calls = []
+
+    def slowed(name, method):
+        def call(disk, *args):
+            if disk is follower.disk:
+                calls.append((name, threading.current_thread() is threading.main_thread()))
+                time.sleep(0.02)  # Meanwhile the next entries arrive.
+            method(disk, *args)
+
+        return call
+
+    async with local_cluster(tmp_path, default_timeout=PROCESS_PATIENCE_SECONDS) as cluster:
+        leader, follower = await cluster.elect(1), cluster[3]
+        follower.driver.writer._on_slow_write(disk_trouble.SLOW_DISK_MS)
+        with monkeypatch.context() as disk, trio.fail_after(PROCESS_PATIENCE_SECONDS):
+            for name in ("write", "seal"):
+                disk.setattr(Disk, name, slowed(name, getattr(Disk, name)))
+            while calls.count(("seal", False)) < 3:
+                await enqueue(leader)
+        assert set(calls) == {("write", False), ("seal", False)}
+        await cluster.wait_equal()

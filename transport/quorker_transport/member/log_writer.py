@@ -3,7 +3,8 @@
 All pending writes share one fsync. They normally block the event loop, which is faster than a
 thread. While the disk is busy with a snapshot they run in a thread, and the member continues
 without them (decision 16). So does a leader on a slow disk while several entries are in flight
-(decision 83). A write that finds the disk full had no effect, and is tried again. Any other disk
+(decision 83), and every member whose disk stalls, so that it can still answer and report its disk.
+A write that finds the disk full had no effect, and is tried again. Any other disk
 error ends the member.
 
 A seal proves to a later recovery that the writes before it were durable (guarantee D3). It costs
@@ -94,6 +95,7 @@ class LogWriter:
         self._full_since_ms = self._retry_at_ms = 0
         self._segment = 0
         self._is_preparing = False
+        self._has_stalled = False  # Saves the usual write from adding up the slow ones.
 
     def write(self) -> bool:
         """Make all pending writes durable with one fsync. Return False if there is no news for the
@@ -105,7 +107,11 @@ class LogWriter:
         call, writes, began = self.late or (None, self.unwritten[:], this_machine().perf_counter())
         if call is None and disk_thread.is_needed(now_ms):
             call = disk_thread.begin(partial(self.disk.write, writes))
-        elif call is None and self.slow_disk.is_slow and self._should_overlap(now_ms):
+        elif call is None and self._stalls(now_ms) and now_ms >= self._seal_at_ms:
+            return False  # The seal goes first, or the thread might never be idle for it.
+        elif call is None and (
+            self._stalls(now_ms) or (self.slow_disk.is_slow and self._should_overlap(now_ms))
+        ):
             call = disk_thread.begin(partial(self.disk.write, writes), self._wake)
         if call is not None and not call.is_over():
             self.late = LateWrite(call, writes, began)
@@ -122,6 +128,9 @@ class LogWriter:
         else:
             self._on_written(writes, (call.ended if call else this_machine().perf_counter()) - began)
         return True
+
+    def _stalls(self, now_ms: int) -> bool:
+        return self._has_stalled and self._member.disk_speed.is_slow(now_ms)
 
     def _should_overlap(self, now_ms: int) -> bool:
         """Return whether a write on the loop would delay the commit of another entry. If a seal is
@@ -153,6 +162,7 @@ class LogWriter:
         self._replica.persisted(writes[-1].seq)
 
     def _on_slow_write(self, took_ms: int) -> None:
+        self._has_stalled = True
         self._member.on_slow_write(took_ms, monotonic_ms())
         self._recent.on_slow_write(took_ms)
 
@@ -195,6 +205,8 @@ class LogWriter:
             self._seal_at_ms = NEVER
             if self._disk_thread.is_needed(now_ms):
                 nursery.start_soon(self._disk_thread.run, self.disk.seal)
+            elif self._stalls(now_ms):
+                nursery.start_soon(self._seal_in_thread)
             else:
                 self._seal_on_loop()
         if not self._is_preparing and self.disk.wants_prepare:
@@ -206,6 +218,14 @@ class LogWriter:
     def _seal_on_loop(self) -> None:
         began_ms = monotonic_ms()
         self.disk.seal()
+        self._on_sealed(began_ms)
+
+    async def _seal_in_thread(self) -> None:
+        began_ms = monotonic_ms()
+        await self._disk_thread.run(self.disk.seal)
+        self._on_sealed(began_ms)
+
+    def _on_sealed(self, began_ms: int) -> None:
         if (took_ms := monotonic_ms() - began_ms) >= SLOW_WRITE_MS:
             self._on_slow_write(took_ms)
 

@@ -220,6 +220,24 @@ groups:
           runbook: Run `quorker doctor` to see the members of each cluster. See
             docs/runbook.md#second_cluster
 
+      - alert: QuorkerCertificateExpiring
+        expr: max by (job) (quorker_findings{code="certificate_expiring"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: For 5 minutes, a TLS certificate has been overdue for renewal.
+          runbook: Run `quorker status` to see which certificate, and renew it. See
+            docs/runbook.md#certificate_expiring
+
+      - alert: QuorkerCertificateExpired
+        expr: max by (job, instance) (quorker_findings{code="certificate_expired"}) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Member {{ $labels.instance }} reports an expired TLS certificate, with which no
+            new connection can be made.
+          runbook: Restart nothing. The log of that member names the certificate to renew. See
+            docs/runbook.md#certificate_expired
+
       - alert: QuorkerBackupOld
         expr: max by (job) (quorker_findings{code="backup_old"}) > 0
         for: 5m
@@ -270,8 +288,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: The clock of member {{ $labels.peer }} has differed from the leader's for
-            5 minutes.
+          summary: The clock of member {{ $labels.peer }} has been wrong for 5 minutes.
           runbook: Synchronize the clocks. See docs/runbook.md#clock_skew
 
       - alert: QuorkerMemberAlarm

@@ -189,6 +189,28 @@ tests:
           - {labels: '{job="quorker-pods-gone", severity="critical"}', value: 1}
           - {labels: '{job="quorker-only-workers-left", severity="critical"}', value: 1}
 
+  - name: QuorkerCertificateExpiring
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="certificate_expiring"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker-b", instance="b", code="certificate_expiring"}', values: 0 1 0x8}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerCertificateExpiring", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: count by (job) (ALERTS{alertname="QuorkerCertificateExpiring", alertstate="firing"})
+        eval_time: 6m
+        exp_samples: [{labels: '{job="quorker"}', value: 1}]
+
+  - name: QuorkerCertificateExpired
+    interval: 1m
+    input_series:
+      - {series: 'quorker_findings{job="quorker", instance="a", code="certificate_expired"}', values: 0 1x9}
+      - {series: 'quorker_findings{job="quorker", instance="b", code="certificate_expired"}', values: 0x10}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerCertificateExpired", alertstate="firing"}', eval_time: 0m, exp_samples: []}
+      - expr: count by (instance) (ALERTS{alertname="QuorkerCertificateExpired", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{instance="a"}', value: 1}]
+
   - name: QuorkerBackupOld
     interval: 1m
     input_series:

@@ -52,7 +52,7 @@ def test_every_section_printed_command_command_and_route_has_a_procedure():
     ("section", "printed", "problem"),
     [
         ("runbook.md#new", [], "no procedure has the section runbook.md#new"),
-        ("runbook.md#clock_skew", ["quorker clock"], "runbook.md#clock_skew prints commands"),
+        ("runbook.md#overloaded", ["quorker rest"], "runbook.md#overloaded prints commands"),
         ("runbook.md#key_held", [*MANUAL["runbook.md#key_held"], "quorker new"], "leaves out `quorker new`"),
         ("runbook.md#key_held", [], "must print one command that begins with 'quorker job show'"),
     ],

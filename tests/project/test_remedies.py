@@ -26,7 +26,7 @@ EXITS_AND_PLANS = (
     "transport/quorker_transport/directory/errors.py",
     *(
         f"transport/quorker_transport/member/{name}.py"
-        for name in ("driver", "empty_directory", "identity", "start")
+        for name in ("copied_directory", "driver", "empty_directory", "identity", "start")
     ),
 )
 

@@ -33,7 +33,9 @@ from quorker_core.member.machine_store import SavedMachineStore
 from quorker_core.member.restore import clock_position, first_position, pause_all, placeholder_for
 from quorker_transport.clock import wall_ms
 from quorker_transport.history.backup import new_database, read_history_file
-from quorker_transport.member.backup import Write, open_stopped_member, write_directory
+from quorker_transport.history.sqlite import SqliteDatabase
+from quorker_transport.member.backup import Draft, Write, open_stopped_member, write_directory
+from quorker_transport.member.unfinished_restore import restoring
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.threads import in_thread
 
@@ -53,7 +55,7 @@ async def backup(
     ] = None,
     no_history: Annotated[bool, option("Leave out the finished jobs on disk.", negative="")] = False,
     verify: Annotated[
-        bool, option("Read FILE again and check it, as `backup show` does.", negative="")
+        bool, option("Check the new file as `backup show` does, before it replaces FILE.", negative="")
     ] = False,
     warn_after: Annotated[
         DurationOption,
@@ -85,8 +87,8 @@ async def backup(
             saved = _copy_directory(data, client.cluster, write, where)
         if database is not None:
             database.set_origin(saved.origin)
-    if verify:
-        _verify(file, history)
+        if verify and isinstance(write, Draft):
+            _verify(write, database, file)
     if saved.missing:
         _warn(f"{_lack_text(saved.missing)}: back up a member without the finding history_gap")
     if saved.began_wt:
@@ -108,11 +110,19 @@ def _warn_after_ms(seconds: float | None, *, has_leader: bool) -> int | None:
     return math.ceil(seconds * 1000)
 
 
-def _verify(file: Path, history: Path | None) -> None:
-    """Read the files as a restore would. Raises `CorruptionError` or `InvalidInput`."""
-    with open_input(file) as (source, _):
-        for parts in (source.parts(), read_history_file(history, source, _warn) if history else ()):
-            deque(parts, maxlen=0)
+def _verify(draft: Draft, history: SqliteDatabase | None, file: Path) -> None:
+    """Read the new files as a restore would, before they get their names. Raises `CorruptionError`
+    or `InvalidInput`."""
+    draft.sync()
+    if history is not None:
+        history.sync()
+    try:
+        with open_input(draft.path) as (source, _):
+            for parts in (source.parts(), read_history_file(history.path, source, _warn) if history else ()):
+                deque(parts, maxlen=0)
+    except QuorkerError:
+        print_note(f"the new backup has failed its check, so {file} is unchanged")
+        raise
 
 
 async def _record(client: ClientOptions, saved: Saved, warn_after_ms: int | None) -> None:
@@ -255,7 +265,7 @@ def restore(
 ) -> None:
     """Make the data directory of a new cluster's member from FILE, or from standard input with -.
 
-    FILE may also be the data directory of a stopped member.
+    FILE may also be the data directory of a stopped member. Repeat a restore that was interrupted.
 
     Run it for each member with the same FILE and options, then start them with `quorker node`.
     The member with the lowest id must be started: the others get the jobs from it. Its clock must
@@ -270,7 +280,7 @@ def restore(
     if others_join and len(addresses) < 2:
         raise InvalidInput("--others-join needs --members with this member and the others")
     founder = id if others_join else min(addresses, default=id)
-    with open_input(file) as (source, _):
+    with restoring(data) as aside, open_input(file) as (source, _):
         origin, now_wt = source.origin, wall_ms()
         # Only the founder needs the position at which the new Raft log starts.
         # The position is computed for every member, because computing it also validates --epoch.
@@ -283,11 +293,11 @@ def restore(
             if others_join:
                 record_voters(source.store, addresses)
             fill = partial(_fill_history, source) if source.store.history.last or history else None
-            write_directory(data, origin.cluster, id, addresses, source.store, fill)
+            write_directory(aside, origin.cluster, id, addresses, source.store, fill)
         else:
             # Read to the end, to check the rest and to let the writer of a pipe finish.
             deque(source.parts(), maxlen=0)
-            write_directory(data, origin.cluster, id, addresses, placeholder_for(source.store))
+            write_directory(aside, origin.cluster, id, addresses, placeholder_for(source.store))
     if id != founder:
         print(
             f"member {id} of cluster {origin.cluster}, filled by member {founder}: start it with --data {data}"

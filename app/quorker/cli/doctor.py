@@ -14,6 +14,7 @@ import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
+from itertools import combinations
 from operator import itemgetter
 from pathlib import Path
 from statistics import median
@@ -46,13 +47,14 @@ from quorker_transport.client.route import START_ONE
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.empty_directory import is_waiting
-from quorker_transport.member.health import status_findings
+from quorker_transport.member.health import IF_SILENT, status_findings
 from quorker_transport.network.endpoint import parse_address, split_addresses
-from quorker_transport.network.reachability import reason_of
+from quorker_transport.network.reachability import is_silent, reason_of
 
 NOTHING_GIVEN: Final = DoctorOptions()
 SAMPLES: Final = 8
 ANSWER_SECONDS: Final = 5.0
+CLOCKS_APART_SECONDS: Final = 0.5
 LOOPBACK: Final = "127.0.0.1"
 IN_KUBERNETES: Final = "KUBERNETES_SERVICE_HOST"
 SEE_PLAN: Final = "follow the plan"
@@ -74,6 +76,7 @@ CHECK_OF_FINDING: Final = {
     **dict.fromkeys(("store_full", "store_nearly_full", "failed_jobs_evicted", "history_gap"), "store"),
     "disk_slow": "fsync",
     "clock_skew": "clocks",
+    **dict.fromkeys(("certificate_expired", "certificate_expiring"), "certificates"),
 }
 """Maps the code of a finding (a problem that a member reports) to the check of `quorker doctor`
 that shows it. Findings that are not listed belong to the check `jobs`."""
@@ -182,7 +185,7 @@ async def _probe(client: ClientOptions, address: str) -> Probe:
                 return await _examine(connection, Probe(0, address, hosts=hosts))
     except QuorkerError as error:
         return Probe(0, address, why=str(error).removesuffix(START_ONE), hosts=hosts)
-    return Probe(0, address, why=f"no answer within {ANSWER_SECONDS:g} s", hosts=hosts)
+    return Probe(0, address, why=f"connected, but silent for {ANSWER_SECONDS:g} s", hosts=hosts)
 
 
 async def _examine(connection: Connection, probe: Probe) -> Probe:
@@ -267,6 +270,7 @@ def judge_cluster(
         text = f"{free[node] / GIB:,.1f} GiB free at member {node}"
         yield from _merged("disk space", _results("disk space", findings), text)
     yield from _results("fsync", findings)
+    yield from _results("certificates", findings)
     yield from _merged("settings", _settings(members), "the same everywhere")
     if any(status.leader and status.version == VERSION for status in reported.values()):
         yield from _merged("store", _results("store", findings), "it has capacity for new jobs")
@@ -322,11 +326,8 @@ def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding
             yield CheckResult("error", "members", f"{status.node_id} stops: {status.faulted}", "read its log")
     for each in members:
         if each.status is None and each.hosts and str(each.node) not in unreachable:
-            remedy = (
-                SEE_PLAN
-                if is_waiting(each.why)
-                else "start it, or repair the network from this machine to it"
-            )
+            remedy = "start it, or repair the network from this machine to it"
+            remedy = SEE_PLAN if is_waiting(each.why) else IF_SILENT if is_silent(each.why) else remedy
             yield CheckResult("warning", "members", f"{each.text}: {each.why}", remedy)
     if len(known.members) in (2, 4):
         found = f"{len(known.members)} vote, and survive no more failures than {len(known.members) - 1} would"
@@ -338,14 +339,29 @@ def _members(known: Status, members: Sequence[Probe], findings: Sequence[Finding
 
 
 def _second_cluster(known: Status, probes: Sequence[Probe]) -> Finding | None:
-    """Return a finding if the members of this name report more than one cluster identity."""
+    """Return a finding if the members of this name report more than one cluster identity, or if two
+    processes run as one member, as they do on copies of its directory."""
     found: dict[str, list[str]] = {}
     for each in probes:
         if (status := each.status) and status.cluster_identity and status.cluster_id == known.cluster_id:
             found.setdefault(status.cluster_identity, []).append(f"{status.node_id} at {each.address}")
     clusters = "; ".join(f"{identity} has member {', '.join(nodes)}" for identity, nodes in found.items())
     summary = f"{len(found)} clusters have the name {known.cluster_id!r}: {clusters}"
-    return SECOND_CLUSTER.found(summary) if len(found) > 1 else None
+    return SECOND_CLUSTER.found(summary) if len(found) > 1 else _copied_cluster(known, probes)
+
+
+def _copied_cluster(known: Status, probes: Sequence[Probe]) -> Finding | None:
+    """Find a member that answers twice, from clusters without a common address. One process that
+    is reached under two names always gives the same addresses."""
+    alike = [(each.address, each.status) for each in probes if each.status]
+    for (here, one), (there, other) in combinations(alike, 2):
+        is_twice = (one.node_id, one.cluster_identity) == (other.node_id, other.cluster_identity)
+        if is_twice and one.cluster_identity and not {*one.addresses} & {*other.addresses}:
+            return SECOND_CLUSTER.found(
+                f"member {one.node_id} of cluster {known.cluster_id!r} runs both at {here} and at {there}, so "
+                "its data directory was copied"
+            )
+    return None
 
 
 def _strangers(known: Status, further: Sequence[Probe]) -> Iterator[CheckResult]:
@@ -430,8 +446,18 @@ def _clocks(ahead_ms: Mapping[int, float]) -> CheckResult:
     first, last = (pick(ahead_ms, key=lambda node: ahead_ms[node]) for pick in (max, min))
     apart = (ahead_ms[first] - ahead_ms[last]) / 1000
     text = f"member {first} is {apart:.2f} s ahead of member {last}"
+    if apart >= CLOCKS_APART_SECONDS:
+        # The clock of this machine decides between two equally large groups.
+        usual_ms = median([*ahead_ms.values(), *([] if len(ahead_ms) % 2 else [0.0])])
+        odd = max((first, last), key=lambda node: abs(ahead_ms[node] - usual_ms))
+        text += f", and member {odd} is the furthest from the other clocks"
     return judged(
-        "clocks", text, apart, 0.5, 5, "synchronize them with NTP, because schedules follow the leader's"
+        "clocks",
+        text,
+        apart,
+        CLOCKS_APART_SECONDS,
+        5,
+        "synchronize them with NTP, because schedules follow the leader's",
     )
 
 

@@ -151,6 +151,9 @@ REFUSED: Final = _counter("member_connections_refused", "Connections that were t
 LOOP_DELAY: Final = _seconds("loop_delay", "How late the event loop wakes a task.")
 BUILD: Final = _gauge("build_info", "Always 1.", "version", "state_machine")
 CONNECTED: Final = _gauge("connected", "1 if this process can reach the cluster.")
+CERTIFICATE_EXPIRY: Final = _gauge(
+    "certificate_expiry_timestamp_seconds", "When a TLS certificate of this process expires.", "certificate"
+)
 SLOTS: Final = _gauge("worker_slots", "Jobs that this process runs at a time.")
 BUSY_SLOTS: Final = _gauge("worker_busy_slots", "Jobs that this process runs.")
 PROCESSES_ENDED: Final = _counter("worker_processes_ended", "Worker processes that ended.", "reason")

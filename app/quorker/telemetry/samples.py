@@ -29,6 +29,7 @@ from quorker_core.version import VERSION
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
 from quorker_transport.member.node import Node
+from quorker_transport.network.tls import Tls
 
 ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", "low_disk": "disk_full"}
 """Maps each label value of the metric `quorker_member_alarm` to the code of the health finding that
@@ -84,10 +85,16 @@ def _machine(node: Node) -> Iterator[Sample]:
     yield Sample(m.BUILD, 1, (VERSION, str(node.replica.store.level)))
     yield Sample(m.FSYNC, node.driver.writer.fsync_seconds)
     yield Sample(m.SNAPSHOT, node.snapshots.save_seconds)
+    yield from _certificates(node.tls)
     yield Sample(m.DISK_FREE, node.disk.free_bytes)
     yield Sample(m.CONNECTIONS, node.listener.counts.peers + node.listener.counts.clients)
     for event, reason in REFUSALS.items():
         yield Sample(m.REFUSED, node.listener.events[event], (reason,))
+
+
+def _certificates(tls: Tls | None) -> Iterator[Sample]:
+    for name, lifetime in tls.lifetimes.items() if tls else ():
+        yield Sample(m.CERTIFICATE_EXPIRY, lifetime.ends_wt / 1000, (name,))
 
 
 def _findings(node: Node) -> Iterator[Sample]:
@@ -160,6 +167,7 @@ def _store(tables: Tables) -> Iterator[Sample]:
 def client_samples(client: Client) -> Iterator[Sample]:
     yield Sample(m.CONNECTED, client.route.is_up)
     yield Sample(m.BUILD, 1, (VERSION, ""))
+    yield from _certificates(client.tls)
     yield from sent_samples(client.driver.sent)
 
 

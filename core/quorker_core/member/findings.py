@@ -104,6 +104,11 @@ DISK_FULL: Final = FindingKind(
     "which cannot be undone while the disk is full",
 )
 STORE_FULL: Final = FindingKind("store_full", "error", "")  # the remedy depends on the limit
+CERTIFICATE_EXPIRED: Final = FindingKind(
+    "certificate_expired",
+    "error",
+    "replace the certificate and its key at once, and restart nothing before, because only open connections work",
+)
 MEMBER_REJOINING: Final = FindingKind(
     "member_rejoining",
     "error",
@@ -125,6 +130,9 @@ MEMBER_BEHIND: Final = FindingKind(
 )
 CLOCK_SKEW: Final = FindingKind(
     "clock_skew", "warning", "synchronize the clocks with NTP, because schedules follow the leader's"
+)
+CERTIFICATE_EXPIRING: Final = FindingKind(
+    "certificate_expiring", "warning", "replace the certificate and its key, which needs no restart"
 )
 SNAPSHOT_FAILING: Final = FindingKind(
     "snapshot_failing", "warning", "fix the method `snapshot` of your state machine, and restart the members"

@@ -4,6 +4,10 @@ The last directory and incarnation of each member tell a restart from a mistake:
 with the same id, or a replaced, copied or restored directory. The handshake itself refuses a wrong
 cluster or node.
 
+Anyone with a copy of a directory can dial in, but only one process answers at the member's address,
+and only that process gets messages and can vote. So an identity is remembered when it answers, and
+a process that merely dials in never displaces it.
+
 The log learns of a rejoined member's new directory only later. A node that restarts before its own
 log has that entry would refuse the member, and could never get the entry if that member leads. So
 each node also saves the identities that it has admitted as rejoining. A rejoin needs an answer from
@@ -47,6 +51,8 @@ class Roster:
         self._on_alarm = on_alarm
         # Looks up a member's identity in the replicated state.
         self.recall: Callable[[NodeId], PeerIdentity | None] = _ignore
+        # Returns the process that is connected at a member's address.
+        self.answering: Callable[[NodeId], PeerIdentity | None] = _ignore
         # The identities that this node has admitted as rejoining, including before its last
         # restart.
         self.rejoined: dict[NodeId, PeerIdentity] = {}
@@ -81,21 +87,31 @@ class Roster:
             self.on_change(node, hello.address, hello.member_since)
             if self._members is not None and node not in self._members:
                 return None  # the peer joined the cluster while this node was down
-        return self.admit_member(hello.party)
+        return self.admit_member(hello.party, has_dialled=True)
 
-    def admit_member(self, party: PeerIdentity) -> Refusal | None:
-        """Check a member's identity, whichever side dialled. Return a refusal, or None to admit
-        it."""
+    def is_rival(self, party: PeerIdentity) -> bool:
+        """Return whether another process of this member is still connected at its address. Then
+        `party` is a copy, or has restarted and must wait until that connection has ended."""
+        answering = self.answering(party.node_id)
+        return answering is not None and answering.instance != party.instance and not party.rejoins
+
+    def admit_member(self, party: PeerIdentity, *, has_dialled: bool = False) -> Refusal | None:
+        """Check the identity of a member that has answered, or that `has_dialled` this node. Return
+        a refusal, or None to admit it."""
         refusal = self._judge(party)
         if refusal is None:
             self._report_replaced(party)
             self._note_rejoining(party)
-            self._seen[party.node_id] = party
+            if not has_dialled or party.rejoins or not self._knows(party.node_id):
+                self._seen[party.node_id] = party
             self._refused.pop(party.node_id, None)
         elif refusal.reason not in (Reason.UNKNOWN_MEMBER, Reason.REMOVED_MEMBER):
             self.on_refusal(refusal)
             self._report_refused(party.node_id, refusal)
         return refusal
+
+    def _knows(self, node: NodeId) -> bool:
+        return node in self._seen or self.recall(node) is not None
 
     def _report_refused(self, node: NodeId, refusal: Refusal) -> None:
         """Raise an alarm about a refused member, unless the reason is the same as last time. A

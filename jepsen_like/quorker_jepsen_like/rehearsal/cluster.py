@@ -58,7 +58,7 @@ class SecuredCluster(ProcessCluster):
             for host in (*HOSTS.values(), "worker.invalid", "desk.invalid")
         }
         self.desk = self.machines["desk.invalid"]
-        set_up(self.machines.values())
+        self.authority = set_up(self.machines.values())
         source = Path(shop.__file__).read_text()
         (directory / "tasks.py").write_text(f"{source}\n\napp = shop_app(Path(__file__).parent)\n")
 

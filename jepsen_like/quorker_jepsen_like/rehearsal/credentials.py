@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Iterable
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import NamedTuple
 
@@ -38,19 +39,22 @@ class Machine(NamedTuple):
     def trust(self, *authorities: bytes) -> None:
         replace_file(self.tls.authority, b"".join(authorities))
 
-    def certify(self, authority: trustme.CA) -> None:
-        certificate = authority.issue_cert(self.host)
+    def certify(self, authority: trustme.CA, days_left: int = 300) -> None:
+        """Install a certificate that is valid for one year in all."""
+        end = datetime.now(UTC) + timedelta(days=days_left)
+        certificate = authority.issue_cert(self.host, not_before=end - timedelta(days=365), not_after=end)
         replace_file(self.tls.certificate, certificate.private_key_and_cert_chain_pem.bytes())
 
 
-def set_up(machines: Iterable[Machine]) -> None:
-    """Give all machines one new secret, and certificates of one new authority."""
+def set_up(machines: Iterable[Machine]) -> trustme.CA:
+    """Give all machines one new secret, and certificates of a new authority, which is returned."""
     secret, authority = secrets.token_urlsafe(32).encode(), trustme.CA()
     for machine in machines:
         machine.folder.mkdir(parents=True)
         replace_file(machine.secret, secret)
         machine.trust(authority.cert_pem.bytes())
         machine.certify(authority)
+    return authority
 
 
 def replace_file(path: Path, content: bytes) -> None:

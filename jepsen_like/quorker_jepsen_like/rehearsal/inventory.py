@@ -47,7 +47,6 @@ NOT_PROCEDURES: Final = {
     "operations.md#operations": "It only links to other pages.",
     "operations.md#run-it-as-a-service": "The campaign deploy-test runs the files of deploy/.",
     "operations.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
-    "runbook.md#clock_skew": "The remedy is NTP.",
     "runbook.md#snapshot_failing": "The remedy is a change of a state machine's code.",
     "runbook.md#overloaded": "The remedy is a change of the app.",
 }

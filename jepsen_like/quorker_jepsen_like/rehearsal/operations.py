@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import shutil
 from functools import partial
 from pathlib import Path
@@ -10,12 +11,16 @@ from typing import Final
 import trio
 import trustme
 
+from quorker.admin.members import findings_of
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.jobs.levels import NEWEST
+from quorker_jepsen_like.rehearsal.aging import check_member
 from quorker_jepsen_like.rehearsal.cluster import APP
 from quorker_jepsen_like.rehearsal.credentials import replace_file
 from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
+from quorker_jepsen_like.rehearsal.shell import PATIENCE_SECONDS
 from quorker_jepsen_like.released import python_with
+from quorker_transport.client.client import open_client
 
 EXIT_DAMAGED: Final = 3
 ADDING: Final = "operations.md#add-a-member-node-server-to-the-cluster"
@@ -50,6 +55,7 @@ async def upgrade(operator: Operator) -> None:
     await operator.follow("quorker upgrade status", says=rf"level +{NEWEST - 1}\n")
     await operator.follow("quorker upgrade release")
     await operator.follow("quorker upgrade finish", says=f"at level {NEWEST}")
+    await operator.run(f"{released} -m quorker restore before-upgrade.backup way-back", "member 1 of")
     await operator.check_data(3)
 
 
@@ -178,19 +184,42 @@ async def end_second_cluster(operator: Operator) -> None:
 
 
 @procedure("operations.md#where-jobs-are-stored-on-disk")
-async def copy_directories(operator: Operator) -> None:
-    """Copy the directories of all stopped members, and start the members on the copies."""
+async def copy_directory(operator: Operator) -> None:
+    """Start a copy of a directory by mistake, and then restore it."""
     cluster = operator.cluster
     await operator.follow("quorker backup", "before-copy.backup --no-history", says=BACKED_UP)
-    await cluster.stop_all()
-    for node in cluster.addresses:
-        data = cluster.data_path(node)
-        names = {path.name for path in data.iterdir()}
-        operator.check({"IDENT", "STATE.0", "STATE.1", "wal", "snap", "history"} <= names, f"{data}: {names}")
-        copy = partial(shutil.copytree, ignore=shutil.ignore_patterns("*.sock"))
-        cluster.data[node] = await trio.to_thread.run_sync(copy, data, cluster.directory / f"copy-{node}")
-    await cluster.start_all()
-    await operator.check_data(1)
+    await cluster.stop(3)
+    data = cluster.data_path(3)
+    names = {path.name for path in data.iterdir()}
+    operator.check({"IDENT", "STATE.0", "STATE.1", "wal", "snap", "history"} <= names, f"{data}: {names}")
+    copy = partial(shutil.copytree, ignore=shutil.ignore_patterns("*.sock"))
+    await trio.to_thread.run_sync(copy, data, cluster.directory / "copy")
+    await cluster.start(3)
+    await cluster.wait_ready()
+    line = f"quorker node {APP} --id 3 --data copy --listen {cluster.hosts[8]} --workers 0"
+    await operator.run(line, "was copied", EXIT_REFUSED)
+    await operator.follow("quorker restore", says="member 1 of", COPY="copy", NEW_DIRECTORY="from-copy")
+    await operator.check_data(3)
+
+
+@procedure("operations.md#make-a-staging-cluster")
+async def make_staging_cluster(operator: Operator) -> None:
+    cluster = operator.cluster
+    address, key = cluster.hosts[8], cluster.directory / "staging.key"
+    tls = cluster.machines[address.partition(":")[0]].tls
+    replace_file(key, secrets.token_urlsafe(32).encode())
+    await operator.follow("quorker backup", says=BACKED_UP)
+    await operator.follow("quorker restore", says="are paused")
+    line = f"{operator.printed('quorker node')} --tls-certificate {tls.certificate} --tls-key {tls.key}"
+    staging = await operator.start(line, "is up")
+    async with open_client([address], secret=key, tls=tls, default_timeout=PATIENCE_SECONDS) as member:
+        await check_member(member, operator.past)
+        found = await member.status()
+    operator.check(found.addresses == ((1, address),), f"staging knows the addresses {found.addresses}")
+    production = await operator.run("quorker status", "identity")
+    operator.check(found.cluster_identity not in production.out, "staging has the identity of production")
+    await operator.run(f"quorker status --address {address}", "secret", EXIT_USAGE)
+    await staging.stop()
 
 
 # Backups ----------------------------------------------------------------------------------------
@@ -310,6 +339,7 @@ async def rotate_credentials(operator: Operator) -> None:
         machine.trust(old, new.cert_pem.bytes())
     for machine in machines:
         machine.certify(new)
+    cluster.authority = new
     await operator.run("quorker member ls")
     for machine in machines:
         machine.trust(new.cert_pem.bytes())
@@ -318,6 +348,22 @@ async def rotate_credentials(operator: Operator) -> None:
     for node in cluster.addresses:
         await cluster.restart(node)
         await cluster.wait_ready()
+
+
+@procedure("runbook.md#certificate_expiring", "runbook.md#certificate_expired")
+async def renew_certificate(operator: Operator) -> None:
+    cluster = operator.cluster
+    machine = cluster.machines[cluster.addresses[3].partition(":")[0]]
+    machine.certify(cluster.authority, days_left=5)
+    await operator.wait_finding("certificate_expiring")
+    await operator.follow("quorker status", says="certificate of member 3 expires")
+    async with cluster.connect(3) as member:
+        machine.certify(cluster.authority, days_left=-1)
+        codes = [each.code for each in await findings_of(member, await member.status())]
+    operator.check("certificate_expired" in codes, f"member 3 reports only {codes}")
+    await operator.run(f"quorker status --address {cluster.addresses[3]}", "expired", EXIT_USAGE)
+    machine.certify(cluster.authority)
+    operator.check("certificate" not in str(await cluster.findings()), "the renewal is not noticed")
 
 
 # Settings and debugging -------------------------------------------------------------------------

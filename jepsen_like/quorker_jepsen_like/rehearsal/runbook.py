@@ -1,10 +1,19 @@
-"""Provokes the findings of docs/runbook.md about disks, the store and jobs, and ends them with the
-printed remedies. Where a finding needs broken hardware, only the commands are run."""
+"""Provokes the findings of docs/runbook.md about members, disks, the store and jobs, and ends them
+with the printed remedies. Where a finding needs broken hardware, only the commands are run."""
 
 from __future__ import annotations
 
+from typing import Final
+
+import trio
+
+from quorker.application import App
 from quorker_jepsen_like.rehearsal.aging import new_batch
 from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
+from quorker_jepsen_like.rehearsal.shell import PATIENCE_SECONDS
+
+WORKERS: Final = 12  # Each tries the members in an order of its own.
+FROZEN_SECONDS: Final = 15.0  # This is longer than a lease.
 
 
 @procedure("runbook.md#runbook", "runbook.md#disk_slow", "runbook.md#history_gap", short=True)
@@ -15,6 +24,55 @@ async def look_at_health(operator: Operator) -> None:
     data = operator.cluster.data_path(1)
     await operator.follow("quorker doctor --data", says="fsync", code=None, DIRECTORY=data)
     await operator.follow("quorker history forget-gaps")
+
+
+@procedure("runbook.md#member_unreachable")
+async def freeze_leader(operator: Operator) -> None:
+    """Freeze the leader while workers run jobs. Unlike a killed member, it closes no connection."""
+    cluster, thawed, aborted = operator.cluster, trio.Event(), list[int]()
+    async with trio.open_nursery() as nursery:
+        for number in range(WORKERS):
+            await nursery.start(_run_long_job, operator, number, thawed, aborted)
+        leader = await cluster.wait_leader()
+        cluster.pause(leader)
+        try:
+            await trio.sleep(FROZEN_SECONDS)
+            other = cluster.addresses[await cluster.wait_leader(leader)]
+            await operator.run(f"quorker doctor --address {other}", "whether its disk hangs")
+        finally:
+            cluster.resume(leader)
+        thawed.set()
+    operator.check(not aborted, f"{len(aborted)} of {WORKERS} healthy workers have aborted a job")
+
+
+async def _run_long_job(
+    operator: Operator, number: int, end: trio.Event, aborted: list[int], task_status: trio.TaskStatus[None]
+) -> None:
+    """Be a worker whose only job runs until `end`. Report the start once that job runs."""
+    cluster, app, begun = operator.cluster, App("shop"), trio.Event()
+
+    @app.task(name="linger", queue=f"linger-{number}", runs_in="trio")
+    async def linger() -> None:
+        begun.set()
+        try:
+            await end.wait()
+        except trio.Cancelled:
+            aborted.append(number)
+            raise
+
+    addresses, desk = cluster.addresses.values(), cluster.desk
+    async with app.connect(*addresses, secret=desk.secret, tls=desk.tls, timeout=PATIENCE_SECONDS, workers=1):
+        job = await linger.aenqueue()
+        await begun.wait()
+        task_status.started()
+        await end.wait()
+        await operator.wait_state(job.id, "Succeeded")
+
+
+@procedure("runbook.md#clock_skew")
+async def hand_over_for_wrong_clock(operator: Operator) -> None:
+    leader = await operator.cluster.wait_leader()
+    await operator.follow("quorker member lead", says="leads|leader", ID=leader % 3 + 1)
 
 
 @procedure("runbook.md#disk_low", "runbook.md#disk_full")

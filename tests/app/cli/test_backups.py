@@ -1,19 +1,23 @@
 """Refusals of `quorker backup` and `quorker restore`. tests/e2e/cluster/test_backup.py tests the
 rest."""
 
+import os
 import signal
 import subprocess
 import sys
+from contextlib import suppress
+from pathlib import Path
 
 import pytest
 import trio
 
 from quorker.cli import main
-from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
+from quorker_core.errors import EXIT_CORRUPT, EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import BackupEncoder, Origin
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
 from quorker_transport.member.backup import new_file
+from quorker_transport.member.unfinished_restore import UNFINISHED, is_unfinished, restoring
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
 
@@ -129,3 +133,42 @@ def test_partial_backup_file_is_removed_unless_it_is_still_being_written(tmp_pat
         with new_file(tmp_path / "wednesday"):
             pass
     assert sorted(path.name for path in tmp_path.iterdir()) == ["tuesday", "wednesday"]
+
+
+@pytest.mark.parametrize("moves", range(7))
+def test_restore_that_ends_between_any_two_files_is_repeated(file, tmp_path, monkeypatch, moves):
+    data, rename, left = tmp_path / "n1", Path.rename, iter(range(moves))
+    command = ["restore", str(file), str(data), "--members", "1=127.0.0.1:1"]
+
+    def interrupted(path, target):
+        if next(left, None) is None:
+            raise KeyboardInterrupt
+        rename(path, target)
+
+    with monkeypatch.context() as keyboard:
+        keyboard.setattr(Path, "rename", interrupted)
+        with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
+            main(command)
+    assert main(["restore", str(tmp_path / "none"), str(data)]) == EXIT_REFUSED
+    assert is_unfinished(os.listdir(data)), "an error keeps the mark of the interrupted restore"
+    assert main(command) == EXIT_OK
+    assert UNFINISHED not in os.listdir(data)
+    assert main(["wal", str(data)]) == EXIT_OK
+
+
+@pytest.mark.parametrize(
+    "names", [["notes"], ["STATE.0"], ["STATE.0", f"{UNFINISHED}/STATE.0", f"{UNFINISHED}/IDENT"]]
+)
+def test_repeated_restore_removes_no_file_that_it_has_not_written(file, tmp_path, names):
+    (tmp_path / "n1" / UNFINISHED).mkdir(parents=True)
+    for name in names:
+        (tmp_path / "n1" / name).touch()
+    assert main(["restore", str(file), str(tmp_path / "n1")]) == EXIT_USAGE
+    assert all((tmp_path / "n1" / name).exists() for name in names)
+
+
+def test_restore_refuses_the_directory_of_a_running_restore(file, tmp_path, capsys):
+    with suppress(KeyboardInterrupt), restoring(tmp_path / "n1"):
+        assert main(["restore", str(file), str(tmp_path / "n1")]) == EXIT_USAGE
+        raise KeyboardInterrupt
+    assert "another restore uses" in capsys.readouterr().err

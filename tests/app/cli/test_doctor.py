@@ -316,3 +316,52 @@ def test_even_number_of_members_is_found(count):
     seen = [Probe(1, "m1:7701", status, "", ("10.0.0.1",), 1.0, 0.0)]
     found = [each for each in judge_cluster(status, seen, is_kubernetes=False) if each.result != "ok"]
     assert [(each.result, each.check) for each in found] == [("warning", "members")]
+
+
+@pytest.mark.parametrize(
+    ("members", "clocks", "named"),
+    [
+        (3, {3: 60_000}, ["3"]),
+        (3, {2: 60_000, 3: 59_200}, ["1"]),
+        (3, {2: 60_000, 3: -60_000}, ["2", "3"]),
+        (3, {1: 60_000}, []),  # It was measured before this member became the leader.
+        (2, {2: 60_000}, ["2"]),
+        (5, {2: 60_000, 3: 60_000}, ["2", "3"]),
+        (5, {2: 60_000, 3: 60_000, 4: 60_000, 5: 9_000}, ["1", "5"]),
+    ],
+)
+def test_finding_names_the_clocks_that_differ_from_most(members, clocks, named):
+    status = replace(FINE, members=tuple(range(1, members + 1)), clocks=tuple(clocks.items()))
+    assert [each.subject for each in status_findings(status)] == named
+
+
+@pytest.mark.parametrize("ahead_ms", [9_000.0, -9_000.0])
+@pytest.mark.parametrize("first", [0, 1])
+def test_doctor_names_the_clock_that_differs_from_the_others_and_from_its_own(ahead_ms, first):
+    results = judge_cluster(FINE, three(ahead_ms=ahead_ms)[first:], is_kubernetes=False)
+    assert "member 3 is the furthest" in next(each.found for each in results if each.check == "clocks")
+
+
+@pytest.mark.parametrize(
+    ("why", "names_disk"),
+    [
+        ("connected, but silent for 4 s", True),
+        ("no handshake within 5000 ms", True),
+        ("no route to host", False),
+    ],
+)
+def test_remedy_for_a_member_that_accepts_connections_but_is_silent_names_its_disk(why, names_disk):
+    for probes in (
+        three(status=None, why=why),
+        three(status=replace(FINE, node_id=3, unreachable=((2, why),))),
+    ):
+        (found,) = (each for each in judge_cluster(FINE, probes, is_kubernetes=False) if each.result != "ok")
+        assert ("disk" in found.remedy) == names_disk
+
+
+@pytest.mark.parametrize(("address", "codes"), [("copy:7701", ["second_cluster"]), ("m1:7701", [])])
+def test_copied_member_is_a_second_cluster_but_another_name_of_a_member_is_not(address, codes):
+    known = replace(FINE, cluster_identity="ab", addresses=((1, "m1:7701"),))
+    further = [Probe(0, "copy:7701", replace(known, addresses=((1, address),)))]
+    results = judge_cluster(known, [Probe(1, "m1:7701", known)], further, is_kubernetes=False)
+    assert [each.code for each in results if each.result == "error"] == codes

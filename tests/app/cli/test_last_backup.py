@@ -48,10 +48,14 @@ async def test_status_shows_the_last_backup_and_the_cluster_keeps_its_warning_ag
 
 
 @pytest.mark.trio
-async def test_backup_that_fails_its_verification_is_not_recorded(node, monkeypatch):
+async def test_backup_that_fails_its_verification_replaces_no_file_and_is_not_recorded(node, monkeypatch):
+    files = [trio.Path("cut.backup"), trio.Path("cut.history")]
+    for file in files:
+        await file.write_text("of yesterday")
     footer = BackupEncoder.footer
     monkeypatch.setattr(BackupEncoder, "footer", lambda encoder: footer(encoder)[:-1])
-    assert await run(node, "backup cut.backup --verify") == EXIT_CORRUPT
+    assert await run(node, "backup cut.backup --verify --history cut.history") == EXIT_CORRUPT
+    assert [await file.read_text() for file in files] == ["of yesterday"] * 2
     assert last_backup_in(node.replica.store) == LastBackup()
 
 

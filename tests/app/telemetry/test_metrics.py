@@ -139,7 +139,8 @@ async def test_only_the_leader_exports_the_numbers_of_stored_jobs(tmp_path: Path
     assert found[leaders.index(1)]("quorker_raft_commit_duration_seconds_count") > 0
     shown = {name for each in found for name in each.families}
     wanted = {each.name.removesuffix("_total") for each in EVERY_METRIC}
-    assert wanted - {"quorker_finding_subjects"} <= shown  # A healthy cluster has no subjects.
+    # A healthy cluster has no subjects, and this one has no TLS.
+    assert wanted - {"quorker_finding_subjects", "quorker_certificate_expiry_timestamp_seconds"} <= shown
 
 
 @pytest.mark.trio

@@ -259,3 +259,22 @@ def test_later_incarnation_from_the_log_replaces_an_earlier_one() -> None:
     for incarnation in (1, 3, 2):
         roster.remember(replace(TWO, incarnation=incarnation))
     assert roster.admit_member(replace(TWO, incarnation=2)).reason is Reason.ROLLED_BACK
+
+
+def test_copy_that_only_dials_in_does_not_displace_the_member(roster: Roster) -> None:
+    copy, restarted = (replace(TWO, incarnation=6, instance=each * 8) for each in (b"c", b"d"))
+    assert roster.admit(Hello(DiallerRole.PEER, copy)) is None
+    assert roster.admit_member(TWO) is None
+    assert roster.admit_member(restarted) is None
+    assert roster.admit(Hello(DiallerRole.PEER, copy)).reason is Reason.DUPLICATE_NODE
+
+
+def test_process_is_a_rival_only_while_another_one_is_connected_at_the_address(roster: Roster) -> None:
+    other = replace(TWO, incarnation=6, instance=b"c" * 8)
+    assert not roster.is_rival(other)
+    roster.answering = {2: TWO}.get
+    assert [roster.is_rival(each) for each in (other, TWO, replace(other, rejoins=True))] == [
+        True,
+        False,
+        False,
+    ]

@@ -225,8 +225,9 @@ async def test_outdated_directory_is_refused_until_an_operator_accepts_it(
         await cluster.stop(3)
     shutil.rmtree(damaged.directory(3))
     shutil.copytree(tmp_path / "image", damaged.directory(3))
-    await cluster.start(3)
-    assert isinstance(await cluster.wait_failed(3), IdentityMismatch)
+    for _ in range(4):  # A supervisor restarts it more often than it has run since the copy.
+        await cluster.start(3)
+        assert isinstance(await cluster.wait_failed(3), IdentityMismatch)
     cluster.configs[3] = replace(cluster.configs[3], rejoin=True)
     await cluster.start(3)
     assert cluster[3].status_now().rejoining == "promises"

@@ -107,7 +107,7 @@ async def test_restore_detects_a_history_file_of_another_cluster_or_another_back
         for wrong, why in (("foreign", "another cluster"), ("first", "--history` wrote"), ("none", "wrote")):
             with pytest.raises(InvalidInput, match=why):
                 restore(tmp_path / "first", tmp_path / "refused", history=tmp_path / wrong)
-            assert not [*(tmp_path / "refused").iterdir()]
+            assert not (tmp_path / "refused").exists()
         for file, history, gap in (("first", "second", (1, 2)), ("second", "first", (301, 302))):
             node = await restored(cluster, tmp_path / file, history=tmp_path / f"{history}.history")
             await found(node, ids)
@@ -124,7 +124,7 @@ async def test_damaged_or_unreadable_history_is_reported(tmp_path, monkeypatch, 
         for member in (1, 2):
             with pytest.raises(CorruptionError):
                 restore(file, tmp_path / "new", id=member, members=("1=a:1,2=b:1",))
-            assert not [*(tmp_path / "new").iterdir()]
+            assert not (tmp_path / "new").exists()
         monkeypatch.setattr(cluster[1].job_history.archive.database, "scan", unavailable)
         await backup(file, client=options(cluster))
         assert "lacks up to 300 finished jobs" in capsys.readouterr().err

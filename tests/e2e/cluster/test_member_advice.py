@@ -4,10 +4,12 @@ exit or wait. After each, the cluster must work and still have all its jobs."""
 import json
 import shutil
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import trio
 
+from quorker.cli.backups import restore
 from quorker.cli.doctor import judge_cluster
 from quorker.cli.machine_checks import check_secret
 from quorker.members.loopback_addresses import free_addresses
@@ -271,6 +273,41 @@ async def test_jobs_that_an_old_copy_has_outvoted_are_saved_from_the_former_lead
     await operator.carries_out(advice, "`quorker backup FILE --data DIRECTORY`", values=values)
     await operator.run(f"restore {tmp_path}/backup {tmp_path}/new", connects=False)
     await operator.starts(1, data_dir=tmp_path / "new", members={})
+    await check_whole(three, jobs, (1,))
+
+
+async def test_copy_of_a_running_member_exits_and_is_restored_as_a_separate_cluster(
+    operator, three, jobs, tmp_path
+):
+    await three.stop(3)
+    copy = shutil.copytree(three.configs[3].data_dir, tmp_path / "the copy")
+    await three.start(3)
+    (address,) = free_addresses(1)
+    advice = await exit_of(replace(three.configs[3], data_dir=copy, listen=address, members={}))
+    await check_whole(three, jobs)
+    identity = three[1].cluster_identity
+    await three.stop(1, 2, 3)
+    await operator.carries_out(
+        advice,
+        "run `quorker restore {} NEW_DIRECTORY --paused`, and start one member with `--data NEW_DIRECTORY`",
+        member=1,
+        values={"NEW_DIRECTORY": tmp_path / "staging"},
+    )
+    await check_whole(three, jobs, (1,))
+    assert three[1].cluster_identity != identity
+
+
+async def test_interrupted_restore_is_repeated(operator, three, jobs, tmp_path, monkeypatch):
+    file, data = tmp_path / "backup", tmp_path / "new one"
+    await operator.run(f"backup {file}")
+    await three.stop(1, 2, 3)
+    with monkeypatch.context() as keyboard:
+        keyboard.setattr("quorker.cli.backups.open_input", Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt):
+            restore(file, data)
+    advice = await exit_of(replace(three.configs[1], data_dir=data, members={}))
+    await operator.carries_out(advice, "repeat `quorker restore FILE {}` with", values={"FILE": file})
+    await operator.starts(1, data_dir=data, members={})
     await check_whole(three, jobs, (1,))
 
 

@@ -12,6 +12,7 @@ from unittest.mock import ANY, AsyncMock
 import pytest
 import trio
 import trio.lowlevel
+import trustme
 
 from quorker.admin.members import read_findings
 from quorker.machines import MachineConnection, StateMachine
@@ -28,12 +29,14 @@ from quorker_core.raft import rejoin
 from quorker_core.wire.requests import Submit
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.client import open_client
+from quorker_transport.clock import wall_ms
 from quorker_transport.directory.disk import RealFileSystem
 from quorker_transport.member import health, job_history
 from quorker_transport.member.request_handler import RequestHandler
 from tests.app.dashboard.conftest import dashboard_of
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
 from tests.support.local_cluster import local_cluster
+from tests.transport.network.test_certificates import issue
 
 ROOT = Path(__file__).parents[3]
 MIB = 1 << 20
@@ -250,6 +253,44 @@ async def test_wrong_clock_is_reported_until_it_is_corrected(operator, three, mo
         )
         await operator.sees("clock_skew")
     await operator.sees_end("clock_skew")
+
+
+@pytest.mark.slow
+async def test_leader_with_a_wrong_clock_is_named_and_hands_over(operator, three, monkeypatch, nursery):
+    monkeypatch.setattr(clocks, "CHECK_MS", 100)
+    wrong, tick = three[1].replica, type(three[1].replica).tick
+    monkeypatch.setattr(
+        type(wrong), "tick", lambda own, now, wall: tick(own, now, wall + 60_000 * (own is wrong))
+    )
+    for node in three.nodes:
+        nursery.start_soon(keep_writing, node)
+    await wait_until(lambda: len(three[1].status_now().clocks) == 2, "both others have measured")
+    (finding,) = (each for each in three[1].findings() if each.code == "clock_skew")
+    assert re.fullmatch(r"the clock of member 1 is \d+ s ahead of those of most members", finding.summary)
+    await operator.carries_out(finding.remedy, "run `quorker member lead {}`, because", ANY)
+    await three.wait_leader(1)
+    await wait_until(lambda: [*dict(three[2].status_now().clocks)] == [1], "only member 1 differs")
+    nursery.cancel_scope.cancel()
+
+
+@pytest.mark.slow
+async def test_certificate_is_reported_before_and_after_its_end_until_it_is_renewed(
+    operator, tmp_path, monkeypatch
+):
+    authority = trustme.CA()
+    own, desk = (issue(authority, tmp_path / name, 300) for name in ("member", "desk"))
+    for option in ("certificate", "key", "authority"):
+        monkeypatch.setenv(f"QUORKER_TLS_{option.upper()}", str(getattr(desk, option)))
+    async with local_cluster(tmp_path, 1, tls=own) as operator.cluster:
+        await operator.cluster.elect(1)
+        issue(authority, tmp_path / "member", 29)
+        assert "of member 1 expires on" in (await operator.sees("certificate_expiring"))["summary"]
+        issue(authority, tmp_path / "member", 300)
+        await operator.sees_end("certificate_expiring")
+        with monkeypatch.context() as later:  # Only for the findings, so that commands still connect.
+            later.setattr("quorker_transport.member.node.wall_ms", lambda: wall_ms() + 301 * 86_400_000)
+            await operator.sees("certificate_expired")
+        await operator.sees_end("certificate_expired")
 
 
 async def test_overloaded_leader_is_reported_until_the_load_ends(operator, node, monkeypatch):

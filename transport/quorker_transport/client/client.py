@@ -80,6 +80,7 @@ from quorker_transport.client.session_driver import JobReceiver, SessionDriver, 
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
 from quorker_transport.lock_waits import LockWaits
+from quorker_transport.network.certificate_reports import report_certificate
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.endpoint import parse_addresses
 from quorker_transport.network.handshake import Credentials
@@ -136,6 +137,7 @@ class Client:
         )
         self._observes = observer
         self.route: Route
+        self.tls: Tls | None = None
         self.seen_index = 0  # the newest log index whose effects this client has seen
         # The restore epoch (which rises with each restore from a backup) of the cluster.
         self._epoch: int | None = 0
@@ -769,13 +771,15 @@ async def open_client(
     party = PeerIdentity(cluster_id=b"" if cluster is None else cluster_id_of(cluster))
     session = SessionConfig(name, int((session_ttl or TTL_SECONDS) * 1000), idle_ms=int(IDLE_SECONDS * 1000))
     client = Client(session, default_timeout, observer=observer)
-    client.follows_leader = follows_leader
+    client.follows_leader, client.tls = follows_leader, credentials.tls
     role = DiallerRole.OBSERVER if observer else DiallerRole.CLIENT
     client.route = Route(parsed, credentials, role, party, name, client.on_records, client.on_up)
     failure: Exception | None = None
     async with trio.open_nursery() as nursery:
         try:
             client.start(nursery)
+            if client.tls is not None:
+                nursery.start_soon(report_certificate, client.tls, client.query)
             connecting = partial(client.wait_connected, f"cluster '{cluster}'", no_listener_seconds)
             if wait:
                 await connecting()

@@ -89,6 +89,10 @@ class SqliteDatabase:
         self._path = path
         self._connection: sqlite3.Connection | None = None
 
+    @property
+    def path(self) -> Path:
+        return self._path
+
     @contextmanager
     def _connected(self) -> Generator[sqlite3.Connection]:
         """Yield the connection for one transaction, and translate its errors."""

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
-import shutil
 import signal
 import threading
 from collections.abc import Callable, Generator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
-from typing import Final, TypeAlias
+from typing import IO, Final, TypeAlias
 
 from quorker_core.disk.filesystem import GuardedFileSystem
 from quorker_core.disk.identity import IDENT, Identity
@@ -43,16 +42,34 @@ from quorker_transport.member.sharing_terms import last_cluster
 from quorker_transport.network.address_book import AddressBook
 
 FIRST_TERM: Final = 1
-UNFINISHED: Final = "unfinished-restore"
 PARTIAL_PREFIX: Final = ".quorker-partial-"
-LOST_AND_FOUND: Final = "lost+found"  # a new ext4 volume has this directory
 Write: TypeAlias = Callable[[bytes], object]
 
 
+class Draft:
+    """Writes to a temporary file when it is called. After `sync`, `path` has all the data."""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self.path = Path(file.name)
+        self._file = file
+        self._unsynced = 0
+
+    def __call__(self, data: bytes) -> None:
+        self._file.write(data)
+        self._unsynced += len(data)
+        if self._unsynced >= SYNC_BYTES:
+            self.sync()
+
+    def sync(self) -> None:
+        self._file.flush()
+        os.fsync(self._file.fileno())
+        self._unsynced = 0
+
+
 @contextmanager
-def new_file(path: Path) -> Generator[Write]:
-    """Yield a function that writes to a temporary file. At the end of the block, the file is synced
-    and renamed to `path`. After an error, it is deleted.
+def new_file(path: Path) -> Generator[Draft]:
+    """Yield a temporary file. At the end of the block, the file is synced and renamed to `path`.
+    After an error, it is deleted.
 
     If `path` is a symbolic link, the link stays and its target is replaced.
     """
@@ -67,21 +84,10 @@ def new_file(path: Path) -> Generator[Write]:
         # Failing to lock is harmless: `_remove_partial_files` removes only files that it can lock.
         with suppress(OSError):
             fcntl.flock(file, fcntl.LOCK_EX)
-        unsynced = 0
-
-        def write(data: bytes) -> None:
-            nonlocal unsynced
-            file.write(data)
-            unsynced += len(data)
-            if unsynced >= SYNC_BYTES:
-                file.flush()
-                os.fsync(file.fileno())
-                unsynced = 0
-
+        draft = Draft(file)
         try:
-            yield write
-            file.flush()
-            os.fsync(file.fileno())
+            yield draft
+            draft.sync()
             os.replace(file.name, target)
         except BaseException:
             with suppress(FileNotFoundError):
@@ -169,30 +175,15 @@ def write_directory(
     store: JobStore,
     fill_history: Callable[[Archive], None] | None = None,
 ) -> None:
-    """Create the data directory of a member whose cluster begins with this state. If `fill_history`
-    fails, the directory stays empty.
-
-    Raises `InvalidInput` unless the directory is empty or new.
-    """
+    """Write the files of a member whose cluster begins with this state into a new directory. This
+    is not atomic, so `quorker restore` does it inside `unfinished_restore.restoring`."""
     identity = Identity(cluster_id_of(cluster), node_id, restore_epoch=store.epoch)
-    directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
-    if any(path.name != LOST_AND_FOUND for path in directory.iterdir()):
-        raise InvalidInput(f"{directory} is not empty: restore into a new directory")
-    aside = directory / UNFINISHED
-    try:
-        settings = StorageSettings(reserve_bytes=0, level=store.level, supports=NEWEST)
-        write_first_state(aside, identity, members, store, settings)
-        if fill_history is not None:
-            (aside / FILE).parent.mkdir(DIRECTORY_MODE)
-            with new_database(aside / FILE) as database:
-                fill_history(Archive(database))
-        # The identity file moves last, because it marks the directory as complete.
-        for name in (*{*os.listdir(aside)} - {IDENT}, IDENT):
-            (aside / name).rename(directory / name)
-        fsync_directory(str(directory))
-    finally:
-        with suppress(FileNotFoundError):
-            shutil.rmtree(aside)
+    settings = StorageSettings(reserve_bytes=0, level=store.level, supports=NEWEST)
+    write_first_state(directory, identity, members, store, settings)
+    if fill_history is not None:
+        (directory / FILE).parent.mkdir(DIRECTORY_MODE)
+        with new_database(directory / FILE) as database:
+            fill_history(Archive(database))
 
 
 def write_first_state(

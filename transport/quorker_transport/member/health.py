@@ -1,4 +1,4 @@
-"""Detects the findings about members: their connections, logs, clocks and disks.
+"""Detects the findings about members: their connections, logs, clocks, disks and certificates.
 
 Most findings about members follow from a `Status`, so a command can also derive them for a member
 of an older version. The rest need the member's disk or its recent past.
@@ -7,21 +7,31 @@ of an older version. The rest need the member's disk or its recent past.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from datetime import UTC, datetime
+from statistics import median_low
 from typing import Final
 
+from quorker_core.jobs.kernel.clocks import CLOCK_ERROR_MS
 from quorker_core.member import findings as kinds
-from quorker_core.member.findings import Finding
+from quorker_core.member.findings import Finding, first_findings
 from quorker_core.member.member import Member
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.connection import Status
 from quorker_transport.member.config import LOW_BYTES
 from quorker_transport.member.pacing import Recipient
-from quorker_transport.network.reachability import out_of_reach
+from quorker_transport.network.certificates import Lifetime
+from quorker_transport.network.listener import ClientLink
+from quorker_transport.network.reachability import is_silent, out_of_reach
 
 BEHIND_ENTRIES: Final = 10_000
 DISK_LOW_FACTOR: Final = 8  # warn at this multiple of the free space at which new jobs are refused
 OVERLOADED_MS: Final = 60_000  # how long a refusal because of overload stays in the findings
+CERTIFICATES_LISTED: Final = 5
+IF_SILENT: Final = (
+    "its process runs but does not answer, so check whether its disk hangs or the process is frozen, and only "
+    "then the network"
+)
 
 
 def status_findings(status: Status, low_bytes: int = LOW_BYTES) -> Iterator[Finding]:
@@ -56,13 +66,40 @@ def _other_members(status: Status) -> Iterator[Finding]:
     for peer, why in unreachable.items():
         address = addresses.get(peer) or "an unknown address"
         summary = f"member {peer} at {address} is unreachable from member {status.node_id} ({why})"
-        yield kinds.MEMBER_UNREACHABLE.found(summary, peer)
+        yield kinds.MEMBER_UNREACHABLE.found(summary, peer, remedy=IF_SILENT if is_silent(why) else "")
     for peer, entries in (*status.followers, (status.node_id, status.lag or 0)):
         if entries > BEHIND_ENTRIES and peer not in unreachable:
             yield kinds.MEMBER_BEHIND.found(f"member {peer} is {entries:,} log entries behind", peer)
-    for peer, ahead_ms in status.clocks:
-        difference = f"{abs(ahead_ms) / 1000:,.0f} s {'ahead of' if ahead_ms > 0 else 'behind'}"
-        yield kinds.CLOCK_SKEW.found(f"the clock of member {peer} is {difference} the leader's", peer)
+    yield from _clocks(status)
+
+
+def _clocks(status: Status) -> Iterator[Finding]:
+    """Name the members whose clocks are wrong. Each clock is measured against the leader's. If most
+    members differ from it by the same amount, the leader's clock is the wrong one."""
+    ahead_ms = {node: ms for node, ms in status.clocks if node != status.leader}
+    groups = (
+        [node for node, ms in ahead_ms.items() if abs(ms - around_ms) <= 2 * CLOCK_ERROR_MS]
+        for around_ms in ahead_ms.values()
+    )
+    agreeing = max(groups, key=len, default=list[int]())
+    if 2 * len(agreeing) <= len(status.members) + len(status.learners):
+        for node, ms in ahead_ms.items():
+            yield kinds.CLOCK_SKEW.found(f"the clock of member {node} is {_apart(ms)} the leader's", node)
+        return
+    right_ms = median_low(ahead_ms[node] for node in agreeing)
+    successor = min(agreeing, key=lambda node: (node not in status.members, node not in status.connected))
+    hand_over = (
+        f"run `quorker member lead {successor}`, because schedules, delays and expiry follow the leader"
+    )
+    for node, ms in {status.leader: 0, **ahead_ms}.items():
+        if node not in agreeing:
+            summary = f"the clock of member {node} is {_apart(ms - right_ms)} those of most members"
+            remedy = f"{hand_over}, and then synchronize that clock with NTP" if node == status.leader else ""
+            yield kinds.CLOCK_SKEW.found(summary, node, remedy=remedy)
+
+
+def _apart(ahead_ms: int) -> str:
+    return f"{abs(ahead_ms) / 1000:,.0f} s {'ahead of' if ahead_ms > 0 else 'behind'}"
 
 
 def _disk_space(status: Status, low_bytes: int) -> Iterator[Finding]:
@@ -96,3 +133,30 @@ def member_findings(member: Member[Recipient], status: Status, low_bytes: int) -
         yield kinds.OVERLOADED.found(
             f"member {node} has refused commands that came faster than it commits", node
         )
+
+
+def certificate_findings(
+    node: int, lifetimes: Mapping[str, Lifetime], clients: Iterable[ClientLink], now_wt: int
+) -> Iterator[Finding]:
+    """Yield the findings about the certificates of this member, its authority and its clients."""
+    owners = {"own": f"member {node}", "authority": f"the authority of member {node}"}
+    known = {owners[name]: lifetime for name, lifetime in lifetimes.items()}
+    for client in clients:
+        if client.lifetime is not None and client.lifetime.is_ending(now_wt):
+            names = client.certificate and f" ({client.certificate})"
+            known[f"a client or worker at {client.address}{names}"] = client.lifetime
+    ending = sorted((each.ends_wt, owner) for owner, each in known.items() if each.is_ending(now_wt))
+    for kind, verb, is_over in (
+        (kinds.CERTIFICATE_EXPIRED, "expired", True),
+        (kinds.CERTIFICATE_EXPIRING, "expires", False),
+    ):
+        found = [
+            kind.found(f"the TLS certificate of {owner} {verb} on {_instant(ends_wt)}", owner)
+            for ends_wt, owner in ending
+            if (ends_wt < now_wt) == is_over
+        ]
+        yield from first_findings(found, CERTIFICATES_LISTED, len(found))
+
+
+def _instant(wt: int) -> str:
+    return f"{datetime.fromtimestamp(wt / 1000, UTC):%Y-%m-%d at %H:%M} UTC"

@@ -43,6 +43,7 @@ _REJOIN: Final = (
     "which waits until the others are a majority. If its volume is only not mounted, mount it and start as "
     "usual. With --rejoin-if-empty, a member on an empty directory rejoins by itself"
 )
+_IF_PUT_BACK: Final = 'If this copy has replaced the original, follow "A replaced disk or a lost identity" in docs/operations.md'
 _VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # strict, because any client can write this value
 
 
@@ -129,7 +130,9 @@ def save_rejoined(data_dir: Path, parties: Iterable[PeerIdentity]) -> None:
 
 def with_advice(refusal: Refusal) -> Refusal:
     """Return the refusal with advice to rejoin, if the directory was wiped or restored. A copied
-    directory gets no such advice, because the original member still runs."""
+    directory gets no such advice, because the original member may still run."""
+    if refusal.detail.endswith("its data directory was copied"):
+        return replace(refusal, detail=f"{refusal.detail}. {_IF_PUT_BACK}")
     if not _NOT_LEFT_BEHIND.search(refusal.detail):
         return refusal
     return replace(refusal, detail=f"{refusal.detail}: {_REJOIN}")

@@ -48,7 +48,7 @@ from quorker_transport.machine import this_machine
 from quorker_transport.member import events, workers
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
-from quorker_transport.member.health import member_findings
+from quorker_transport.member.health import certificate_findings, member_findings
 from quorker_transport.member.job_history import HistoryService
 from quorker_transport.member.machine_service import MachineService
 from quorker_transport.member.membership import Membership
@@ -58,6 +58,7 @@ from quorker_transport.member.second_cluster import SecondCluster
 from quorker_transport.network.listener import Listener
 from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import explained, out_of_reach
+from quorker_transport.network.tls import Tls
 from quorker_transport.resident_memory import resident_mib
 from quorker_transport.status_log import StatusLog
 
@@ -92,6 +93,7 @@ class Node:
         self.on_vote_restored: Callable[[], None]
         self.on_level_needed: Callable[[int], None]
         self.on_check: Callable[[], None]
+        self.tls: Tls | None = None
         self.second_cluster = SecondCluster()
         name, timing = config.name or f"node-{config.node_id}", config.timing
         session = SessionConfig(name, timing.session_ttl_ms, timing.retransmit_ms)
@@ -289,6 +291,8 @@ class Node:
         found = [*member_findings(self.member, self.status_now(), self.config.low_bytes)]
         found += self.job_history.findings()
         found += self.second_cluster.findings()
+        if self.tls is not None:
+            found += certificate_findings(self.node_id, self.tls.lifetimes, self.listener.clients, wall_ms())
         found += self.machine_service.findings()
         if of_jobs and self.replica.raft.leader != NOBODY:
             found += self._store_findings()

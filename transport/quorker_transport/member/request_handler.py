@@ -66,6 +66,7 @@ from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
 from quorker_transport.member.broadcasts import Broadcasts
 from quorker_transport.member.job_history import HistoryDownload, HistoryNotRead
 from quorker_transport.member.node import Node
+from quorker_transport.network import certificate_reports
 from quorker_transport.network.listener import ClientLink
 from quorker_transport.network.reachability import explained
 
@@ -271,6 +272,9 @@ class ConnectedClient:
             await node.query_turns.wait(args := requests.unpack_arguments(query.args))
             while self._link.is_behind:  # This comes last, so that the answer finds room.
                 await self._link.wait_sent()
+            if query.name == certificate_reports.QUERY:
+                self._link.lifetime = certificate_reports.reported_lifetime(args)
+                return Answer(query.request, node.replica.store_index, 0, pack(None))
             answer = await node.query_with_history(query.name, args)
             age_ms = AGE_UNKNOWN if answer.age_ms == UNKNOWN else answer.age_ms
             return Answer(query.request, answer.applied_index, age_ms, pack(answer.value))

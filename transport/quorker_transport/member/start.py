@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import resource
+import shlex
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
 from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
@@ -44,6 +45,7 @@ from quorker_transport.directory.flight_recorder import Recorder, start_recorded
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX, SnapshotMover
 from quorker_transport.machine import LockedDirectory, this_machine
 from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.copied_directory import RefusedStarts, check_original
 from quorker_transport.member.driver import Driver, StateDiverged
 from quorker_transport.member.empty_directory import rejoin_warning, settled_config
 from quorker_transport.member.identity import (
@@ -62,6 +64,7 @@ from quorker_transport.member.membership import Membership
 from quorker_transport.member.node import Node
 from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.member.sharing_terms import naming_clusters, write_terms
+from quorker_transport.member.unfinished_restore import is_unfinished
 from quorker_transport.memory_pauses import return_free_memory
 from quorker_transport.network.address_book import AddressBook
 from quorker_transport.network.credential_files import open_secrets
@@ -143,7 +146,10 @@ async def _observed_disk(
     disk: Disk | None = None
     try:
         async with nullcontext(_ignore) if config.observe is None else config.observe() as on_node:
+            await check_original(config, files)
+            _check_restored(config, files, may_ask=config.rejoin_if_empty)
             config = await settled_config(config, files)
+            _check_restored(config, files, may_ask=False)
             book = AddressBook(config.data_dir, config.members)
             opened, found = await in_thread(_read, config, files, book)
             disk = opened
@@ -156,6 +162,21 @@ async def _observed_disk(
 
 
 def _ignore(_: Node) -> None: ...
+
+
+def _check_restored(config: NodeConfig, files: LockedDirectory, *, may_ask: bool) -> None:
+    """Refuse to begin an empty cluster in the place of an interrupted restore. Only warn if the
+    member `may_ask` the others first, because it may get the data from them."""
+    if not is_unfinished(files.listdir("")) or config.rejoin or config.join:
+        return
+    problem = (
+        f"the restore into {config.data_dir} has not finished, so this member has no jobs: repeat "
+        f"`quorker restore FILE {shlex.quote(str(config.data_dir))}` with the same options. To begin an empty "
+        "cluster instead, use an empty directory"
+    )
+    if not may_ask:
+        raise ConfigurationError(problem)
+    log.warning("%s", problem)
 
 
 def _read(config: NodeConfig, files: LockedDirectory, book: AddressBook) -> tuple[Disk, Found]:
@@ -314,12 +335,14 @@ class _Prepared:
         self.failure: BaseException | None = None
         self.has_started = False
         self.nursery: trio.Nursery
+        self.is_announced = False
         identity = disk.identity
+        self.refused_starts = RefusedStarts(config.data_dir, identity, rejoins=config.rejoin)
         self.party = PeerIdentity(
             identity.cluster_id,
             identity.node_id,
             identity.dir_uuid,
-            identity.incarnation,
+            self.refused_starts.incarnation,
             this_machine().instance,
             state_machine=disk.level,
             supports=config.supports,
@@ -348,9 +371,9 @@ class _Prepared:
 
     def _assemble(self, replica: Replica) -> None:
         node, config = self.node, self.config
-        tls = Tls(config.tls) if config.tls is not None else None
+        tls = node.tls = Tls(config.tls) if config.tls is not None else None
         self.credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
-        self.handler = RequestHandler(node, self.start, self.on_refused, self.refusals.on_up)
+        self.handler = RequestHandler(node, self.start, self.on_refused, self.on_admitted)
         self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.handler)
         node.disk = self.disk
         node.snapshots = SnapshotMover(
@@ -369,6 +392,7 @@ class _Prepared:
         node.on_vote_restored = self.on_vote_restored
         node.on_level_needed = self.on_level_needed
         node.on_check = self.adopt_identity
+        self.roster.answering = self.links.answering
         self.roster.on_refusal = node.second_cluster.on_refusal
         self.listener = node.listener = Listener(
             self.party, self.credentials, self.roster, self.handler, self.links.host_of
@@ -406,6 +430,10 @@ class _Prepared:
         if self.recorder is not None:
             self.recorder.close(f"the member stopped: {self.node.faulted or 'as asked'}")
 
+    def on_admitted(self, peer: NodeId) -> None:
+        self.refusals.on_up(peer)
+        self.refused_starts.on_admitted()
+
     def on_refused(self, peer: NodeId, refusal: Refusal) -> None:
         raft = self.node.replica.raft
         self.node.second_cluster.on_refusal(refusal)
@@ -416,6 +444,8 @@ class _Prepared:
             return
         final = self.refusals.on_refused(peer, refusal, raft.leader != NOBODY)
         if final is not None:
+            if final.reason in (Reason.ROLLED_BACK, Reason.DUPLICATE_NODE) and not self.is_announced:
+                self.refused_starts.on_refused()
             if final.reason is Reason.WRONG_CLUSTER:
                 final = replace(final, detail=f"{final.detail} (here: {_own_name(self.config)})")
             self.fail(with_advice(final).to_error(f"node {peer} at {self.node.membership.address_of(peer)}"))
@@ -589,12 +619,12 @@ async def _warn_if_unprotected(node: Node) -> None:
 async def _announce(prepared: _Prepared) -> None:
     """Record the identity of this member's data directory in the replicated state, once there is a
     leader."""
-    node, is_announced = prepared.node, False
-    while not is_announced:
+    node, identity = prepared.node, replace(prepared.disk.identity, incarnation=prepared.party.incarnation)
+    while not prepared.is_announced:
         await node.own.wait_open()
         try:
-            await node.submit(announcement(prepared.disk.identity), timeout=ANNOUNCE_SECONDS)
-            is_announced = True
+            await node.submit(announcement(identity), timeout=ANNOUNCE_SECONDS)
+            prepared.is_announced = True
         except OperationError as error:
             log.info("node %s could not announce its directory yet: %s", node.node_id, error)
             # Pause before the next attempt, because a full store would refuse the command again at

@@ -118,6 +118,11 @@ class AddressBook:
         ""."""
         return self.places[node].address if node in self.places else self._configured.get(node, "")
 
+    @property
+    def is_overruled(self) -> bool:
+        """Return whether the replicated state has another address for every configured member."""
+        return 0 < len(self._configured) == len(self.contradictions())
+
     def contradictions(self) -> list[str]:
         """Return where the configuration differs from the replicated state, for the operator."""
         return [

@@ -173,7 +173,11 @@ async def handshake_accepted(
         reader.secure(limits.frame_client_bytes, established.receive_key)
         queued, queued_bytes = limits.client_queued_messages_max, limits.client_queued_bytes_max
     config = StreamConfig(limits, limits.frame_answer_bytes, queued, queued_bytes, pings=False)
-    return FrameStream(pipe, reader, established, config)
+    framed = FrameStream(pipe, reader, established, config)
+    if isinstance(pipe, TlsPipe):
+        framed.certificate = ", ".join(certificate_names(pipe.peer_certificate()))
+        framed.lifetime = pipe.peer_lifetime()
+    return framed
 
 
 @contextmanager

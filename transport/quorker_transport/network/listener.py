@@ -46,6 +46,7 @@ from quorker_core.wire.requests import (
     WireRecord,
 )
 from quorker_core.wire.roster import Roster
+from quorker_transport.clock import wall_ms
 from quorker_transport.descriptors import PatientListener
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_accepted
 from quorker_transport.network.sockets import keep_from_children
@@ -96,6 +97,9 @@ class ClientLink:
         self.number = stream.established.connection
         self.proto = stream.established.proto
         self.address = address
+        self.certificate = stream.certificate
+        # When the client's certificate expires, if that is known: see `certificate_reports`.
+        self.lifetime = stream.lifetime if stream.lifetime and stream.lifetime.is_ending(wall_ms()) else None
         self._stream = stream
         self._limits = limits
         self._encoder = Encoder()
@@ -224,6 +228,9 @@ class _Admission:
             limit = self._counts.limits.connections_max
             return Refusal(Reason.TOO_MANY_CONNECTIONS, f"this node serves at most {limit}")
         refusal = self._roster.admit(hello)
+        if refusal is None and hello.role is DiallerRole.PEER and self._roster.is_rival(hello.party):
+            # A refusal could stop a member that has only restarted. After this, it dials again.
+            raise ConnectionLost(f"another process is still connected as node {hello.party.node_id}")
         if refusal is None:
             self._role = hello.role
             self._counts.add(hello.role, 1)
@@ -256,7 +263,7 @@ class Listener:
         self._host_of = host_of
         self._next_connection = 1
         self._peer_streams: dict[NodeId, FrameStream] = {}
-        self._client_streams: dict[FrameStream, None] = {}
+        self._client_streams: dict[FrameStream, ClientLink] = {}
         self._logged: dict[tuple[str, str], None] = {}
 
     def set_party(self, party: PeerIdentity) -> None:
@@ -289,6 +296,10 @@ class Listener:
     @property
     def peer_streams(self) -> Iterable[FrameStream]:
         return self._peer_streams.values()
+
+    @property
+    def clients(self) -> Iterable[ClientLink]:
+        return self._client_streams.values()
 
     async def serve(
         self,
@@ -403,7 +414,7 @@ class Listener:
     async def _serve_client(self, framed: FrameStream, address: str) -> None:
         client = ClientLink(framed, address, self._credentials.limits)
         self._handler.on_client_connected(client)
-        self._client_streams[framed] = None
+        self._client_streams[framed] = client
         try:
             await framed.run(partial(self._on_client_frames, framed, client))
         finally:

@@ -213,6 +213,11 @@ class PeerLinks:
         link = self._links.get(peer)
         return link is not None and link.stream is not None
 
+    def answering(self, peer: NodeId) -> PeerIdentity | None:
+        """Return the process that is connected at this member's address, or None."""
+        link = self._links.get(peer)
+        return None if link is None or link.stream is None else link.stream.established.remote
+
     def supports(self, peer: NodeId) -> int:
         """Return the highest format level that `peer` supports, or 0 if it is not connected."""
         link = self._links.get(peer)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import ssl
 from collections.abc import Generator
@@ -24,6 +25,12 @@ def reason_of(error: BaseException) -> str:
     is_of_system = number > 0 and not isinstance(cause, socket.gaierror)
     text = os.strerror(number) if is_of_system else str(getattr(cause, "strerror", cause))
     return text[:1].lower() + text[1:]
+
+
+def is_silent(why: str) -> bool:
+    """Return whether a reason says that the member's machine accepts connections, but that its
+    process does not answer. A disk that hangs looks like this, and a broken network rarely does."""
+    return bool(re.search("connected, but silent|no handshake within|nothing was heard|took nothing", why))
 
 
 def _inner(error: BaseException) -> BaseException | None:

@@ -21,6 +21,7 @@ from quorker_core.wire.frames import Frame, FrameReader, FrameWriter, Outgoing, 
 from quorker_core.wire.handshake import Established
 from quorker_core.wire.requests import Ping, Pong
 from quorker_transport.clock import monotonic_ms
+from quorker_transport.network.certificates import Lifetime
 
 READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
@@ -185,6 +186,9 @@ class FrameStream:
         self.dropped = 0  # messages that found the queue full
         self.rtt_ms: int | None = None
         self.last_pong: Pong | None = None
+        # Under TLS, the accepting side notes the names and the lifetime of the other's certificate.
+        self.certificate = ""
+        self.lifetime: Lifetime | None = None
         self._pipe = pipe
         self._reader = reader
         self._writer = FrameWriter(config.send_limit, established.send_key)

@@ -18,6 +18,7 @@ from typing import Any, Final, NoReturn, TypeAlias
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import NodeId
+from quorker_transport.network.certificates import Lifetime, decode_certificate, read_lifetimes
 from quorker_transport.network.credential_files import FromFiles
 from quorker_transport.network.stream import WRITE_BYTES, ConnectionLost, Pipe
 
@@ -58,15 +59,23 @@ class Tls:
     def client(self) -> ssl.SSLContext:
         return self._contexts.value[1]
 
+    @property
+    def lifetimes(self) -> Mapping[str, Lifetime]:
+        """Return the lifetimes of the certificates in use, as `read_lifetimes` names them."""
+        return self._contexts.value[2]
 
-def _make_contexts(paths: TlsPaths) -> tuple[ssl.SSLContext, ssl.SSLContext]:
+
+def _make_contexts(paths: TlsPaths) -> tuple[ssl.SSLContext, ssl.SSLContext, Mapping[str, Lifetime]]:
     server = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.verify_mode = ssl.CERT_REQUIRED
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (server, client):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         _load(context, paths)
-    return server, client
+    try:
+        return server, client, read_lifetimes(paths.certificate.read_bytes(), paths.authority.read_bytes())
+    except OSError as error:
+        raise ConfigurationError(f"tls file {error.filename} cannot be read: {error}") from error
 
 
 def _load(context: ssl.SSLContext, paths: TlsPaths) -> None:
@@ -137,6 +146,12 @@ class TlsPipe:
 
     def peer_certificate(self) -> Certificate:
         return self._ssl.getpeercert() or {}
+
+    def peer_lifetime(self) -> Lifetime | None:
+        try:
+            return decode_certificate(self._ssl.getpeercert(binary_form=True) or b"").lifetime
+        except ValueError:
+            return None
 
     async def receive(self) -> bytes:
         data = self._decrypt(b"") if self._incoming.pending else b""  # data that arrived with the handshake

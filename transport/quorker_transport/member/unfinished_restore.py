@@ -1,0 +1,106 @@
+"""Marks a data directory while a restore runs, so that an interrupted restore is recognized.
+
+The mark is the subdirectory `UNFINISHED`. It is made before the backup is read, and the restore
+writes its files there. They then move up one by one, the identity file last. So a directory with
+the mark and without an identity file is incomplete: no cluster may begin there, and the next
+restore clears it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from collections.abc import Collection, Generator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from quorker_core.disk.identity import IDENT
+from quorker_core.disk.recovery import WAL_DIRECTORY
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
+from quorker_core.disk.state_slots import SLOT_NAMES
+from quorker_core.errors import InvalidInput
+from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, fsync_directory
+from quorker_transport.history.sqlite import FILE
+from quorker_transport.network.address_book import PEERS
+
+UNFINISHED: Final = "unfinished-restore"
+LOST_AND_FOUND: Final = "lost+found"  # a new ext4 volume has this directory
+_RESTORED: Final = {*SLOT_NAMES, WAL_DIRECTORY, SNAPSHOT_DIRECTORY, Path(FILE).parts[0], PEERS}
+
+
+def is_unfinished(names: Collection[str]) -> bool:
+    """Return whether a directory with these entries holds an incomplete restore."""
+    return UNFINISHED in names and IDENT not in names
+
+
+@contextmanager
+def restoring(directory: Path) -> Generator[Path]:
+    """Yield the place in which to write the files of a member. They move into `directory` at the
+    end of the block. After an error, the mark is as it was before. After Ctrl-C, it stays.
+
+    Raises `InvalidInput` unless the directory is new, is empty, or holds an incomplete restore.
+    """
+    is_new, aside = not directory.exists(), directory / UNFINISHED
+    directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
+    with ExitStack() as locks:
+        locks.enter_context(_locked(directory, directory))
+        leftovers, was_marked = _leftovers(directory), aside.exists()
+        if (directory / LOCK).exists():
+            locks.enter_context(_locked(directory / LOCK, directory))
+        aside.mkdir(DIRECTORY_MODE, exist_ok=True)
+        for path in (directory.resolve().parent, directory):
+            with suppress(OSError):  # The user may not be allowed to read the parent directory.
+                fsync_directory(str(path))
+        _remove(*leftovers, *aside.iterdir())
+        try:
+            yield aside
+        except Exception:
+            _remove(*(aside.iterdir() if was_marked else [aside]))
+            if is_new:
+                directory.rmdir()
+            raise
+        for names in ({*os.listdir(aside)} - {IDENT}, {IDENT}):
+            for name in names:
+                (aside / name).rename(directory / name)
+            fsync_directory(str(directory))
+        aside.rmdir()
+
+
+def _leftovers(directory: Path) -> list[Path]:
+    """Return the files that an interrupted restore has already moved. Raises `InvalidInput` if
+    there is anything else."""
+    names = {*os.listdir(directory)} - {LOST_AND_FOUND}
+    moved = set[str]()
+    if is_unfinished(names):
+        names -= {UNFINISHED, LOCK}  # A member that refuses to start leaves its lock file.
+        written = {*os.listdir(directory / UNFINISHED)}
+        moved = _RESTORED - written if IDENT in written else moved
+    if not names <= moved:
+        raise InvalidInput(f"{directory} is not empty: restore into a new directory")
+    return [directory / name for name in names]
+
+
+@contextmanager
+def _locked(path: Path, directory: Path) -> Generator[None]:
+    """Keep other processes out, unless the file system has no locks."""
+    handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+    try:
+        try:
+            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise InvalidInput(f"a member or another restore uses {directory}: stop it first") from None
+        except OSError:
+            pass
+        yield
+    finally:
+        os.close(handle)
+
+
+def _remove(*paths: Path) -> None:
+    for path in paths:
+        if path.is_dir():
+            shutil.rmtree(path)
+        else:
+            path.unlink()

@@ -279,12 +279,18 @@ class SimulatedClient:
         return self._cluster.start_call(self.id, "read locally" if local else "read", query, timeout_ms)
 
     def call(
-        self, function: Callable[..., object], *args: object, timeout_ms: int | None = None
+        self, function: Callable[..., object] | str, *args: object, timeout_ms: int | None = None
     ) -> simpy.Event:
         """Call a sync or async function in the client's process, which reaches the App or the
         programs. The outcome is `Unknown` if the process dies or the time runs out. With
         `Programs`, it is also `Unknown` if the function raises an I/O error or that of a library.
+        There, `function` can also be "module:function". The client then imports its own copy of the
+        module, whose variables last until the client crashes.
         """
+        if isinstance(function, str):
+            from quorker_sim.framework.programs.named import named_function
+
+            function = named_function(function)
         return self._cluster.start_call(self.id, "call", (function, *args), timeout_ms)
 
     def ask(self, host: int, request: object, *, timeout_ms: int | None = None) -> simpy.Event:

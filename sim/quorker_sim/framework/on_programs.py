@@ -4,29 +4,27 @@ beside the real members and workers of an App."""
 from __future__ import annotations
 
 import re
-from collections.abc import AsyncGenerator, Callable, Generator, Mapping, Sequence
-from contextlib import asynccontextmanager, contextmanager, nullcontext
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Final, Literal
 
 import trio
 from simpy.events import ProcessGenerator
 
 from quorker import App
-from quorker.client.gateway import LoopGateway
-from quorker.connection_context import OpenConnection
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import NODES_MAX, Case, Fault, FaultKind, JobsKnobs, RunReport, by_time
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, rule_of
 from quorker_sim.cases.units import NODES
-from quorker_sim.framework.app_process import connecting, simulating_app, working
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.on_app import AppSubject, RealRun, app_case
 from quorker_sim.framework.programs import asyncio_loop
+from quorker_sim.framework.programs.beside_app import AppConnections
 from quorker_sim.framework.programs.caller import Caller, missing_recovery
 from quorker_sim.framework.programs.errors import ExpectedErrors, expected_classes
 from quorker_sim.framework.programs.fault_drawing import CLIENTS, FaultDrawing
@@ -35,8 +33,9 @@ from quorker_sim.framework.programs.hosts import (
     Installation,
     ProgramDeployment,
 )
-from quorker_sim.framework.programs.process import here, refuse
-from quorker_sim.framework.programs.standard_library import Replacements, instead, simulated_library
+from quorker_sim.framework.programs.named import NamedProgram, Program, program_of
+from quorker_sim.framework.programs.process import ProgramProcess
+from quorker_sim.framework.programs.standard_library import simulated_library
 from quorker_sim.framework.programs.trio_sockets import TrioSockets
 from quorker_sim.framework.subjects import Subject
 from quorker_sim.framework.timeline import Resolve
@@ -57,12 +56,16 @@ class Programs(Subject):
     """Describes ordinary trio or asyncio programs for a `Simulation`.
 
     Args:
-        hosts: The name of each host, and the function without arguments that the host runs at each
-            start. Programs and clients reach a host by its name.
+        hosts: The name of each host, and what it runs at each start: a command such as
+            "main.py --port 80", "uvicorn main:app" or "main:serve", a list of commands, or a
+            function without arguments. A command gets its own copies of your modules. Programs and
+            clients reach a host by its name.
         runs_in: The library of these functions, and of those that clients call.
         data_dir: The directory that is on the simulated disk of each host.
         app: An App that is connected in all hosts and clients. The run then has three members too,
             and each client has a worker.
+        workers_on: The hosts that have a worker instead of the clients, so that jobs share the
+            files and the SQLite databases of their program.
         expected_errors: The classes of errors that the programs raise or log on purpose.
     """
 
@@ -70,11 +73,12 @@ class Programs(Subject):
 
     def __init__(
         self,
-        hosts: Mapping[str, Callable[[], object]],
+        hosts: Mapping[str, Program],
         *,
         runs_in: Literal["asyncio", "trio"] = "asyncio",
         data_dir: str | Path = "/data",
         app: App | None = None,
+        workers_on: Sequence[str] = (),
         expected_errors: ExpectedErrors = (),
     ) -> None:
         _refuse_unusable(hosts)
@@ -82,13 +86,16 @@ class Programs(Subject):
             raise InvalidInput(f'runs_in is {runs_in!r}: it must be "asyncio" or "trio"')
         if app is not None and not hasattr(app, "task_queues"):
             raise InvalidInput(f"app is {app!r}: it must be a quorker.App")
+        mains = {name: program_of(name, each) for name, each in hosts.items()}
+        _refuse_unusable_workers(mains, app, workers_on)
         self._app, self._hosts = app, [*hosts]
         self._installation = Installation(
-            dict(hosts),
+            mains,
             runs_in,
             str(Path(data_dir).absolute()),
             app is not None,
             expected_classes(expected_errors),
+            tuple(workers_on),
         )
         self._faults = FaultDrawing(self._hosts, is_beside_app=app is not None)
         self.has_outages = app is None
@@ -152,16 +159,27 @@ class Programs(Subject):
 def _refuse_unusable(hosts: Mapping[str, object]) -> None:
     if not hasattr(hosts, "items") or not 1 <= len(hosts) <= NODES_MAX:
         raise InvalidInput(
-            f'hosts is {hosts!r}: pass 1 to {NODES_MAX} names with functions, as in {{"web": main}}'
+            f'hosts is {hosts!r}: pass 1 to {NODES_MAX} names with programs, as in {{"web": "main.py"}}'
         )
-    for name, main in hosts.items():
+    for name in hosts:
         if type(name) is not str or not HOST_NAME.fullmatch(name):
             rule = "use lower-case letters, digits, dots and hyphens"
             raise InvalidInput(
                 f"a host cannot be named {name!r}: {rule}, but not n1, c1, d1, localhost, run, log or nemesis"
             )
-        if not callable(main):
-            raise InvalidInput(f"the program of {name} is {main!r}: pass the function without calling it")
+
+
+def _refuse_unusable_workers(mains: Mapping[str, object], app: App | None, workers_on: Sequence[str]) -> None:
+    if type(workers_on) not in (list, tuple) or not all(name in [*mains] for name in workers_on):
+        raise InvalidInput(f"workers_on is {workers_on!r}: pass a list of hosts, such as {[*mains][:1]}")
+    if workers_on and app is None:
+        raise InvalidInput(f"workers_on is {workers_on!r}, but there is no App: pass app=... too")
+    named = [name for name, main in mains.items() if isinstance(main, NamedProgram)]
+    if named and app is not None and not workers_on and not app.tasks:
+        raise InvalidInput(
+            f"the workers of the clients would know no task of {app.name!r}: import the modules with its "
+            f"tasks, or pass workers_on={named[:1]} to run the jobs on that host"
+        )
 
 
 class ProgramRun(RealRun):
@@ -180,43 +198,19 @@ class ProgramRun(RealRun):
     ) -> None:
         super().__init__(case, trace, parts, resolve, partial(ProgramDeployment, installation, self.serve))
         self._app = app
-        self._gateways: dict[Process, LoopGateway] = {}
+        self._connections = AppConnections(app, self.deployment)
 
     @contextmanager
     def _simulating(self) -> Generator[None]:
         asyncio_loop.prepare()
         with (
-            simulated_library(self.site.case.seed, self._connections()),
-            nullcontext() if self._app is None else simulating_app(self._app),
+            simulated_library(self.site.case.seed, self._connections.replacements()),
+            self._connections.simulating(),
         ):
-            yield
-
-    def _connections(self) -> Replacements:
-        """Return replacements with which `app.connect` and `app.node` give the connection that the
-        process has already."""
-
-        def enter(_: object) -> OpenConnection:
-            if here() not in self._gateways:
-                refuse("connects to a quorker cluster", "pass app=... to Programs")
-            return OpenConnection(self._gateways[here()], "", 0)
-
-        def leave(*_: object) -> None: ...
-
-        async def aenter(context: object) -> OpenConnection:
-            return enter(context)
-
-        async def aleave(*_: object) -> None: ...
-
-        methods: dict[str, Any] = {
-            "__enter__": enter,
-            "__exit__": leave,
-            "__aenter__": aenter,
-            "__aexit__": aleave,
-        }
-        return {
-            f"quorker.connection_context:ConnectionContext.{name}": instead(each)
-            for name, each in methods.items()
-        }
+            try:
+                yield
+            finally:
+                self.deployment.memories.use(None)
 
     def strike(self, fault: Fault) -> Strike:
         return (
@@ -225,30 +219,20 @@ class ProgramRun(RealRun):
 
     async def serve(self, number: int, process: Process, cluster: Client | Node | None = None) -> None:
         """Run the client with this number, or the program of a host if it is 0."""
-        async with self._connected(process, cluster, works=number > 0):
+        assert isinstance(process, ProgramProcess)
+        async with self._connections.connected(process, cluster):
             if number:
+                process.up.set()
                 self.processes[number] = Caller(self.deployment, process, self.timeline.cluster)
                 await trio.sleep_forever()
-            await self.deployment.run(process, self.deployment.installation.mains[process.name])
+            await self.deployment.run_main(process)
             process.kill("ends")
-
-    @asynccontextmanager
-    async def _connected(
-        self, process: Process, cluster: Client | Node | None, *, works: bool
-    ) -> AsyncGenerator[None]:
-        if self._app is None or cluster is None:
-            yield
-            return
-        async with connecting(self._app, cluster) as (gateway, _):
-            self._gateways[process], slots = gateway, self.deployment.knobs.slots
-            loop = asyncio_loop.WorkerLoop(self.deployment.loop_of(process))
-            async with working(self._app, process, gateway, loop, slots) if works else nullcontext():
-                yield
 
     # ------------------------------------------------------------------ phases
 
     async def _phases(self) -> None:
         trio.socket.set_custom_socket_factory(TrioSockets())
+        trio.lowlevel.add_instrument(self.deployment.memories)
         if self._app is not None:
             return await super()._phases()
         self.deployment.start_all()

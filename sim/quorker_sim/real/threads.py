@@ -2,45 +2,162 @@
 
 The loop blocks while the thread runs, and the thread blocks while the loop does something for it.
 So a run with such threads is deterministic, and their code takes no simulated time.
+
+A thread asks the loop for one thing at a time: its *request*. A trio task awaits each request, and
+resumes the thread with the outcome. Other tasks and threads run while that task waits.
 """
 
 from __future__ import annotations
 
+import ctypes
+import sys
 import threading
 from collections.abc import Awaitable, Callable
-from contextvars import Context, copy_context
-from queue import SimpleQueue
-from typing import Any, Final, TypeAlias, TypeVar, cast
+from contextlib import suppress
+from contextvars import copy_context
+from dataclasses import dataclass
+from queue import Empty, SimpleQueue
+from traceback import walk_stack
+from types import FrameType
+from typing import Any, Final, TypeVar
 
 import outcome
 import trio
 
+from quorker_transport.machine import REAL, running_on
+
 T = TypeVar("T")
-Ended: TypeAlias = "outcome.Outcome[Any]"
+PATIENCE_SECONDS: Final = 60  # in real time, for a thread that makes no request
+CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
+DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd")
 _thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those
+# A run of ordinary programs replaces these methods.
+_get: Final[Any] = SimpleQueue.get
+_put: Final[Any] = SimpleQueue.put
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class _Call:
+    """Requests a call that does not wait."""
+
+    function: Callable[[], object]
+
+    async def __call__(self) -> object:
+        return self.function()
+
+
+class Nap:
+    """Requests a sleep that ends early if `end` is called. An optional nap only gives other threads
+    a chance to run, so it may be cut short, and is not a point of cancellation."""
+
+    def __init__(self, seconds: float, *, is_optional: bool = False) -> None:
+        self._seconds, self.may_end = seconds, is_optional
+        self._scope = trio.CancelScope(shield=is_optional)
+
+    async def __call__(self) -> None:
+        with self._scope:
+            await trio.sleep(self._seconds)
+
+    def end(self) -> None:
+        self.may_end = True
+        self._scope.cancel()
+
+
+class SimulatedThread:
+    """Runs `call` in a real thread, which takes turns with the event loop. If `on_stuck` is given,
+    it gets the innermost frame of a thread that keeps its turn for `PATIENCE_SECONDS`."""
+
+    def __init__(self, call: Callable[[], object], on_stuck: Callable[[FrameType], None] | None) -> None:
+        self._call, self._on_stuck, self._context = call, on_stuck, copy_context()
+        self._requests, self._answers = SimpleQueue[Any](), SimpleQueue[Any]()
+        self._request: Any = None
+        self._is_abandoned = False
+        self._real: threading.Thread
+
+    def start(self, thread: threading.Thread, first: Nap | None = None) -> None:
+        """Let `thread` make the call, after the nap `first`. Await `finish` next."""
+
+        def begin() -> object:
+            _thread.queues = self._requests, self._answers
+            _get(self._answers).unwrap()
+            return self._call()
+
+        def main() -> None:
+            del vars(thread)["run"]
+            _put(self._requests, outcome.capture(self._context.copy().run, begin))
+
+        self._real, self._request, vars(thread)["run"] = thread, first or _Call(int), main
+        # An abandoned thread must not keep Python from exiting, but new threads inherit `daemon`.
+        is_daemon, thread.daemon = thread.daemon, True
+        with running_on(REAL):
+            threading.Thread.start(thread)
+        vars(thread)["_daemonic"] = is_daemon
+
+    async def finish(self) -> Any:
+        """Serve the thread until it has ended, and return its result. A cancellation is raised
+        inside the thread, and drops its result, as a worker does."""
+        cancellations = 0
+        while not isinstance(request := self._request, outcome.Outcome):
+            answer = await outcome.acapture(request)
+            cancellations += isinstance(getattr(answer, "error", None), trio.Cancelled)
+            if cancellations > CANCELLATIONS_MAX:
+                self._is_abandoned, self._request = True, answer
+            elif self._request is request:  # Otherwise `hurry` has answered it.
+                self._resume(answer)
+        if not self._is_abandoned:
+            with running_on(REAL):
+                self._real.join()
+        await trio.lowlevel.checkpoint_if_cancelled()
+        ended: Any = self._request
+        return ended.unwrap()
+
+    @property
+    def has_ended(self) -> bool:
+        return isinstance(self._request, outcome.Outcome)
+
+    def hurry(self) -> bool:
+        """Let the thread run until it waits again, if it could run at this instant, and return
+        whether it did. This is for code in the event loop that cannot await the thread."""
+        if not isinstance(nap := self._request, Nap) or not nap.may_end:
+            return False
+        nap.end()
+        self._resume(outcome.Value(None))
+        while isinstance(request := self._request, _Call):
+            self._resume(outcome.capture(self._context.copy().run, request.function))
+        return True
+
+    def _resume(self, answer: object) -> None:
+        self._request = None
+        _put(self._answers, answer)
+        while self._request is None:
+            with suppress(Empty):
+                self._request = _get(self._requests, timeout=self._on_stuck and PATIENCE_SECONDS)
+            if self._request is None:
+                self._give_up()
+
+    def _give_up(self) -> None:
+        """Report a thread that spins or really blocks, unless a debugger has stopped it."""
+        ident = self._real.ident or 0
+        frame = sys._current_frames()[ident]  # pyright: ignore[reportPrivateUsage]
+        if any(each.f_globals.get("__name__", "").startswith(DEBUGGERS) for each, _ in walk_stack(frame)):
+            return
+        assert self._on_stuck is not None
+        self._on_stuck(frame)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(SystemExit))
+        self._is_abandoned, self._request = True, outcome.Error(SystemExit())
 
 
 async def run_in_thread(call: Callable[[], T]) -> T:
-    """Return what `call` returns in a new thread. A cancellation is raised inside the thread, and
-    drops its result, as a worker does."""
-    requests, answers = queues = SimpleQueue[Any](), SimpleQueue[Ended]()
-
-    def main() -> None:
-        _thread.queues = queues
-        requests.put(outcome.capture(call))
-
+    """Return what `call` returns in a new `SimulatedThread`."""
     await trio.lowlevel.checkpoint()
-    thread = threading.Thread(target=copy_context().run, args=(main,), daemon=True)
-    Context().run(thread.start)  # In its own context, a simulated program may not start threads.
-    while not isinstance(request := requests.get(), outcome.Outcome):
-        answers.put(await outcome.acapture(request))
-    thread.join()
-    await trio.lowlevel.checkpoint_if_cancelled()
-    return cast("outcome.Outcome[T]", request).unwrap()
+    thread = SimulatedThread(call, None)
+    thread.start(threading.Thread(daemon=True))
+    result: T = await thread.finish()
+    return result
 
 
 def is_simulated_thread() -> bool:
-    """Return whether the caller runs in a thread of `run_in_thread`."""
+    """Return whether the caller runs in a `SimulatedThread`."""
     return hasattr(_thread, "queues") and not trio.lowlevel.in_trio_run()
 
 
@@ -52,8 +169,14 @@ def start_and_join(call: Callable[[], object]) -> None:
 
 
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
-    """From a thread of `run_in_thread`, await `start()` in the event loop and return its result."""
+    """From a `SimulatedThread`, await `start()` in the event loop and return its result."""
     requests, answers = _thread.queues
-    requests.put(start)
-    result: T = answers.get().unwrap()
+    _put(requests, start)
+    result: T = _get(answers).unwrap()
     return result
+
+
+def in_loop(call: Callable[[], T]) -> T:
+    """Make a call that touches trio, which a simulated thread must leave to the event loop."""
+    result: Any = call_in_loop(_Call(call)) if is_simulated_thread() else call()
+    return result  # type: ignore[no-any-return]

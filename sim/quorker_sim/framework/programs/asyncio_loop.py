@@ -1,5 +1,9 @@
 """Runs asyncio in a simulated process: the standard selector loop, with a selector of simulated
-sockets and the clock of the host. A trio task of the process drives it.
+sockets and the clock of the host.
+
+The async functions that a simulation names share one loop in each process. A trio task drives it in
+steps, so it cannot block. A loop that the program makes itself, as `asyncio.run` does, runs in the
+program's own thread instead, and its selector blocks that thread.
 
 asyncio promises to run callbacks in the order in which they were scheduled, and libraries rely on
 that. The seed decides what asyncio leaves open: the order of ready sockets, of timers that are due
@@ -12,7 +16,6 @@ import asyncio
 import math
 import selectors
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from contextvars import Context, copy_context
 from functools import partial
@@ -22,10 +25,13 @@ from typing import Any, Final, Self, TypeVar
 import trio
 
 from quorker.client.gateway import sync_code
+from quorker.testing.loop_state import current_state
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
-from quorker_sim.framework.programs.process import ProgramProcess, in_loop, in_thread, refuse
+from quorker_sim.framework.programs.process import ProgramProcess, block, here, refuse
 from quorker_sim.framework.programs.sockets import getaddrinfo, socket_of
+from quorker_sim.framework.programs.threads import in_thread
+from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
@@ -37,10 +43,11 @@ JITTER_SECONDS: Final = 1e-8  # orders timers, and is too small to change when t
 ITERATIONS_PER_TURN: Final = 20
 ITERATIONS_MAX: Final = 200_000  # at one instant
 UNWINDING_ROUNDS: Final = 20
+DEFAULT_THREADS: Final = 32  # the most that asyncio starts, whatever the number of cores
 
 
 class _Selector(selectors.SelectSelector):
-    """Never blocks, but passes the time that the loop wants to wait to `on_poll`."""
+    """Does not block, but passes the time that the loop wants to wait to `on_poll`."""
 
     def __init__(self, process: ProgramProcess, on_poll: Callable[[float], None]) -> None:
         super().__init__()
@@ -85,9 +92,12 @@ class _Future(_SeededHash, asyncio.Future[Any]): ...
 
 
 class ProgramLoop(asyncio.SelectorEventLoop):
-    """Is the asyncio loop of one process, from its creation to the end of the run."""
+    """Is an asyncio loop of one process. `drive` runs it in steps, and `run_forever` in a
+    thread."""
 
     _transports: Any
+    _default_executor: Any
+    _is_driven = False
 
     def __init__(self, process: ProgramProcess) -> None:
         self.process, self.hashes = process, Random(process.draw.getrandbits(64))
@@ -95,38 +105,62 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         self._jitter = Random(self.hashes.getrandbits(64))
         self._polling = _Selector(process, self._on_poll)
         super().__init__(self._polling)
-        self.set_debug(False)
+        super().set_debug(False)
         self._clock_resolution = RESOLUTION_SECONDS
         self._idle_seconds = 0.0
         self._polled_at, self._polls = 0.0, 0
         self._is_stepping = False
         self._variables = Context().run(_variables_of, process)
-        process.spawn(self._drive)
+        self._threads = trio.CapacityLimiter(DEFAULT_THREADS)
 
     # ------------------------------------------------------------------ driving
 
-    async def _drive(self) -> None:
+    def drive(self) -> None:
+        """Let a trio task run this loop until the process ends."""
+
+        async def step_and_rest() -> None:
+            try:
+                while True:
+                    self._step()
+                    await self._rest()
+            except SystemExit as error:
+                self.process.on_uncaught(error)
+
+        self._is_driven = True
+        self.process.spawn(step_and_rest)
+
+    async def _rest(self) -> None:
         clock, site = self.process.computer.clock, self.process.site
-        try:
-            while True:
-                self._step()
-                if self._idle_seconds == math.inf:
-                    await self.process.sleep_until(self._polling.next_change())
-                elif idle_ms := math.ceil((self._idle_seconds - RESOLUTION_SECONDS / 2) * 1000):
-                    due_ns = clock.true_ns(clock.monotonic_ms(site.now_ns()) + idle_ms)
-                    await self.process.sleep_until(min(due_ns / SECOND, self._polling.next_change()))
-                else:
-                    await trio.lowlevel.checkpoint()
-        except SystemExit as error:
-            self.process.on_uncaught(error)
+        if self._idle_seconds == math.inf:
+            await self.process.sleep_until(self._polling.next_change())
+        elif idle_ms := math.ceil((self._idle_seconds - RESOLUTION_SECONDS / 2) * 1000):
+            due_ns = clock.true_ns(clock.monotonic_ms(site.now_ns()) + idle_ms)
+            await self.process.sleep_until(min(due_ns / SECOND, self._polling.next_change()))
+        else:
+            await trio.lowlevel.checkpoint()
 
     def _step(self) -> None:
         self._is_stepping = True
         try:
             with outside_of_loops():
-                self.run_forever()
+                super().run_forever()
         finally:
             self._is_stepping = False
+
+    def run_forever(self) -> None:
+        if not is_simulated_thread():
+            refuse("starts another event loop", "await the function, or start the loop in a thread")
+        try:
+            super().run_forever()
+        except trio.Cancelled:
+            self._end_tasks()
+            raise
+
+    def is_running(self) -> bool:
+        return super().is_running() or (self._is_driven and is_simulated_thread())
+
+    def set_debug(self, enabled: bool) -> None:
+        """Do nothing, because the debug mode measures real time and checks real threads."""
 
     def _on_poll(self, idle_seconds: float) -> None:
         site, self._idle_seconds = self.process.site, idle_seconds
@@ -134,18 +168,23 @@ class ProgramLoop(asyncio.SelectorEventLoop):
             self._polled_at, self._polls = now, 0
         self._polls += 1
         if self._polls > ITERATIONS_MAX:
-            site.fail(Violation("liveness", f"{self.process.name} never lets time pass at {now:.3f} s"))
+            detail = f"{self.process.name} never lets time pass at {now:.3f} s"
+            in_loop(partial(site.fail, Violation("liveness", detail)))
         if idle_seconds or not self._polls % ITERATIONS_PER_TURN:
-            self.stop()
+            self.stop() if self._is_stepping else block("its event loop", self._rest)
 
     def _wake(self) -> None:
         self._idle_seconds = 0
-        if not self._is_stepping:
+        if not self._is_stepping and current_state().loop is not self:
             in_loop(self.process.wake)
 
     def unwind(self) -> None:
         """End all tasks and transports after the run, so that the garbage collector does not run
         their `finally` blocks outside the simulation."""
+        self._end_tasks()
+        self.close()
+
+    def _end_tasks(self) -> None:
         for _ in range(UNWINDING_ROUNDS):
             tasks = asyncio.all_tasks(self)
             for task in tasks:
@@ -159,7 +198,6 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         for task in asyncio.all_tasks(self):
             with running_on(self.process.machine), suppress(Exception, SystemExit):
                 task.get_coro().close()
-        self.close()
 
     async def run(self, start: Callable[[], Awaitable[T]]) -> T:
         """From trio, await `start()` in a task of this loop."""
@@ -228,19 +266,20 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         return getaddrinfo(host, port, **named)
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
-        if executor is not None and not isinstance(executor, ThreadPoolExecutor):
-            refuse(f"uses a {type(executor).__name__}", "use a ThreadPoolExecutor in the simulation")
+        if executor is not None or self._default_executor is not None:
+            return super().run_in_executor(executor, func, *args)
         future, start = self.create_future(), in_thread(partial(func, *args))
 
         async def run() -> None:
             try:
-                settle = partial(future.set_result, await start())
+                async with self._threads:
+                    settle = partial(future.set_result, None if future.done() else await start())
             except Exception as error:  # noqa: BLE001  # raised again in the asyncio task
                 settle = partial(future.set_exception, error)
-            if not future.done():
+            if not future.done() and not self.is_closed():
                 settle()
 
-        Context().run(self.process.spawn, run)
+        in_loop(partial(Context().run, self.process.spawn, run))
         return future
 
     def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:  # type: ignore[override]
@@ -259,6 +298,35 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 def _variables_of(process: ProgramProcess) -> Context:
     with running_on(process.machine), sync_code():
         return copy_context()
+
+
+def _new_loop(*_: object) -> ProgramLoop:
+    return ProgramLoop(here())
+
+
+def _make_runner(real: Any, runner: asyncio.Runner, **named: Any) -> None:
+    """Ignore the factory of a loop, such as uvloop's, which would use real sockets."""
+    real(runner, **{**named, "loop_factory": named.get("loop_factory") and _new_loop})
+
+
+def _run_trio(_: object, main: Any, /, *args: Any, **__: object) -> object:
+    """Run the function in the simulation's own trio loop."""
+    if not is_simulated_thread():
+        refuse("starts another event loop", "await the function, or start the loop in a thread")
+    return block("trio.run", partial(main, *args))
+
+
+_MAKING_LOOPS: Final = (
+    "asyncio.events:new_event_loop asyncio:new_event_loop uvloop:new_event_loop "
+    "asyncio.events:BaseDefaultEventLoopPolicy.new_event_loop "
+    "asyncio.events:_BaseDefaultEventLoopPolicy.new_event_loop"
+)
+OF_LOOPS: Final[dict[str, Callable[..., Any]]] = {
+    **dict.fromkeys(_MAKING_LOOPS.split(), _new_loop),
+    "asyncio:Runner.__init__": _make_runner,
+    "trio:run": _run_trio,
+}
+"""Holds the replacements by MODULE:NAME. Each gets the real function first."""
 
 
 class WorkerLoop(AsyncioLoop):

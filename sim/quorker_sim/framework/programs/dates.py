@@ -1,46 +1,77 @@
-"""Makes `datetime.now` follow the simulated clock in the user's modules.
-
-The class is immutable and reads the clock in C. So those modules get a stand-in for the class,
-which makes and recognizes real instances. Libraries keep the real class.
-"""
+"""Makes the clocks of `time` and `datetime` follow the host, in programs and their libraries."""
 
 from __future__ import annotations
 
-import datetime
 import time
-from types import ModuleType
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from datetime import UTC, date, datetime, tzinfo
+from functools import partial
 from typing import Any, Final
 
-REAL: Final = datetime.datetime
+from quorker_sim.framework.programs.immutable_types import replaced_methods
+from quorker_sim.framework.programs.process import current, here
+from quorker_sim.world.kernel import SECOND
+
+OF_WALL: Final = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
 
 
-class _LikeReal(type):
-    def __call__(cls, *args: Any, **named: Any) -> Any:
-        return REAL(*args, **named) if cls is _Datetime else super().__call__(*args, **named)
-
-    def __instancecheck__(cls, instance: object) -> bool:
-        return isinstance(instance, REAL) if cls is _Datetime else super().__instancecheck__(instance)
+def _wall_seconds() -> float:
+    return here().time_ns() / SECOND
 
 
-class _Datetime(datetime.datetime, metaclass=_LikeReal):
-    @classmethod
-    def now(cls, tz: datetime.tzinfo | None = None) -> Any:
-        return REAL.fromtimestamp(time.time(), tz)
-
-    @classmethod
-    def utcnow(cls) -> Any:
-        return cls.now(datetime.UTC).replace(tzinfo=None)
-
-    @classmethod
-    def today(cls) -> Any:
-        return cls.now()
-
-    @classmethod
-    def __get_pydantic_core_schema__(cls, _: object, handler: Any) -> Any:
-        """Let pydantic accept this class in an annotation that is evaluated during a run."""
-        return handler(REAL)
+def _clock_ns(clock: int) -> int:
+    return here().time_ns() if clock in OF_WALL else here().machine.monotonic_ns()
 
 
-_module = ModuleType(datetime.__name__)
-vars(_module).update(vars(datetime), datetime=_Datetime)
-STAND_INS: Final = ((REAL, _Datetime), (datetime, _module))
+def _from_seconds(real: Any, seconds: float | None = None, /) -> Any:
+    return real(_wall_seconds() if seconds is None else seconds)
+
+
+def _formatted(arguments: int, real: Any, /, *args: Any) -> Any:
+    """Replace a function whose last argument is the current local time by default."""
+    return real(*args) if len(args) >= arguments else real(*args, time.localtime())
+
+
+OF_TIME: Final[dict[str, Callable[..., Any]]] = {
+    "time": lambda _: _wall_seconds(),
+    "time_ns": lambda _: here().time_ns(),
+    **dict.fromkeys(("monotonic", "perf_counter"), lambda _: here().machine.monotonic_ns() / SECOND),
+    **dict.fromkeys(("monotonic_ns", "perf_counter_ns"), lambda _: here().machine.monotonic_ns()),
+    "clock_gettime": lambda _, clock: _clock_ns(clock) / SECOND,
+    "clock_gettime_ns": lambda _, clock: _clock_ns(clock),
+    **dict.fromkeys(("gmtime", "localtime", "ctime"), _from_seconds),
+    "asctime": partial(_formatted, 1),
+    "strftime": partial(_formatted, 2),
+}
+"""Holds the replacements of the functions of `time`. Each gets the real function first."""
+
+
+def _now(kind: type[datetime], tz: tzinfo | None = None) -> datetime:
+    return kind.fromtimestamp(_wall_seconds(), tz)
+
+
+def _utcnow(kind: type[datetime]) -> datetime:
+    return _now(kind, UTC).replace(tzinfo=None)
+
+
+def _today(kind: type[date]) -> date:
+    return kind.fromtimestamp(_wall_seconds())
+
+
+def _switch(owner: type, name: str, simulated: Callable[..., Any]) -> dict[str, object]:
+    real = vars(owner)[name]
+
+    def method(kind: type, /, *args: Any, **named: Any) -> Any:
+        return (real if current() is None else simulated)(kind, *args, **named)
+
+    method.__name__, method.__qualname__ = name, real.__qualname__
+    return {name: classmethod(method)}
+
+
+@contextmanager
+def simulated_dates() -> Generator[None]:
+    """Replace the methods of `datetime` and `date` that read the clock in C."""
+    of_datetime = _switch(datetime, "now", _now) | _switch(datetime, "utcnow", _utcnow)
+    with replaced_methods(datetime, of_datetime), replaced_methods(date, _switch(date, "today", _today)):
+        yield

@@ -2,6 +2,9 @@
 
 As on ext4 and XFS, `fsync` of a new file also makes its name durable. A rename or a removal needs
 an `fsync` of the directory. Files elsewhere can be read, but not changed.
+
+Other threads may run before each call. A buffered file lets them run before it takes its own lock,
+which is in C, and which another thread could not wait for in simulated time.
 """
 
 from __future__ import annotations
@@ -13,18 +16,23 @@ import posixpath
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any, Final, NoReturn
 from zlib import crc32
 
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
-from quorker_sim.framework.programs.process import FIRST_DESCRIPTOR, Died, here, in_loop, refuse
+from quorker_sim.framework.programs.process import FIRST_DESCRIPTOR, here, refuse
 from quorker_sim.framework.programs.sockets import error_of
+from quorker_sim.framework.programs.switching import die, pause, wait_until, wake
 from quorker_sim.framework.programs.tcp import shown
 from quorker_sim.real.faults import RESTART_SECONDS
+from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.randomness import key
 
 CHANGING: Final = os.O_WRONLY | os.O_RDWR | os.O_CREAT | os.O_TRUNC
 FLAGS: Final = {
@@ -34,6 +42,7 @@ FLAGS: Final = {
     "x": os.O_CREAT | os.O_EXCL,
 }
 SYNCING: Final[int] = getattr(os, "O_DSYNC", 0)  # O_SYNC includes this bit
+LOCK_SHARED, LOCK_NOT_WAITING, UNLOCK = 1, 4, 8  # as in the module `fcntl`, which Windows lacks
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
 
 
@@ -54,13 +63,53 @@ def _require(name: str, *, is_directory: bool) -> None:
         _fail(errno.ENOENT if found is None else errno.EISDIR if found else errno.ENOTDIR, name)
 
 
+@dataclass(slots=True, eq=False)
+class _Inode:
+    """Holds what the disk knows about a file apart from its name and contents. A crash keeps it."""
+
+    number: int
+    changed_ns: int
+    mode: int
+    is_database: bool = False
+
+
+def _inode(name: str) -> _Inode:
+    process = here()
+    if name not in process.inodes:
+        number = process.computer.starts << 32 | next(process.numbers)
+        process.inodes[name] = _Inode(
+            number, process.time_ns(), 0o755 if process.files.is_directory(name) else 0o644
+        )
+    inode: _Inode = process.inodes[name]
+    return inode
+
+
+def _refuse_database(act: str, name: str) -> None:
+    if _inode(name).is_database:
+        refuse(f"{act} the SQLite database {name}", "only SQLite has its contents; use Connection.backup")
+
+
+def reserve_for_sqlite(path: str) -> None:
+    """Give a database an empty, durable file."""
+    files, name = here().files, name_of(path) or ""
+    if files.is_directory(name) is None:
+        files.close(files.create(name))
+    _inode(name).is_database = True
+    _save_name(name)
+
+
+def _save_name(name: str) -> None:
+    while name and not here().files.has_durable_name(name):
+        here().files.fsync_dir(name := posixpath.dirname(name))
+
+
 class Descriptor:
     """Holds an open file or directory. It ignores the writes of a dead process."""
 
     def __init__(self, name: str, flags: int) -> None:
         process = self._process = here()
         self._files, self._name, self._flags, self._position = process.files, name, flags, 0
-        self._has_locked = False
+        self._lock = UNLOCK
         found = self._files.is_directory(name)
         if found is None and flags & os.O_CREAT:
             _require(posixpath.dirname(name), is_directory=True)
@@ -70,6 +119,7 @@ class Descriptor:
         elif not found or flags & CHANGING:
             _require(name, is_directory=False)
         self._handle = None if found else self._files.open(name)
+        self.name, self.inode = name, _inode(name)
         if flags & os.O_TRUNC:
             self.ftruncate(0)
         self.number = next(process.numbers)
@@ -81,6 +131,8 @@ class Descriptor:
         return self._handle
 
     def pread(self, size: int, offset: int) -> bytes:
+        if self.inode.is_database:
+            _refuse_database("reads", self._name)
         return self._files.pread(self._file(os.O_WRONLY), size, offset)
 
     def read(self, size: int) -> bytes:
@@ -91,6 +143,9 @@ class Descriptor:
     def pwrite(self, data: Any, offset: int) -> int:
         process, handle, content = self._process, self._file(os.O_RDONLY), bytes(data)
         if content and not process.is_dead:
+            if self.inode.is_database:
+                _refuse_database("writes", self._name)
+            self.inode.changed_ns = process.time_ns()
             try:
                 self._files.pwrite(handle, content, offset)
             except DiskFull:
@@ -117,10 +172,11 @@ class Descriptor:
     def ftruncate(self, size: int) -> None:
         if not self._process.is_dead and size != self._files.size(self._file(os.O_RDONLY)):
             self._files.truncate(self._file(), size)
+            self.inode.changed_ns = self._process.time_ns()
             self._process.note(EventKind.PERSIST, f"truncates {self._name} to {size} bytes")
 
     def fstat(self) -> os.stat_result:
-        return _status(None if self._handle is None else self._files.size(self._handle), self._name)
+        return _status(None if self._handle is None else self._files.size(self._handle), self.inode)
 
     def fsync(self) -> None:
         """Make the file durable. A planned crash strikes just before that."""
@@ -128,14 +184,13 @@ class Descriptor:
         if strike := process.before_call.pop("fdatasync", None):
             in_loop(strike)
         if process.is_dead:
-            raise Died
+            die()
         name = self._name
         if self._handle is None:
             self._files.fsync_dir(name)
         else:
             self._files.fdatasync(self._handle)
-        while name and not self._files.has_durable_name(name):
-            self._files.fsync_dir(name := posixpath.dirname(name))
+        _save_name(name)
         process.note(EventKind.DURABLE, f"syncs {self._name or process.data_dir}")
 
     fdatasync = fsync
@@ -143,19 +198,36 @@ class Descriptor:
     def lockf(self, *_: int) -> None:
         """Lock nothing, because this kind of lock only keeps other processes out."""
 
-    def flock(self, _: int) -> None:
-        opened = (each for each in self._process.descriptors.values() if isinstance(each, Descriptor))
-        if any(each is not self and each._name == self._name and each._has_locked for each in opened):
-            refuse(
-                f"locks {self._name} through two open files", "use a lock of trio or asyncio within a process"
-            )
-        self._has_locked = True
+    def flock(self, operation: int) -> None:
+        kind = operation & ~LOCK_NOT_WAITING
+
+        def is_free() -> bool:
+            opened = (each for each in self._process.descriptors.values() if isinstance(each, Descriptor))
+            held = {each._lock for each in opened if each is not self and each.inode is self.inode} - {UNLOCK}
+            return kind == UNLOCK or not held or held | {kind} == {LOCK_SHARED}
+
+        if not wait_until(is_free, self.inode, "flock", 0 if operation & LOCK_NOT_WAITING else None):
+            raise error_of(errno.EAGAIN)
+        self._lock = kind
+        wake(self.inode)
+
+    def fchmod(self, mode: int) -> None:
+        self.inode.mode = stat.S_IMODE(mode)
+
+    def fchown(self, *_: int) -> None:
+        """Do nothing, because the simulated disk has no owners."""
+
+    def posix_fallocate(self, offset: int, size: int) -> None:
+        self.ftruncate(max(offset + size, self._files.size(self._file())))
 
     def close(self) -> None:
         self._process.descriptors.pop(self.number, None)
+        wake(self.inode)
 
 
 class _RawFile(io.RawIOBase):
+    is_buffered = False
+
     def __init__(self, descriptor: Descriptor, name: Any, mode: str, closes: bool) -> None:
         self._descriptor, self.name, self.mode, self._closes = descriptor, name, mode, closes
 
@@ -172,11 +244,15 @@ class _RawFile(io.RawIOBase):
         return True
 
     def readinto(self, buffer: Any, /) -> int:
+        if not self.is_buffered:
+            pause()
         data = self._descriptor.read(len(buffer))
         buffer[: len(data)] = data
         return len(data)
 
     def write(self, data: Any, /) -> int:
+        if not self.is_buffered:
+            pause()
         return self._descriptor.write(data)
 
     def seek(self, offset: int, whence: int = os.SEEK_SET, /) -> int:
@@ -191,6 +267,24 @@ class _RawFile(io.RawIOBase):
             self._descriptor.close()
         super().close()
 
+
+def _pausing(kind: type) -> type:
+    """Return a subclass of a buffered file that lets other threads run before it reads or
+    flushes."""
+
+    def method(name: str) -> Callable[..., Any]:
+        def call(file: Any, /, *args: Any) -> Any:
+            pause()
+            return getattr(kind, name)(file, *args)
+
+        return call
+
+    return type(
+        kind.__name__, (kind,), {name: method(name) for name in ("read", "read1", "readline", "flush")}
+    )
+
+
+_RANDOM, _READER, _WRITER = map(_pausing, (io.BufferedRandom, io.BufferedReader, io.BufferedWriter))
 
 # ---------------------------------------------------------------------- the replacements
 
@@ -217,13 +311,27 @@ def open_file(
     raw.seek(0, os.SEEK_END if "a" in mode else os.SEEK_CUR)
     if buffering == 0:
         return raw
-    kind: Any = io.BufferedRandom if "+" in mode else io.BufferedReader if "r" in mode else io.BufferedWriter
+    raw.is_buffered, kind = True, _RANDOM if "+" in mode else _READER if "r" in mode else _WRITER
     buffered = kind(raw, buffering if buffering > 1 else 16 * SECTOR_BYTES)
     if "b" in mode:
         return buffered
     text: Any = io.TextIOWrapper(buffered, encoding or "utf-8", errors, newline, buffering == 1)
     text.mode = mode
     return text
+
+
+def open_raw(real: Any, file: Any, mode: str = "r", closefd: bool = True, opener: Any = None) -> Any:
+    """Replace `io.FileIO`."""
+    return open_file(
+        lambda *_: real(file, mode, closefd, opener), file, mode, 0, closefd=closefd, opener=opener
+    )
+
+
+def map_file(real: Any, fileno: int, *args: Any, **named: Any) -> Any:
+    """Replace `mmap.mmap`."""
+    if _is_simulated(fileno):
+        refuse("maps a file into memory with mmap", "the simulated disk cannot do that; read and write it")
+    return real(fileno, *args, **named)
 
 
 def _is_simulated(file: Any) -> bool:
@@ -245,28 +353,50 @@ def _refuse_changes(path: Any, flags: int = CHANGING) -> None:
 
 def _on_descriptor(method: str, real: Any, file: Any, *args: Any) -> Any:
     number = file if isinstance(file, int) else file.fileno()
-    return getattr(_descriptor(number), method)(*args) if _is_simulated(number) else real(file, *args)
+    if not _is_simulated(number):
+        return real(file, *args)
+    pause()
+    if not hasattr(Descriptor, method):
+        refuse(
+            f"calls {method} for a simulated file or socket",
+            "the simulation lacks it; use plain reads and writes",
+        )
+    return getattr(_descriptor(number), method)(*args)
+
+
+def _whole_path(path: Any, directory: int | None) -> Any:
+    """Return the path of a simulated descriptor, or of a name in a simulated `dir_fd`."""
+    if isinstance(path, int):
+        return os.path.join(here().data_dir, _descriptor(path).name) if _is_simulated(path) else path
+    is_relative = directory is not None and _is_simulated(directory)
+    return os.path.join(_whole_path(directory, None), os.fsdecode(path)) if is_relative else path
 
 
 def _on_path(act: Any, changes: bool, real: Any, path: Any = ".", *args: Any, **named: Any) -> Any:
     """Call `act` with the name of a simulated file, or the real function for another file."""
     if act is _stat and isinstance(path, int):
         return _on_descriptor("fstat", real, path)
-    if not _is_simulated(path) and (named.get("dir_fd") or 0) < FIRST_DESCRIPTOR:
+    name = name_of(_whole_path(path, named.get("dir_fd", named.get("src_dir_fd"))))
+    if name is None:
         _refuse_changes(path, (args or [named["flags"]])[0] if act is _open else CHANGING * changes)
         return real(path, *args, **named)
-    if act is None or isinstance(path, int) or named.get("dir_fd") is not None:
-        refuse(f"uses os.{real.__name__} in a way that the simulated disk lacks", "use plain files and paths")
-    return act(name_of(path), *args, **named)
+    if act is None:
+        refuse(f"calls os.{real.__name__}, which the simulated disk lacks", "use plain files and directories")
+    pause()
+    return act(name, *args, **named)
 
 
 def _open(name: str, flags: int, *_: object, **__: object) -> int:
     return Descriptor(name, flags).number
 
 
-def _status(size: int | None, name: str) -> os.stat_result:
-    mode = stat.S_IFDIR | 0o755 if size is None else stat.S_IFREG | 0o644
-    return os.stat_result((mode, crc32(name.encode()), 0, 1, 0, 0, size or 0, 0, 0, 0))
+def _status(size: int | None, inode: _Inode) -> os.stat_result:
+    mode, ns = (stat.S_IFDIR if size is None else stat.S_IFREG) | inode.mode, inode.changed_ns
+    times = {
+        f"st_{each}time{unit}": value for each in "amc" for unit, value in (("", ns / SECOND), ("_ns", ns))
+    }
+    fields = (mode, inode.number, 0, 1, 0, 0, size or 0, *[ns // SECOND] * 3)
+    return os.stat_result(fields, {**times, "st_blksize": 8 * SECTOR_BYTES})
 
 
 def _stat(name: str, **_: object) -> os.stat_result:
@@ -276,27 +406,33 @@ def _stat(name: str, **_: object) -> os.stat_result:
 
 
 def _listdir(name: str) -> list[str]:
+    """Return the names in an order that the seed decides, as real disks do by a hash."""
     _require(name, is_directory=True)
-    return here().files.listdir(name)
+    seed = here().site.case.seed
+    return sorted(here().files.listdir(name), key=lambda each: key(seed, "listdir", each))
 
 
 class _Entry:
     """Replaces `os.DirEntry`."""
 
-    def __init__(self, directory: str, name: str) -> None:
-        self.name, self.path = name, os.path.join(directory, name)
+    def __init__(self, directory: str | int, name: str) -> None:
+        self.name, self.path = name, name if isinstance(directory, int) else os.path.join(directory, name)
+        self._whole = os.path.join(_whole_path(directory, None), name)
 
     def __fspath__(self) -> str:
         return self.path
 
     def stat(self, **_: object) -> os.stat_result:
-        return os.stat(self.path)
+        return os.stat(self._whole)
+
+    def inode(self) -> int:
+        return self.stat().st_ino
 
     def is_dir(self, **_: object) -> bool:
-        return os.path.isdir(self.path)
+        return os.path.isdir(self._whole)
 
     def is_file(self, **_: object) -> bool:
-        return os.path.isfile(self.path)
+        return os.path.isfile(self._whole)
 
     def is_symlink(self) -> bool:
         return False
@@ -319,7 +455,7 @@ class _Entries(nullcontext[Iterator[_Entry]]):
 def _scandir(real: Any, path: Any = ".") -> Any:
     if not _is_simulated(path):
         return real(path)
-    directory = os.fsdecode(path)
+    directory = path if isinstance(path, int) else os.fsdecode(path)
     return _Entries(iter([_Entry(directory, name) for name in os.listdir(directory)]))
 
 
@@ -335,17 +471,20 @@ def _remove(name: str, *, is_directory: bool = False, **_: object) -> None:
     if is_directory and (_listdir(name) or not name):
         _fail(errno.ENOTEMPTY, name)
     here().files.unlink(name)
+    here().inodes.pop(name, None)
     here().note(EventKind.PERSIST, f"removes {name}")
 
 
-def _rename(source: str, path: Any, **_: object) -> None:
-    target, files = name_of(path), here().files
+def _rename(source: str, path: Any, dst_dir_fd: int | None = None, **_: object) -> None:
+    target, files = name_of(_whole_path(path, dst_dir_fd)), here().files
     if target is None or files.is_directory(source) or files.is_directory(target):
         refuse(f"renames {source} to {os.fsdecode(path)!r}", f"only files within {here().data_dir} can move")
     _require(source, is_directory=False)
     _require(posixpath.dirname(target), is_directory=True)
     if source != target:
+        _refuse_database("renames", source)
         files.rename(source, target)
+        here().inodes[target] = here().inodes.pop(source)
         here().note(EventKind.PERSIST, f"renames {source} to {target}")
 
 
@@ -359,13 +498,41 @@ def _access(name: str, *_: object, **__: object) -> bool:
     return here().files.is_directory(name) is not None
 
 
-def _ignore(name: str, *_: object, **__: object) -> None:
-    """Only check that the file exists. The simulated disk has no owners, modes or times."""
+def _chmod(name: str, mode: int, **_: object) -> None:
     _stat(name)
+    _inode(name).mode = stat.S_IMODE(mode)
 
 
-_OF_DESCRIPTORS: Final = ("read", "write", "pread", "pwrite", "lseek", "ftruncate", "fstat", "fsync", "fdatasync", "close")  # fmt: skip
-_READING: Final = {"open": _open, "stat": _stat, "lstat": _stat, "listdir": _listdir, "access": _access}
+def _utime(name: str, times: Any = None, *, ns: Any = None, **_: object) -> None:
+    _stat(name)
+    _inode(name).changed_ns = ns[1] if ns else round(times[1] * SECOND) if times else here().time_ns()
+
+
+def _nothing(name: str, *_: object, **__: object) -> list[str]:
+    """Only check that the file exists. The simulated disk has no owners or extended attributes."""
+    _stat(name)
+    return []
+
+
+def _readlink(name: str, **_: object) -> NoReturn:
+    _stat(name)
+    _fail(errno.EINVAL, name)
+
+
+_OF_DESCRIPTORS: Final = (
+    "read write pread pwrite lseek ftruncate fstat fsync fdatasync close fchmod fchown posix_fallocate "
+    "dup dup2 readv writev preadv pwritev fstatvfs fchdir"  # These are refused.
+)
+_READING: Final[dict[str, Any]] = {
+    "open": _open,
+    "stat": _stat,
+    "lstat": _stat,
+    "listdir": _listdir,
+    "access": _access,
+    "listxattr": _nothing,
+    "readlink": _readlink,
+    **dict.fromkeys(("statvfs", "getxattr")),
+}
 _WRITING: Final[dict[str, Any]] = {
     "mkdir": _mkdir,
     "rmdir": partial(_remove, is_directory=True),
@@ -374,11 +541,13 @@ _WRITING: Final[dict[str, Any]] = {
     "unlink": _remove,
     "rename": _rename,
     "replace": _rename,
-    **dict.fromkeys(("chmod", "chown", "utime"), _ignore),
-    **dict.fromkeys(("link", "symlink", "mkfifo")),
+    "chmod": _chmod,
+    "utime": _utime,
+    "chown": _nothing,
+    **dict.fromkeys(("link", "symlink", "mkfifo", "mknod", "setxattr", "removexattr")),
 }
 OF_OS: Final[dict[str, Callable[..., Any]]] = {
-    **{name: partial(_on_descriptor, name) for name in _OF_DESCRIPTORS},
+    **{name: partial(_on_descriptor, name) for name in _OF_DESCRIPTORS.split()},
     **{name: partial(_on_path, act, False) for name, act in _READING.items()},
     **{name: partial(_on_path, act, True) for name, act in _WRITING.items()},
     "scandir": _scandir,

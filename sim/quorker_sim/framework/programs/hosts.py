@@ -11,7 +11,10 @@ from typing import Any, TypeAlias
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.framework.programs.asyncio_loop import ProgramLoop
 from quorker_sim.framework.programs.errors import ErrorClasses, ErrorJudge
-from quorker_sim.framework.programs.process import ProgramProcess, in_thread
+from quorker_sim.framework.programs.locks import release_all
+from quorker_sim.framework.programs.memory import MemorySwitch
+from quorker_sim.framework.programs.process import ProgramProcess
+from quorker_sim.framework.programs.threads import as_main_thread, in_thread
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Process, Site
 
@@ -28,6 +31,7 @@ class Installation:
     data_dir: str
     has_cluster: bool
     expected_errors: ErrorClasses
+    workers_on: tuple[str, ...]  # the hosts that have a worker; none means the clients
 
 
 class ProgramDeployment(Deployment):
@@ -37,6 +41,7 @@ class ProgramDeployment(Deployment):
         super().__init__(site, replace(knobs, colocated=0))
         self.installation, self.hosts = installation, [*installation.mains]
         self.errors = ErrorJudge(installation.expected_errors)
+        self.memories = MemorySwitch()
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
         self._loops: dict[Process, ProgramLoop] = {}
@@ -58,10 +63,11 @@ class ProgramDeployment(Deployment):
                     self._peers,
                     self.installation.data_dir,
                     self.errors,
+                    self.memories,
                 )
                 self.processes[name] = self._peers[name] = process
                 process.start(partial(self._main, 0 if name in self.hosts else int(name[1:])))
-                process.at_end.append(partial(self._on_ended, process))
+                process.at_end += [partial(release_all, process), partial(self._on_ended, process)]
 
     async def _main(self, number: int, process: Process) -> None:
         """Run the client with this number, or a host if it is 0."""
@@ -72,7 +78,20 @@ class ProgramDeployment(Deployment):
         if process not in self._loops:
             assert isinstance(process, ProgramProcess)
             self._loops[process] = ProgramLoop(process)
+            self._loops[process].drive()
         return self._loops[process]
+
+    async def run_main(self, process: ProgramProcess) -> None:
+        """Run the program of a host."""
+
+        def around(start: Any) -> Any:
+            process.up.set()
+            return start
+
+        main = self.installation.mains[process.name]
+        await self.run(
+            process, main if inspect.iscoroutinefunction(main) else partial(as_main_thread, main), around
+        )
 
     async def run(
         self, process: Process, function: Callable[[], Any], around: Callable[[Any], Any] | None = None
@@ -97,6 +116,7 @@ class ProgramDeployment(Deployment):
     def unwind(self) -> None:
         """After the run, let the tasks of all dead processes end."""
         for loop in self._loops.values():
+            self.memories.use(loop.process.memory)
             loop.unwind()
         for process in [*self.site.frozen]:
             process.resume()

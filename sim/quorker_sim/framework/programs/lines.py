@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import sysconfig
 import threading
 from collections.abc import Iterable
@@ -9,6 +10,8 @@ from functools import cache
 from pathlib import Path
 from types import FrameType
 from typing import Final
+
+from quorker_transport.machine import REAL, running_on
 
 LIBRARY_FOLDERS: Final = (sysconfig.get_path("stdlib"), "<frozen")
 PACKAGE_FOLDERS: Final = frozenset({"site-packages", "dist-packages"})
@@ -32,4 +35,13 @@ def users_line(frames: Iterable[tuple[FrameType, int]]) -> str:
 @cache
 def is_users(file: str) -> bool:
     """Return whether a source file belongs neither to Python nor to an installed package."""
-    return not file.startswith(LIBRARY_FOLDERS) and PACKAGE_FOLDERS.isdisjoint(Path(file).parts)
+    if file.startswith(LIBRARY_FOLDERS) or not PACKAGE_FOLDERS.isdisjoint(Path(file).parts):
+        return False
+    return not any(_has_packages(str(each)) for each in Path(file).parents if str(each) in sys.path)
+
+
+@cache
+def _has_packages(folder: str) -> bool:
+    """Return whether packages are installed in a folder, as by `pip install --target`."""
+    with running_on(REAL):
+        return any(Path(folder).glob("*.dist-info"))

@@ -10,27 +10,34 @@ import math
 import os
 import signal
 import sys
+import threading
 from collections.abc import Awaitable, Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from contextvars import Context
 from functools import partial
 from itertools import count
+from random import Random
 from traceback import walk_stack
 from typing import Any, Final, NoReturn, TypeVar
+from weakref import WeakKeyDictionary
 
 import trio
 
 from quorker_sim.framework.programs.errors import ErrorJudge, leaves_of
 from quorker_sim.framework.programs.lines import this_thread, users_line
+from quorker_sim.framework.programs.memory import Memory, MemorySwitch
 from quorker_sim.real.devices import Computer, Directory, Process, Site
-from quorker_sim.real.threads import call_in_loop, is_simulated_thread, run_in_thread
+from quorker_sim.real.threads import SimulatedThread, call_in_loop, in_loop, is_simulated_thread
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.randomness import key
 from quorker_sim.world.violation import Violation
-from quorker_transport.machine import this_machine
+from quorker_transport.machine import running_on, this_machine
 
 T = TypeVar("T")
 FIRST_DESCRIPTOR: Final = 1_000_000  # No real file descriptor is as high.
 GRACE_SECONDS: Final = 5  # how long a program may handle SIGTERM
 POWER_LOSS: Final = "loses power"
+TRIO_THREADS: Final = 40  # trio's default limit
 
 
 class Died(SystemExit):
@@ -38,8 +45,8 @@ class Died(SystemExit):
 
 
 class ProgramProcess(Process):
-    """Adds to a process what an operating system keeps for it: descriptors, ports and signal
-    handlers. `peers` has the newest process of each host and client."""
+    """Adds to a process what an operating system keeps for it: descriptors, ports, threads and
+    signal handlers. `peers` has the newest process of each host and client."""
 
     def __init__(
         self,
@@ -48,6 +55,7 @@ class ProgramProcess(Process):
         peers: Mapping[str, ProgramProcess],
         data_dir: str,
         errors: ErrorJudge,
+        memories: MemorySwitch,
     ):
         super().__init__(site, computer)
         self.peers, self.data_dir = peers, os.path.abspath(data_dir)
@@ -56,9 +64,19 @@ class ProgramProcess(Process):
         self.ports: dict[int, Any] = {}
         self.handlers: dict[int, Any] = {}
         self.numbers = count(FIRST_DESCRIPTOR)
+        self.threads: dict[threading.Thread, SimulatedThread] = {}  # in the order of their starts
+        self.pools = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]()
+        self.trio_threads = trio.CapacityLimiter(TRIO_THREADS)
+        self.pauses = Random(key(site.case.seed, "threads", self.name, computer.starts))
+        self.memory: Memory | None = None  # None means the shared modules.
+        self.up = trio.Event()  # set when the program has started, and waits for the first time
+        self.has_foreign_jobs = False  # whether this is a client whose worker runs the hosts' jobs
+        self.in_main_thread: Callable[[Callable[[], None]], None] = lambda call: call()
+        self._memories = memories
         self._waiting: list[trio.CancelScope] = []
         self._left_behind: Directory | None = None
         earlier = peers.get(self.name)
+        self.inodes: dict[str, Any] = {} if earlier is None else {**earlier.inodes}
         if earlier is not None and earlier._left_behind is not None:
             self.files = earlier._left_behind
         self.files.before = self._before_file_call
@@ -72,6 +90,18 @@ class ProgramProcess(Process):
         if not self.is_dead:
             self.site.tell(self.name, kind, text, outlined=1)
 
+    def own_memory(self) -> Memory:
+        """Give the process its own memory if it has none. Call this in a thread of the process."""
+        if self.memory is None:
+            self.memory = Memory(self._on_print)
+            self._memories.use(self.memory)
+            self.memory.claim_imported()
+        return self.memory
+
+    def _on_print(self, line: str) -> None:
+        if not self.is_dead:
+            self.site.tell(self.name, EventKind.NOTE, f"prints: {line}", outlined=int(self.up.is_set()))
+
     # ------------------------------------------------------------------ life and death
 
     def start(self, main: Callable[[Process], Awaitable[None]]) -> None:
@@ -80,6 +110,17 @@ class ProgramProcess(Process):
 
     def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
         super().spawn(partial(self._supervised, work))
+
+    def spawn_even_if_dead(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Like `spawn`, for work that must clean up even if the process ends before it begins."""
+
+        async def run() -> None:
+            with running_on(self.machine), trio.CancelScope() as scope:
+                scope.cancel() if self.is_dead else self.at_end.append(scope.cancel)
+                await self._supervised(work)
+
+        with running_on(self.machine):
+            self.site.nursery.start_soon(run)
 
     async def _supervised(self, work: Callable[[], Awaitable[None]]) -> None:
         try:
@@ -110,7 +151,7 @@ class ProgramProcess(Process):
 
     def stop(self, restart_seconds: float) -> None:
         async def terminate() -> None:
-            self.on_signal(signal.SIGTERM)
+            self.in_main_thread(partial(self.on_signal, signal.SIGTERM))
             await trio.sleep(GRACE_SECONDS)
             self.kill(f"is killed {GRACE_SECONDS} s after SIGTERM")
 
@@ -120,7 +161,7 @@ class ProgramProcess(Process):
     def on_signal(self, number: int) -> None:
         handler = self.handlers.get(number, signal.SIG_DFL)
         if handler is signal.SIG_DFL:
-            self.kill(f"ends on {signal.Signals(number).name}")
+            in_loop(partial(self.kill, f"ends on {signal.Signals(number).name}"))
             raise Died
         self.tell(f"gets {signal.Signals(number).name}")
         if handler is not signal.SIG_IGN:
@@ -158,31 +199,15 @@ def here() -> ProgramProcess:
 # ---------------------------------------------------------------------- threads
 
 
-def in_thread(call: Callable[[], T]) -> Callable[[], Awaitable[T]]:
-    """Return an async function that runs `call` in a thread, which takes turns with the event
-    loop."""
-    line = users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
-
-    def main() -> T:
-        this_thread.line = line
-        return call()
-
-    return partial(run_in_thread, main)
-
-
-def in_loop(call: Callable[[], T]) -> T:
-    """Make a call that touches trio, which a simulated thread must leave to the event loop."""
-
-    async def there() -> T:
-        return call()
-
-    return call_in_loop(there) if is_simulated_thread() else call()
-
-
 def block(what: str, wait: Callable[[], Awaitable[T]]) -> T:
-    """Let a simulated thread wait. The event loop, which all processes share, cannot block."""
+    """Let a simulated thread wait. The real main thread, which all processes share, cannot
+    block."""
     if not is_simulated_thread():
-        refuse(f"blocks its event loop in {what}", "await it, or use asyncio.to_thread or trio.to_thread")
+        remedy = "await it, use to_thread, or let a sync function start the event loop with asyncio.run"
+        refuse(f"blocks its event loop in {what}", remedy)
+    this_thread.calls = 0
+    if getattr(this_thread, "is_main", False) and not here().up.is_set():
+        in_loop(here().up.set)
     return call_in_loop(wait)
 
 

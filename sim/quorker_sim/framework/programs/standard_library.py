@@ -6,11 +6,11 @@ Each function becomes a `_Switch`. A module that has imported a function by its 
 
 from __future__ import annotations
 
-import asyncio
 import random
 import signal
 import socket
 import sys
+import tempfile
 from collections.abc import Callable, Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
 from contextvars import Context
@@ -21,19 +21,26 @@ from typing import Any, Final, TypeAlias
 
 import trio
 
-from quorker.client.gateway import async_library, wait_for
-from quorker_sim.framework.programs import dates, files, sockets
+from quorker.client.job_threads import note_threads_of_jobs
+from quorker.durable.threads import follow_threads
+from quorker_sim.framework.programs import databases, dates, files, sockets
+from quorker_sim.framework.programs.asyncio_loop import OF_LOOPS
 from quorker_sim.framework.programs.escapes import ESCAPES
-from quorker_sim.framework.programs.lines import is_users
+from quorker_sim.framework.programs.immutable_types import methods_can_be_replaced
+from quorker_sim.framework.programs.locks import simulated_locks
+from quorker_sim.framework.programs.log_settings import kept_log_settings
 from quorker_sim.framework.programs.logs import LOGGING
+from quorker_sim.framework.programs.named import OF_MEMORY
 from quorker_sim.framework.programs.polling import POLLING
-from quorker_sim.framework.programs.process import block, current, here, in_thread
+from quorker_sim.framework.programs.process import block, current, here
+from quorker_sim.framework.programs.switching import switching_threads
+from quorker_sim.framework.programs.threads import OF_THREADS
 from quorker_sim.framework.programs.trio_sockets import TrioSocket
-from quorker_sim.world.kernel import SECOND
 
 Replacements: TypeAlias = Mapping[str, Callable[..., Any]]
 """Maps MODULE:NAME to a function that gets the real function, and then the arguments."""
-NOT_SEARCHED: Final = frozenset({"quorker_sim", "quorker_transport", "builtins"})
+NOT_SEARCHED: Final = frozenset({"quorker_sim", "quorker_transport", "builtins", "importlib"})
+CLASSES: Final = ("io:FileIO", "mmap:mmap")  # Code subclasses them, and tests for their instances.
 
 
 class _Switch:
@@ -55,6 +62,27 @@ class _Switch:
         return getattr(self.real, name)
 
 
+class _ClassSwitch(type):
+    """Is the type of a subclass that stands in for the class `real`, and switches its
+    constructor."""
+
+    real: type
+    switch: _Switch
+
+    def __call__(cls, /, *args: Any, **named: Any) -> Any:
+        return cls.switch(*args, **named) if "real" in vars(cls) else super().__call__(*args, **named)
+
+    def __instancecheck__(cls, instance: object) -> bool:
+        return isinstance(instance, cls.real) if "real" in vars(cls) else super().__instancecheck__(instance)
+
+
+def _switch(place: str, real: Any, simulated: Callable[..., Any]) -> object:
+    switch = _Switch(real, simulated)
+    return (
+        _ClassSwitch(real.__name__, (real,), {"real": real, "switch": switch}) if place in CLASSES else switch
+    )
+
+
 def instead(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return a replacement that has no use for the real function."""
     return lambda _, /, *args, **named: function(*args, **named)  # pyright: ignore[reportUnknownLambdaType, reportUnknownVariableType]
@@ -68,24 +96,21 @@ def _seed(real: Any, generator: Any, a: object = None, version: int = 2) -> None
     real(generator, here().machine.random.getrandbits(64) if a is None else a, version)
 
 
-def _import(real: Any, /, *args: Any, **named: Any) -> Any:
-    """Import outside the simulation, because only the first run would see the module's effects."""
-    return Context().run(real, *args, **named)
+def _import(real: Any, name: str, /, *args: Any, **named: Any) -> Any:
+    """Import a shared module outside the simulation, because only the first run would see its
+    effects. The process's own modules are imported inside."""
+    if (memory := here().memory) is not None and memory.claims(_absolute(name, *args, **named)):
+        return real(name, *args, **named)
+    return Context().run(real, name, *args, **named)
 
 
-async def _to_thread(function: Any, /, *args: Any, **_: object) -> Any:
-    call = partial(function, *args)
-    return await (asyncio.to_thread(call) if async_library() == "asyncio" else in_thread(call)())
-
-
-def _result(real: Any, future: Any, timeout: float | None = None) -> Any:
-    async def wait() -> None:
-        with trio.move_on_after(float("inf") if timeout is None else timeout), suppress(Exception):
-            await wait_for(future)
-
-    if not future.done():
-        block("Future.result", wait)
-    return real(future, 0)
+def _absolute(
+    name: str, base: Any = None, _: Any = None, __: Any = None, level: int = 0, **named: Any
+) -> str:
+    """Return the module that a call of `__import__` or `import_module` names, or its package."""
+    if name.startswith("."):
+        return str(base or named.get("package"))
+    return (base or named.get("globals") or {}).get("__package__") or name if level else name
 
 
 def _sleep(seconds: float) -> None:
@@ -122,18 +147,13 @@ def _get_handler(number: int) -> object:
 
 
 _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
-    "time:time": lambda: here().time_ns() / SECOND,
-    "time:time_ns": lambda: here().time_ns(),
-    "time:monotonic": lambda: here().machine.monotonic_ns() / SECOND,
-    "time:monotonic_ns": lambda: here().machine.monotonic_ns(),
-    "time:perf_counter": lambda: here().machine.monotonic_ns() / SECOND,
-    "time:perf_counter_ns": lambda: here().machine.monotonic_ns(),
     "time:sleep": _sleep,
     "os:urandom": _random_bytes,
     "socket:getaddrinfo": sockets.getaddrinfo,
     "socket:socketpair": sockets.socket_pair,
     "socket:gethostbyname": sockets.resolve,
     "socket:gethostname": lambda: here().name,
+    "werkzeug.serving:get_interface_ip": lambda _: here().address,  # It asks through a UDP socket.
     "socket:getfqdn": _full_name,
     "socket:getnameinfo": _name_info,
     **POLLING,
@@ -141,49 +161,53 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "signal:getsignal": _get_handler,
     "signal:raise_signal": _raise_signal,
     "trio.socket:from_stdlib_socket": _for_trio,
-    "trio.to_thread:run_sync": _to_thread,
-    "anyio.to_thread:run_sync": _to_thread,
 }
-
-
-def _dated(real: Any, *seconds: float | None) -> Any:
-    return real(here().time_ns() / SECOND if seconds in ((), (None,)) else seconds[0])
 
 
 _KEPT_BY_GLOB: Final = ("scandir", "lstat") if sys.version_info[:2] == (3, 13) else ()
 REPLACEMENTS: Final[Replacements] = {
     **ESCAPES,
     **LOGGING,
+    **OF_LOOPS,
+    **OF_MEMORY,
+    **OF_THREADS,
     **{name: instead(function) for name, function in _SIMULATED.items()},
     **{f"os:{name}": function for name, function in files.OF_OS.items()},
     **{f"fcntl:{name}": function for name, function in files.OF_FCNTL.items()},
     **{f"glob:_StringGlobber.{name}": files.OF_OS[name] for name in _KEPT_BY_GLOB},
     **dict.fromkeys(("builtins:open", "io:open"), files.open_file),
     **dict.fromkeys(("builtins:__import__", "importlib:import_module"), _import),
-    **dict.fromkeys(("time:gmtime", "time:localtime", "time:ctime"), _dated),
+    **{f"time:{name}": function for name, function in dates.OF_TIME.items()},
+    **dict.fromkeys(("sqlite3:connect", "sqlite3.dbapi2:connect"), databases.connect),
+    **dict(zip(CLASSES, (files.open_raw, files.map_file), strict=True)),
     "socket:socket.__new__": _new_socket,
     "random:Random.seed": _seed,
-    "concurrent.futures:Future.result": _result,
 }
 
 
 @contextmanager
 def simulated_library(seed: int, more: Replacements) -> Generator[None]:
     """Apply `REPLACEMENTS` and `more` during the block, and seed the module `random`."""
-    places = [(*place, each) for name, each in {**REPLACEMENTS, **more}.items() if (place := find(name))]
-    switches = {id(real): _Switch(real, simulated) for _, _, real, simulated in places}
+    methods_can_be_replaced()
+    tempfile.gettempdir()  # Its first call writes a file.
     with ExitStack() as undo:
+        table = {**REPLACEMENTS, **more, **undo.enter_context(kept_log_settings())}
+        places = [(*at, _switch(name, at[2], each)) for name, each in table.items() if (at := find(name))]
         undo.callback(random.setstate, random.getstate())
         random.seed(seed)
         undo.callback(_restore_new_modules, {*sys.modules})
-        owned = [(owner, name, _Switch(real, simulated)) for owner, name, real, simulated in places]
-        for owner, name, replacement in (*_aliases(switches), *owned):
+        for install in (note_threads_of_jobs, follow_threads):
+            if not install.cache_info().currsize:  # If a worker wraps a switch, both end with the run.
+                undo.callback(install.cache_clear)
+        aliases = _aliases({id(real): switch for _, _, real, switch in places})
+        for owner, name, replacement in (*aliases, *((owner, name, each) for owner, name, _, each in places)):
             if name in vars(owner):
                 undo.callback(setattr, owner, name, vars(owner)[name])
             else:
                 undo.callback(delattr, owner, name)
             setattr(owner, name, replacement)
-        yield
+        with dates.simulated_dates(), switching_threads(), simulated_locks():
+            yield
 
 
 def find(place: str) -> tuple[Any, str, Any] | None:
@@ -211,37 +235,33 @@ _names_to_check: Final[dict[str, list[str]]] = {}  # by module; searching all mo
 
 
 def _aliases(switches: Mapping[int, object]) -> list[tuple[ModuleType, str, object]]:
-    """Return where modules have imported a replaced function by name, each with its replacement.
-    Of the standard library, only `random` is included, for `secrets`."""
-    for_users = {**switches, **{id(real): stand_in for real, stand_in in dates.STAND_INS}}
+    """Return where modules have imported a replaced function by name, each with its replacement."""
     found: list[tuple[ModuleType, str, object]] = []
     for key, module in [*sys.modules.items()]:
         if key not in _names_to_check or key == "__main__":  # which grows in a notebook
-            _names_to_check[key] = _imported_names(key, module, for_users)
+            _names_to_check[key] = _imported_names(key, module, switches)
         for name in _names_to_check[key]:
-            table = for_users if _is_users(key, module) else switches
-            if (replacement := table.get(id(vars(module).get(name)))) is not None:
+            if (replacement := switches.get(id(vars(module).get(name)))) is not None:
                 found.append((module, name, replacement))
     return found
 
 
 def _imported_names(key: str, module: object, table: Mapping[int, object]) -> list[str]:
     package = key.partition(".")[0]
-    is_left = package in NOT_SEARCHED or (
-        package in sys.stdlib_module_names and package not in ("random", "__main__")
-    )
-    if is_left or type(module) is not ModuleType:
+    if package in NOT_SEARCHED or type(module) is not ModuleType:
         return []
+    if package in sys.stdlib_module_names and not (vars(module).get("__file__") or "").endswith(".py"):
+        return []  # The import system needs the real functions of `posix`.
     return [name for name, value in vars(module).items() if id(value) in table]
 
 
-def _is_users(key: str, module: ModuleType) -> bool:
-    return not key.startswith(("quorker.", "quorker_")) and is_users(vars(module).get("__file__") or "")
+def _is_switch(value: object) -> bool:
+    return type(value) is _Switch or (type(value) is _ClassSwitch and "real" in vars(value))
 
 
 def _restore_new_modules(old: set[str]) -> None:
     """Take the switches out of the modules that were imported during the run."""
     for key in sys.modules.keys() - old:
         variables: dict[str, Any] = getattr(sys.modules[key], "__dict__", {})
-        for name in [name for name, value in variables.items() if type(value) is _Switch]:
+        for name in [name for name, value in variables.items() if _is_switch(value)]:
             variables[name] = variables[name].real

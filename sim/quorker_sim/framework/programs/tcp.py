@@ -15,8 +15,9 @@ from collections.abc import Sequence
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
-from quorker_sim.framework.programs.process import ProgramProcess, in_loop
+from quorker_sim.framework.programs.process import ProgramProcess
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
+from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.violation import Violation

@@ -1,18 +1,23 @@
 """Whatever would leave the simulation fails the run. Each attempt aims at a loopback server or a
 file of the test, or at nothing."""
 
+import _thread
 import asyncio
+import io
+import mmap
 import os
 import socket
 import sqlite3
 import subprocess
 import sys
+import tarfile
 import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
+from datetime import date, datetime
 from os import system
 from pathlib import Path
+from queue import SimpleQueue
 from types import SimpleNamespace
 
 import psycopg
@@ -44,20 +49,24 @@ ATTEMPTS = {
     "not for TCP": lambda real: socket.socket(type=socket.SOCK_DGRAM),
     "real file descriptor": lambda real: asyncio.get_running_loop().add_reader(real.server, print),
     "looks for the host 'nowhere.invalid'": lambda real: socket.gethostbyname("nowhere.invalid"),
-    "starts a real thread at": lambda real: threading.Thread(target=real.path.touch).start(),
-    "real thread": lambda real: ThreadPoolExecutor().submit(real.path.touch),
+    "starts a real thread": lambda real: _thread.start_new_thread(real.path.touch, ()),
     "real process at": lambda real: subprocess.run(real.touch, check=False),
     "real process": lambda real: system(f"touch {real.path}"),
     "changes the real file": lambda real: real.path.write_text("x"),
     "pass data_dir": lambda real: os.mkdir(real.path),
-    "with SQLite": lambda real: sqlite3.connect(real.path),
+    "changes the real": lambda real: tarfile.open(real.path, "w"),
+    "the real file": lambda real: io.FileIO(real.path, "w"),
+    "mmap": lambda real: mmap.mmap(os.open("/data/file", os.O_CREAT | os.O_RDWR), 1),
+    "calls os.symlink": lambda real: os.symlink("/data/a", "/data/b"),
+    "calls dup": lambda real: os.dup(os.open("/data", os.O_RDONLY)),
+    "ATTACH": lambda real: sqlite3.connect(":memory:").execute("attach ? as other", [str(real.path)]),
+    "reads the SQLite database": lambda real: (sqlite3.connect("/data/db"), Path("/data/db").read_bytes()),
     "written in C": lambda real: psycopg.connect(
         host=real.address[0], port=real.address[1], connect_timeout=2
     ),
     "blocks its event loop in time.sleep": lambda real: time.sleep(1),
-    "waits for another thread": lambda real: threading.Event().wait(),
+    "blocks its event loop in a lock": lambda real: threading.Event().wait(),
     "another event loop": lambda real: trio.run(trio.sleep, 0),
-    "the async function": lambda real: asyncio.Runner(),
     "from a thread": lambda real: trio.from_thread.run_sync(int),
     "pass app=": lambda real: App("shop").connect("{}:{}".format(*real.address)).__enter__(),
 }
@@ -122,7 +131,13 @@ def test_nothing_stays_patched_after_a_run(tmp_path, monkeypatch):
         raise KeyError
 
     def functions():
-        return [system, *(vars(found[0]).get(found[1]) for name in REPLACEMENTS if (found := find(name)))]
+        in_c = [dict(vars(each)) for each in (datetime, date, SimpleQueue, threading.Condition)]
+        in_c += [dict(vars(type(each()))) for each in (threading.Lock, threading.RLock)]
+        return [
+            system,
+            in_c,
+            *(vars(found[0]).get(found[1]) for name in REPLACEMENTS if (found := find(name))),
+        ]
 
     before = functions()
     assert "KeyError" in str(run_call(call).violation)

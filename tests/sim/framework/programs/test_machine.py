@@ -2,10 +2,15 @@
 
 import asyncio
 import datetime as dates
+import email.utils
 import fcntl
+import io
 import os
 import random
 import secrets
+import shutil
+import sqlite3
+import tarfile
 import tempfile
 import time
 import uuid
@@ -48,6 +53,18 @@ def use_files(root):
     seen += [outcome(os.listdir, file), outcome(os.rmdir, root / "a"), outcome(os.mkdir, root / "x/y")]
     seen += [sorted(root.glob("a/*")), sorted(root.rglob("moved")), sorted(root.iterdir())]
     seen += [file.exists(), file.is_dir(), file.unlink(), file.exists(), outcome(file.unlink)]
+    (root / "tree/branch").mkdir(parents=True)
+    number, name = tempfile.mkstemp(dir=root / "tree")
+    seen += [os.fchmod(number, 0o640), os.utime(name, (5, 5)), os.close(number)]
+    copy = Path(shutil.copy2(name, root / "tree/branch/copy"))
+    with copy.open() as old, copy.open() as other:
+        seen += [copy.stat().st_mode, copy.stat().st_mtime, fcntl.flock(old, fcntl.LOCK_EX)]
+        seen += [outcome(fcntl.flock, other, fcntl.LOCK_SH | fcntl.LOCK_NB), fcntl.flock(old, fcntl.LOCK_UN)]
+        seen += [fcntl.flock(other, fcntl.LOCK_EX), os.replace(name, copy)]
+        seen += [os.fstat(old.fileno()).st_ino == copy.stat().st_ino]
+    with tarfile.open(root / "tree/tar", "w"), io.FileIO(root / "tree/raw", "w") as raw:
+        seen += [raw.write(b"raw"), time.time() - os.path.getmtime(raw.name) < 60]
+    seen += [sorted(os.listdir(root / "tree")), shutil.rmtree(root / "tree")]
     return [
         *seen,
         [(sorted(folders), files) for _, folders, files in os.walk(root)],
@@ -188,6 +205,22 @@ def test_clocks_follow_the_host():
         assert round((nap.returned_ns - nap.called_ns) / 1e9, 1) == 10
 
     run_script(script).check()
+
+
+def test_libraries_read_the_clock_of_the_program():
+    def call():
+        mail = email.utils.parsedate_to_datetime(email.utils.format_datetime(email.utils.localtime()))
+        years = [mail.year, dates.date.today().year, datetime.utcnow().year, int(time.strftime("%Y"))]  # noqa: DTZ003
+        in_sql = "select unixepoch(), strftime('%s', current_timestamp), strftime('%s', 'now', '+0 days')"
+        seconds = [
+            *sqlite3.connect(":memory:").execute(in_sql).fetchone(),
+            time.clock_gettime(time.CLOCK_REALTIME),
+        ]
+        return {*years}, {round(float(each) - time.time()) for each in seconds}, type(datetime.now(UTC))
+
+    years, differences, kind = value_of(call)
+    assert (years, kind) == ({2023}, datetime)
+    assert differences <= {-1, 0}
 
 
 def test_random_numbers_follow_the_seed_and_the_real_generator_is_kept():

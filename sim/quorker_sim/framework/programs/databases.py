@@ -1,0 +1,313 @@
+"""Lets programs use SQLite. Each host has its own databases, which outlive its crashes.
+
+The real SQLite runs on files in the scratch directory of the run, and not on the simulated disk,
+because Python cannot give it another file system. A crash rolls back the open transactions and
+keeps the committed ones, which is what `synchronous=FULL` promises.
+
+A database in `data_dir` has an empty file on the simulated disk, so that `os` can find and remove
+it. A database elsewhere begins as a copy of the real file, which is never changed.
+
+SQLite itself must never wait for a lock, because the thread that holds it could not run meanwhile.
+So its timeout is 0, and a statement that finds the database busy is repeated in simulated time.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sqlite3
+import threading
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
+from functools import cached_property, lru_cache, partial
+from hashlib import sha256
+from pathlib import Path
+from typing import Any, Final, TypeVar
+from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
+from weakref import WeakSet, ref
+
+from quorker_sim.framework.programs import files
+from quorker_sim.framework.programs.process import ProgramProcess, here, refuse
+from quorker_sim.framework.programs.switching import die, pause, wait_until, wake
+from quorker_sim.real.threads import in_loop
+from quorker_sim.stories.story import EventKind
+from quorker_sim.world.kernel import SECOND
+from quorker_transport.machine import REAL, running_on
+
+T = TypeVar("T")
+ARGUMENTS: Final = (
+    "timeout", "detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri",
+)  # fmt: skip
+BUSY_POLL_SECONDS: Final = 0.02  # A cursor that is dropped releases its lock without a call.
+CHARACTERS_SHOWN: Final = 160
+SUBCLASSES_KEPT: Final = 4
+WRITING: Final = re.compile(r"\s*(insert|update|delete|replace|create|drop|alter)\b", re.IGNORECASE)
+WITHOUT_DATA: Final = re.compile(r"\s*(pragma\b|select\b(?!.*\bfrom\b))", re.IGNORECASE | re.DOTALL)
+COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
+READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
+RETURNING: Final = re.compile(r"\breturning\b", re.IGNORECASE)
+SETTING_TIMEOUT: Final = re.compile(r"pragma\s+(?:\w+\.)?busy_timeout\s*[=(]\s*['\"]?(\d+)", re.IGNORECASE)
+OPENING_FILES: Final = re.compile(
+    r"(^|;)\s*(attach\b(?!.*':memory:')|vacuum\s+(\w+\s+)?into\b)", re.IGNORECASE
+)
+_connect: Final = sqlite3.connect
+
+
+class _Cursor(sqlite3.Cursor):
+    connection: _Connection  # type: ignore[assignment]
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self.connection.perform(sql, partial(super().execute, sql, parameters))
+
+    def executemany(self, sql: str, parameters: Iterable[Any], /) -> Any:
+        return self.connection.perform(sql, partial(super().executemany, sql, [*parameters]))
+
+    def executescript(self, sql: str, /) -> Any:
+        return self.connection.perform(sql, partial(super().executescript, sql))
+
+
+class _Connection(sqlite3.Connection):
+    """Makes each statement a point at which other threads may run, and a crash may strike."""
+
+    @cached_property
+    def cursors(self) -> WeakSet[sqlite3.Cursor]:
+        return WeakSet()
+
+    def begin_simulation(self, process: ProgramProcess, timeout: float, *, checks_thread: bool) -> None:
+        self._process, self._busy_seconds, self._has_read = process, timeout, False
+        self._thread = threading.current_thread() if checks_thread else None
+        process.at_end.append(partial(_abandon, ref(self)))
+        _replace_functions(self, process)
+        if process.site.trace.story is not None:
+            self.set_trace_callback(partial(_narrate, process))
+
+    def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
+        self._require_use()
+        cursor = super().cursor(_with_base(factory, _Cursor))
+        self.cursors.add(cursor)
+        return cursor
+
+    def execute(self, sql: str, parameters: Any = (), /) -> Any:
+        return self.cursor().execute(sql, parameters)
+
+    def executemany(self, sql: str, parameters: Any, /) -> Any:
+        return self.cursor().executemany(sql, parameters)
+
+    def executescript(self, sql: str, /) -> Any:
+        return self.cursor().executescript(sql)
+
+    def commit(self) -> None:
+        self.perform("commit" if self._is_in_transaction() else "", super().commit)
+
+    def rollback(self) -> None:
+        if not self._process.is_dead:
+            self.perform("", super().rollback)
+
+    def close(self) -> None:
+        super().close()
+        wake(self._process.computer.name)
+
+    def __exit__(self, kind: Any, *error: object) -> Any:
+        if kind is None:
+            try:
+                self.commit()
+            except sqlite3.Error:
+                self.rollback()
+                raise
+        else:
+            self.rollback()
+        return False
+
+    def _is_in_transaction(self) -> bool:
+        self._require_use()
+        return self.in_transaction
+
+    def _require_use(self) -> None:
+        if not hasattr(self, "_process"):  # The constructor of a subclass makes this call.
+            return
+        if self._process.is_dead:
+            die()
+        if self._thread not in (None, threading.current_thread()):
+            raise sqlite3.ProgrammingError(
+                "SQLite objects created in a thread can only be used in that same thread"
+            )
+
+    def perform(self, sql: str, call: Callable[[], T]) -> T:
+        """Make the call that executes `sql`."""
+        if not hasattr(self, "_process"):
+            return call()
+        self._require_use()
+        if OPENING_FILES.search(sql):
+            refuse("uses ATTACH or VACUUM INTO", "give each SQLite file its own connection")
+        if not WITHOUT_DATA.match(sql):
+            pause()
+        writes_alone = not self.in_transaction and bool(WRITING.match(sql))
+        if writes_alone or COMMITTING.match(sql):
+            self._meet_fault()
+        if writes_alone and RETURNING.search(
+            sql
+        ):  # It commits when its rows are fetched, and cannot wait then.
+            self._repeat_while_busy(partial(super().executescript, "begin exclusive; commit"), may_wait=True)
+        # SQLite does not let a reader wait to become a writer, because two of them would deadlock.
+        may_wait = not (self.in_transaction and self._has_read) or bool(COMMITTING.match(sql))
+        result = self._repeat_while_busy(call, may_wait=may_wait)
+        self._has_read = self.in_transaction and (self._has_read or bool(READING.search(sql)))
+        if found := SETTING_TIMEOUT.search(sql):
+            self._busy_seconds = int(found[1]) / 1000
+            super().execute("pragma busy_timeout = 0")
+        if not self.in_transaction:
+            wake(self._process.computer.name)
+        return result
+
+    def _meet_fault(self) -> None:
+        """Let a fault strike that waits for an `fsync`."""
+        if strike := self._process.before_call.pop("fdatasync", None):
+            try:
+                in_loop(strike)
+            except OSError as error:
+                super().rollback()
+                raise sqlite3.OperationalError("disk I/O error") from error
+        self._require_use()
+
+    def _repeat_while_busy(self, call: Callable[[], T], *, may_wait: bool) -> T:
+        site, results = self._process.site, list[T]()
+        deadline = site.seconds() + self._busy_seconds
+
+        def attempt() -> bool:
+            self._require_use()
+            try:
+                results.append(call())
+            except sqlite3.OperationalError as error:
+                is_busy = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_BUSY
+                if not is_busy or not may_wait or site.seconds() >= deadline:
+                    raise
+            return bool(results)
+
+        while not results:
+            wait_until(attempt, self._process.computer.name, "a lock of SQLite", BUSY_POLL_SECONDS)
+        return results[0]
+
+
+def _with_base(factory: Any, base: type) -> Any:
+    """Return a subclass of the program's class, whose calls of `super()` reach `base`."""
+    if not isinstance(factory, type):
+        refuse(f"passes the function {factory!r} as a factory of SQLite", "pass a class")
+    if issubclass(base, factory):
+        return base
+    return _subclass(factory, base)
+
+
+@lru_cache(SUBCLASSES_KEPT)
+def _subclass(*bases: type) -> type:
+    return type(bases[0].__name__, bases, {})
+
+
+def _abandon(reference: ref[_Connection]) -> None:
+    """Close a connection of a dead process. A cursor that is still open would keep its locks."""
+    if (connection := reference()) is not None:
+        for cursor in [*connection.cursors]:
+            with suppress(sqlite3.ProgrammingError):
+                sqlite3.Cursor.close(cursor)
+        sqlite3.Connection.close(connection)
+
+
+def _narrate(process: ProgramProcess, sql: str) -> None:
+    if not WITHOUT_DATA.match(sql):
+        text = re.sub(r'"\w+"\.(?=")|"', "", " ".join(sql.split()))
+        shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:CHARACTERS_SHOWN]}..."
+        process.site.tell(process.name, EventKind.PERSIST, f"SQL: {shown}", outlined=int(process.up.is_set()))
+
+
+# ---------------------------------------------------------------------- clocks and randomness in SQL
+
+OF_DATES: Final = ("date", "time", "datetime", "julianday", "unixepoch", "strftime")
+KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
+
+
+def _replace_functions(connection: sqlite3.Connection, process: ProgramProcess) -> None:
+    random = process.machine.random
+    for name in OF_DATES:
+        connection.create_function(name, -1, partial(_date, process, name), deterministic=True)
+    for keyword, name in KEYWORDS.items():
+        connection.create_function(keyword, 0, partial(_date, process, name))
+    connection.create_function("random", 0, lambda: random.getrandbits(64) - 2**63)
+    connection.create_function("randomblob", 1, lambda size: random.randbytes(max(size, 1)))
+
+
+def _date(process: ProgramProcess, name: str, *args: Any) -> Any:
+    """Call SQLite's own function in another connection, with the time of the host for "now"."""
+    values, position = [*args], int(name == "strftime")
+    if str([*values, "now", "now"][position]).lower() == "now":
+        values[position : position + 1] = [process.time_ns() / SECOND, "unixepoch"]
+    with closing(_connect(":memory:")) as plain:
+        return plain.execute(f"select {name}({', '.join('?' * len(values))})", values).fetchone()[0]
+
+
+# ---------------------------------------------------------------------- files
+
+
+def connect(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connection:
+    """Replace `sqlite3.connect`."""
+    process, options = here(), dict(zip(ARGUMENTS, args, strict=False), **named)
+    if process.is_dead:
+        die()
+    timeout, checks_thread = options.get("timeout", 5.0), options.get("check_same_thread", True)
+    factory = _with_base(options.get("factory", sqlite3.Connection), _Connection)
+    target = _target(process, os.fsdecode(database), is_uri=options.get("uri", False))
+    options.update(timeout=0, check_same_thread=False, factory=factory, uri=True)
+    connection: _Connection = real(target, **options)
+    connection.begin_simulation(process, timeout, checks_thread=checks_thread)
+    return connection
+
+
+def _folder_of(process: ProgramProcess) -> Path:
+    return process.site.scratch / process.name / "databases"
+
+
+def _file_name(path: str) -> str:
+    return sha256(os.fsencode(os.path.abspath(path))).hexdigest()
+
+
+def _refuse_second_copy(process: ProgramProcess, path: str) -> None:
+    """Refuse a job that would change its client's copy of the database of a host."""
+    for host in process.peers.values() if process.has_foreign_jobs else ():
+        with running_on(REAL):
+            is_shared = not host.has_foreign_jobs and (_folder_of(host) / _file_name(path)).exists()
+        if is_shared:
+            remedy = f'to run the jobs where the database is, pass workers_on=["{host.name}"] to Programs'
+            refuse(f"opens its own copy of the database {path!r} of {host.name}", remedy)
+
+
+def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
+    """Return the URI under which the real SQLite opens a database of this host."""
+    options: dict[str, str] = {}
+    if is_uri and path.startswith("file:"):
+        path, options = unquote(urlsplit(path).path), dict(parse_qsl(urlsplit(path).query))
+    folder = _folder_of(process)
+    if path in ("", ":memory:") or options.get("mode") == "memory":
+        options["mode"], file = "memory", folder / str(process.computer.starts) / quote(path, safe="")
+    else:
+        file = folder / _file_name(path)
+        _prepare(process, os.path.abspath(path), file, creates=options.get("mode", "rwc") == "rwc")
+    return f"file:{quote(str(file))}?{urlencode(options)}"
+
+
+def _prepare(process: ProgramProcess, path: str, file: Path, *, creates: bool) -> None:
+    """Make the scratch file agree with the simulated disk, or with the real file."""
+    _refuse_second_copy(process, path)
+    is_simulated, exists = files.name_of(path) is not None, os.path.isfile(path)
+    if not os.path.isdir(os.path.dirname(path)) or os.path.isdir(path):
+        raise sqlite3.OperationalError("unable to open database file")
+    if is_simulated and exists and os.path.getsize(path):
+        refuse(f"opens {path!r} with SQLite after it wrote that file itself", "let only SQLite write it")
+    if is_simulated and (exists or creates):
+        files.reserve_for_sqlite(path)
+    with running_on(REAL):
+        file.parent.mkdir(parents=True, exist_ok=True)
+        is_new = not file.exists()
+        for suffix in ("", "-wal", "-shm", "-journal"):
+            if is_simulated and not exists:
+                Path(f"{file}{suffix}").unlink(missing_ok=True)
+            elif not is_simulated and is_new and os.path.isfile(path + suffix):
+                shutil.copyfile(path + suffix, f"{file}{suffix}")

@@ -1,0 +1,179 @@
+"""Gives a process its own memory: the user's modules are imported anew for it, and end with it.
+
+Python has one `sys.modules`, and `pickle`, `dataclasses` and `importlib` all look there. So the
+modules of a process are put into it while that process runs, and taken out before another one does.
+The same happens with `sys.argv`, `sys.path`, `os.environ` and the standard output. Only one task or
+thread runs at a time, so that is a swap before a step of a trio task.
+
+Installed libraries stay shared, because importing them at each start would be slow, and many C
+extensions cannot be imported twice. Django is the exception. It keeps the settings and the models
+of its one project in variables, so each process imports it anew, with all packages that import it.
+"""
+
+from __future__ import annotations
+
+import importlib
+import io
+import os
+import re
+import sys
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import cache
+from importlib.util import find_spec
+from pathlib import Path
+from types import ModuleType
+from typing import Any, Final
+
+import trio
+
+import quorker.contrib
+import quorker.runtime
+from quorker_sim.framework.programs.lines import is_users
+from quorker_transport.machine import REAL, running_on, this_machine
+
+IMPORTS_DJANGO: Final = re.compile(rb"^\s*(?:from|import) django\b", re.MULTILINE)
+QUORKERS_FOR_DJANGO: Final = (
+    (quorker.contrib, ("django", "django_app", "django_workers")),
+    (quorker.runtime, ("django_sync_orm", "django_lock_waits")),
+)
+_MISSING: Final = object()
+
+
+class Memory:
+    """Holds whichever is not in use: the modules and variables of one process, or the shared
+    ones."""
+
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        output = io.TextIOWrapper(io.BufferedWriter(_Output(tell)), "utf-8", line_buffering=True)
+        self.exit_handlers: list[Callable[[], object]] = []
+        self._modules: dict[str, ModuleType] = {"__main__": ModuleType("__main__")}
+        self._variables: list[tuple[dict[str, Any], str, object]] = [
+            (vars(sys), "argv", [""]),
+            (vars(sys), "path", [*sys.path]),
+            (vars(sys), "stdout", output),
+            (vars(sys), "stderr", output),
+            (vars(os.environ), "_data", dict(vars(os.environ)["_data"])),
+            (vars(vars(importlib)["_bootstrap"]), "_module_locks", {}),
+        ]
+        self._packages, self._prefixes = {"__main__"}, tuple[str, ...]()
+        self._shared: set[str] = set()
+        self._in_use: list[str] = []
+        self._count = -1  # the length of `sys.modules` after the last swap
+
+    def swap(self) -> None:
+        if len(sys.modules) != self._count:
+            # Code can also add a module without `__import__`.
+            self._packages.update(filter(self._wants, self._undecided()))
+            self._in_use = [*filter(self._is_own, [*sys.modules])]
+        taken = {name: sys.modules.pop(name) for name in self._in_use if name in sys.modules}
+        sys.modules.update(self._modules)
+        self._in_use, self._modules, self._count = [*self._modules], taken, len(sys.modules)
+        self._variables = [(place, name, _exchange(place, name, new)) for place, name, new in self._variables]
+
+    def _is_own(self, module: str) -> bool:
+        return module.partition(".")[0] in self._packages or f"{module}.".startswith(self._prefixes)
+
+    def _undecided(self) -> set[str]:
+        imported = {name.partition(".")[0] for name in [*sys.modules]}
+        return imported - self._packages - self._shared - {"django"}
+
+    def claim_imported(self) -> None:
+        """Hide the shared modules that this process must import anew. The memory must be in use."""
+        self._claim(*filter(self._wants, self._undecided()))
+
+    def claims(self, module: str) -> bool:
+        """Return whether this process imports its own copy of a module, and hide the shared copy if
+        so. The memory must be in use."""
+        package = module.partition(".")[0]
+        if "django" not in self._packages and module.startswith(("django", "quorker.contrib.django")):
+            self._claim_django()
+        if package not in self._packages and package not in self._shared and self._wants(package):
+            self._claim(package)
+        return self._is_own(module)
+
+    def _wants(self, package: str) -> bool:
+        is_fixed = package in sys.stdlib_module_names or package.partition("_")[0] == "quorker"
+        has_django = "django" in self._packages
+        with running_on(REAL):
+            places = () if is_fixed else _places_of(package)
+            is_wanted = any(is_users(each) or (has_django and _imports_django(each)) for each in places)
+        if not is_wanted and (places or is_fixed or package in sys.modules):  # `sys.path` may still change.
+            self._shared.add(package)
+        return is_wanted
+
+    def _claim(self, *packages: str) -> None:
+        self._packages.update(packages)
+        self._hide(name for name in [*sys.modules] if name.partition(".")[0] in packages)
+
+    def _claim_django(self) -> None:
+        if "django" in sys.modules:  # Shared packages may have imported it.
+            self._shared.clear()
+        self._claim("django")
+        for parent, names in QUORKERS_FOR_DJANGO:
+            self._prefixes += tuple(f"{parent.__name__}.{name}." for name in names)
+            self._variables += [(vars(parent), name, vars(parent).pop(name, _MISSING)) for name in names]
+        self._hide(name for name in [*sys.modules] if f"{name}.".startswith(self._prefixes))
+        self.claim_imported()
+
+    def _hide(self, names: Iterable[str]) -> None:
+        self._modules.update({name: sys.modules.pop(name) for name in names})
+        self._count = -1
+
+
+def _exchange(place: dict[str, Any], name: str, new: object) -> object:
+    old = place.get(name, _MISSING)
+    if new is _MISSING:
+        place.pop(name, None)
+    else:
+        place[name] = new
+    return old
+
+
+def _places_of(package: str) -> list[str]:
+    """Return the folders of a package, or the file of a module."""
+    with suppress(ValueError):  # Code has made this module.
+        if (spec := find_spec(package)) is not None:
+            return [*(spec.submodule_search_locations or [spec.origin or ""] * spec.has_location)]
+    return []
+
+
+@cache
+def _imports_django(place: str) -> bool:
+    sources = Path(place).rglob("*.py") if os.path.isdir(place) else [Path(place)] * place.endswith(".py")
+    contents = (source.read_bytes() for source in sources if source.is_file())
+    return any(b" django" in content and IMPORTS_DJANGO.search(content) for content in contents)
+
+
+class _Output(io.RawIOBase):
+    """Passes on each line that a process prints."""
+
+    def __init__(self, tell: Callable[[str], None]) -> None:
+        self._tell = tell
+
+    def writable(self) -> bool:
+        return True
+
+    def write(self, data: Any, /) -> int:
+        for line in filter(str.strip, bytes(data).decode(errors="replace").splitlines()):
+            self._tell(line)
+        return len(data)
+
+
+class MemorySwitch(trio.abc.Instrument):
+    """Puts the memory of a process in place before each step of its tasks."""
+
+    def __init__(self) -> None:
+        self._in_use: Memory | None = None
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        process = task.context.run(this_machine).devices
+        if process is None or hasattr(process, "memory"):  # Members need no module of the user.
+            self.use(getattr(process, "memory", None))
+
+    def use(self, memory: Memory | None) -> None:
+        """Put this memory in place, or the shared modules for None."""
+        if memory is not self._in_use:
+            for each in filter(None, (self._in_use, memory)):
+                each.swap()
+            self._in_use = memory

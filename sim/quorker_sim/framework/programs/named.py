@@ -1,0 +1,157 @@
+"""Runs programs that are named by their file or module, in the own `Memory` of their process."""
+
+from __future__ import annotations
+
+import importlib
+import os
+import re
+import runpy
+import shlex
+import sys
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import cache
+from importlib.machinery import PathFinder
+from importlib.util import find_spec
+from operator import attrgetter
+from pathlib import Path
+from typing import Any, Final, TypeAlias
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.process import current, here
+
+Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path]"
+VARIABLE: Final = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)
+MODULE: Final = re.compile(r"[A-Za-z_][\w.]*(:[A-Za-z_][\w.]*)?")
+FORMS: Final = 'write "main.py ARGUMENTS", "module ARGUMENTS" or "module:function"'
+
+
+@dataclass(frozen=True, slots=True)
+class Command:
+    """Holds what would follow `python` or `python -m` on a command line. `folder` is the first
+    entry of its `sys.path`."""
+
+    target: str
+    arguments: tuple[str, ...]
+    variables: dict[str, str]
+    folder: str
+
+    def run(self) -> object:
+        sys.argv[:] = [self.target, *self.arguments]
+        os.environ.update(self.variables)
+        if self.folder not in sys.path[:1]:
+            sys.path.insert(0, self.folder)
+        if self.target.endswith(".py"):
+            runpy.run_path(self.target, run_name="__main__")
+        elif ":" in self.target:
+            return _imported(self.target)()
+        else:
+            here().own_memory().claims(self.target)  # `runpy` does not ask `__import__`.
+            runpy.run_module(self.target, run_name="__main__", alter_sys=True)
+        return None
+
+
+def _imported(target: str) -> Any:
+    module, _, name = target.partition(":")
+    return attrgetter(name)(importlib.import_module(module))
+
+
+@dataclass(frozen=True, slots=True)
+class NamedProgram:
+    """Runs its commands one after the other in one process, and returns what the last returns."""
+
+    commands: tuple[Command, ...]
+
+    def __call__(self) -> object:
+        here().own_memory()
+        for command in self.commands[:-1]:
+            try:
+                command.run()
+            except SystemExit as end:
+                if end.code or here().is_dead:
+                    raise
+        return self.commands[-1].run()
+
+
+def program_of(host: str, given: Any) -> Callable[[], object]:
+    """Return what a host calls at each start. Raises `InvalidInput` if it cannot be found."""
+    if callable(given):
+        return given  # type: ignore[no-any-return]
+    lines: list[object] = [*given] if isinstance(given, list | tuple) else [given]  # pyright: ignore[reportUnknownArgumentType]
+    if not lines or not all(isinstance(line, str | Path) for line in lines):
+        raise InvalidInput(
+            f"the program of {host} is {given!r}: pass the function without calling it, or {FORMS}"
+        )
+    try:
+        return NamedProgram(tuple(map(_command_of, lines)))
+    except ValueError as error:
+        raise InvalidInput(f"the program of {host} is {given!r}: {error}") from None
+
+
+def _command_of(line: object) -> Command:
+    words, variables = shlex.split(line) if isinstance(line, str) else [str(line)], dict[str, str]()
+    while isinstance(line, str) and words and VARIABLE.fullmatch(words[0]):
+        name, _, variables[name] = words.pop(0).partition("=")
+    while words and words[0] in ("python", "python3", "-m"):
+        del words[0]
+    target, *arguments = words or [""]
+    if target.endswith(".py"):
+        if not os.path.isfile(target := os.path.abspath(target)):
+            raise ValueError(f"there is no file {target}; a path is relative to the current directory")
+        return Command(target, tuple(arguments), variables, os.path.dirname(target))
+    _require_module(target)
+    if ":" in target and arguments:
+        raise ValueError(
+            "a function takes no arguments; set variables instead, as in NAME=value module:function"
+        )
+    return Command(target, tuple(arguments), variables, os.getcwd())
+
+
+def _require_module(target: str) -> None:
+    if not MODULE.fullmatch(target):
+        raise ValueError(FORMS)
+    package = re.split("[.:]", target)[0]
+    if not (package in sys.modules or find_spec(package) or PathFinder.find_spec(package, [os.getcwd()])):
+        raise ValueError(f"there is no module {package} in {os.getcwd()} or on sys.path")
+
+
+@cache
+def named_function(target: str) -> Callable[..., object]:
+    """Return a function that calls MODULE:FUNCTION in the own memory of a client."""
+    try:
+        _require_module(target if ":" in target else "")
+    except ValueError as error:
+        reason = 'pass a function, or "module:function"' if str(error) == FORMS else error
+        raise InvalidInput(f"cannot call {target!r}: {reason}") from None
+
+    def call(*args: object) -> object:
+        if current() is None:
+            raise InvalidInput(f"cannot call {target!r}: only with Programs can a function be named")
+        here().own_memory()
+        if os.getcwd() not in sys.path:
+            sys.path.insert(0, os.getcwd())
+        return _imported(target)(*args)
+
+    call.__name__ = call.__qualname__ = target.partition(":")[2]
+    return call
+
+
+def _register_at_exit(real: Any, function: Any, /, *args: Any, **named: Any) -> Any:
+    """Keep the exit handlers of a process's own modules from running at the real exit."""
+    memory, caller = here().memory, sys._getframe(2).f_globals.get("__name__", "")  # pyright: ignore[reportPrivateUsage]
+    if memory is None or not memory.claims(caller):
+        return real(function, *args, **named)
+    memory.exit_handlers.append(lambda: function(*args, **named))
+    return function
+
+
+def _change_real_environment(real: Any, /, *args: Any) -> None:
+    if here().memory is None:
+        real(*args)
+
+
+OF_MEMORY: Final[dict[str, Callable[..., Any]]] = {
+    "atexit:register": _register_at_exit,
+    **dict.fromkeys(("os:putenv", "os:unsetenv"), _change_real_environment),
+}
+"""Holds the replacements by MODULE:NAME. Each gets the real function first."""

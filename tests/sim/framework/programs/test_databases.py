@@ -1,0 +1,124 @@
+"""Each host has its own SQLite databases, which keep what was committed."""
+
+import asyncio
+import os
+import sqlite3
+import threading
+import time
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from tests.sim.framework.programs.running import run_script, value_of
+
+
+@pytest.mark.parametrize("journal", ["delete", "wal"])
+def test_crash_keeps_only_what_was_committed(journal):
+    found = []
+
+    async def main():
+        is_new, db = not os.path.exists("/data/db"), sqlite3.connect("/data/db")
+        db.execute(f"pragma journal_mode = {journal}")
+        if is_new:
+            db.execute("create table t (n)")
+        found.append(db.execute("select count(*) from t").fetchone()[0])
+        with db:
+            db.executemany("insert into t values (?)", [[1], [2]])
+        db.execute("insert into t values (3)")
+        half_read = db.execute("select * from t")
+        await asyncio.Future(), half_read
+
+    def script(cluster, client):
+        for _ in range(2):
+            yield cluster.inject("crash", "server", ms=100) & cluster.sleep(300)
+
+    run_script(script, {"server": main}).check()
+    assert found == [0, 2, 4]
+
+
+def meet_locks(path):
+    """Let a connection meet the lock of another, and return what happens."""
+
+    def outcome(sql):
+        try:
+            return db.execute(sql).fetchall()
+        except sqlite3.OperationalError as error:
+            return str(error)
+
+    def while_locked(begin, sql):
+        other.executescript(begin)
+        (timer := threading.Timer(0.1, other.commit)).start()
+        try:
+            return outcome(sql)
+        finally:
+            db.rollback()
+            timer.join()
+
+    connect = partial(sqlite3.connect, path, isolation_level=None, check_same_thread=False)
+    with closing(connect(timeout=30)) as db, closing(connect(timeout=30)) as other:
+        db.execute("create table t (n)")
+        seen = [while_locked("begin immediate", "insert into t values (1)")]
+        seen += [while_locked("begin; select * from t", "insert into t values (2) returning n")]
+        db.executescript("begin; select * from t")
+        seen += [while_locked("begin immediate", "delete from t")]  # A reader does not wait.
+        db.execute("pragma busy_timeout = 1")
+        other.execute("begin exclusive")
+        return [*seen, outcome("select * from t")]
+
+
+def test_locks_behave_as_in_real_sqlite(tmp_path):
+    simulated = value_of(partial(meet_locks, tmp_path / "db"))
+    assert not any(tmp_path.iterdir())
+    assert simulated == meet_locks(tmp_path / "db") == [[], [(2,)], *["database is locked"] * 2]
+
+
+def test_database_outside_of_data_dir_begins_as_a_copy_of_the_real_file(tmp_path):
+    def add():
+        with closing(sqlite3.connect(path)) as db, db:
+            db.execute("insert into t values (1)")
+            return db.execute("select count(*) from t").fetchone()[0]
+
+    with closing(sqlite3.connect(path := tmp_path / "db")) as db:
+        db.executescript("create table t (n); insert into t values (0)")
+    before = path.read_bytes()
+    assert [value_of(lambda: (add(), add()), {"server": add}) for _ in range(2)] == [(2, 3)] * 2
+    assert path.read_bytes() == before
+
+
+def test_removed_database_is_gone_and_a_connection_keeps_to_its_thread():
+    def call():
+        with closing(sqlite3.connect("/data/db")) as db:
+            db.execute("create table t (n)")
+        os.remove("/data/db")
+        db = sqlite3.connect("file:/data/db?mode=rwc", uri=True)
+        with pytest.raises(sqlite3.ProgrammingError, match="same thread"):
+            asyncio.run(asyncio.to_thread(db.execute, "select 1"))
+        with pytest.raises(sqlite3.OperationalError, match="unable to open"):
+            sqlite3.connect("/data/missing/db")
+        return db.execute(
+            "select count(*), random(), date('2020-01-01', '+1 day') from sqlite_master"
+        ).fetchone()
+
+    first = value_of(call)
+    assert (first[::2], first) == ((0, "2020-01-02"), value_of(call))
+
+
+def test_failed_fsync_is_an_error_of_sqlite():
+    errors = []
+
+    def main():
+        db = sqlite3.connect("/data/db", isolation_level=None)
+        db.execute("create table t (n)")
+        while True:
+            time.sleep(0.02)
+            try:
+                db.execute("insert into t values (1)")
+            except sqlite3.OperationalError as error:
+                errors.append(str(error))
+
+    def script(cluster, client):
+        yield cluster.inject("fsync-error", "server", ms=100) & cluster.sleep(150)
+
+    run_script(script, {"server": main}).check()
+    assert errors == ["disk I/O error"]

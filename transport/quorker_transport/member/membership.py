@@ -332,7 +332,9 @@ class Membership:
             changed = self._driver.changed
             self.refresh()
             checks_again = self._driver.replica.is_leader and bool(self.awaiting_vote)
-            if checks_again and self._member.promote_if_due(self._view()):
-                self._driver.wake()
+            if checks_again:
+                self._driver.replica.observe_time(monotonic_ms())  # so that the entry gets the current time
+                if self._member.promote_if_due(self._view()):
+                    self._driver.wake()
             with trio.move_on_after(CHECK_SECONDS if checks_again else math.inf):
                 await changed.wait()

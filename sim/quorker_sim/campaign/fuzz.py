@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator
 
 SPAWN: Final = get_context("spawn")  # unlike a fork, a new process inherits no state
-CHUNKS: Final = {"short": 50, "churn": 50, "long": 2}
+CHUNKS: Final = {"short": 50, "churn": 50, "long": 2, "real": 5}
 CHUNK_OF_OTHERS: Final = 10
 AHEAD: Final = 2  # how many chunks of seeds are queued for each process
 STATE_VERSION: Final = 1
@@ -95,7 +95,7 @@ class Totals:
 @dataclass(frozen=True, slots=True)
 class FuzzPlan:
     """Describes what a campaign runs: `seeds` seeds of each profile, beginning at `start`, for at
-    most `seconds`. None means no limit."""
+    most `seconds`. None means no limit. The profile `aside` gets only a tenth of the seeds."""
 
     profiles: tuple[str, ...]
     seeds: int | None
@@ -104,6 +104,10 @@ class FuzzPlan:
     jobs: int = 1
     keep_going: bool = False
     watches_functions: bool = False
+    aside: str = ""
+
+    def seeds_of(self, profile: str) -> int | None:
+        return self.seeds // 10 if self.seeds and profile == self.aside else self.seeds
 
 
 OnChunk: TypeAlias = Callable[[Totals, Totals], None]
@@ -198,7 +202,7 @@ def chunks_of(plan: FuzzPlan, done: Iterable[Chunk]) -> Iterator[Chunk]:
         for profile in tuple(open_profiles):
             size = CHUNKS.get(profile, CHUNK_OF_OTHERS)
             behind = turn * size
-            left = size if plan.seeds is None else min(size, plan.seeds - behind)
+            left = size if (seeds := plan.seeds_of(profile)) is None else min(size, seeds - behind)
             if left <= 0:
                 open_profiles.remove(profile)
             else:

@@ -34,7 +34,7 @@ from quorker_sim.world.randomness import Stream
 
 F, K = FaultKind, OpKind
 EVERYTHING: Final = (
-    *(action for action in ACTIONS if action != "fill"),
+    *(action for action in ACTIONS if action not in ("fill", "lock")),
     *3 * ("enqueue", "workflow"),
     *2 * ("revise", "change"),
     "chain",

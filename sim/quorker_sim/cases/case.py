@@ -29,7 +29,7 @@ QUEUES: Final = ("default", "other")
 ACTIONS: Final = (
     "enqueue", "workflow", "chain", "batch", "burst", "revise", "schedule", "change", "recall", "bulk", "limit", "retain",
     "read", "search", "monitor", "storage-api", "hand-over", "back-up", "restore", "damage-history",
-    "recipe", "broadcast", "misconnect", "copy-member", "api", "fill", "restart-worker",
+    "recipe", "broadcast", "misconnect", "copy-member", "api", "fill", "restart-worker", "lock",
 )  # fmt: skip
 MANY: Final = 1 << 20
 NODES_MAX: Final = 16
@@ -445,6 +445,9 @@ class JobsKnobs:
     max_bytes: int = within(0, 0, 1 << 30)  # store size limit in the chaos; turns the model off; 0: as usual
     compare_entries: bool = False  # compare the touched records with the reference model after every entry
     expire_all: bool = False  # at the end, let every time to live pass in the store and the model
+    timing: str = one_of("fast", "default")  # with `real`: the timing profile of the members
+    endless_ppm: int = chance()  # with `real`: the share of tasks that work until they are stopped
+    grace_ms: int = within(100, 0, HOUR_MS)  # with `real`: how long jobs may continue at a shutdown
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ from quorker_sim.cases.case import (
     CustomStep,
     Fault,
     FaultKind,
+    JobsKnobs,
     Move,
     Op,
     OpKind,
@@ -87,6 +88,10 @@ def _problems(case: Case) -> Iterator[str]:
         yield "restores: only real members have backups; add real = true"
     elif case.application:
         yield "application: an App needs real members; add real = true"
+    elif case.jobs is not None:
+        for name in real_stack.OF_REAL_PROCESSES:
+            if getattr(case.jobs, name) != getattr(JobsKnobs(), name):
+                yield f"jobs.{name.partition('_')[0]}: only real processes have this setting; add real = true"
     checks: dict[str, Callable[[Any], Iterator[str]]] = {
         "clocks": _out_of_range,
         "plan": lambda fault: _of_fault(fault, case),

@@ -64,6 +64,8 @@ OF_JOBS: Final = {
     "fenced [T4]": "the store refuses the report of a worker whose lease has ended",
     "no job for who is gone [T5]": "a leader that knows that a member is gone grants it no job",
     "no overlap [T3]": "a holder that stops at its deadline never overlaps with the next one",
+    "one failure costs no lease": "one failed member of three makes no healthy process lose a job or lock",
+    "calls leave nothing behind": "no lock, ticket or slot outlasts its call, even a cancelled one",
     "tokens grow [C6]": "tokens of jobs and of each lock only grow",
     "applied once [C2]": "a repeated command takes effect once, and gets the same answer each time",
     "witness [C1]": "the store accepts and refuses commands exactly as its rules say",
@@ -82,7 +84,7 @@ OF_JOBS: Final = {
     "time goes on [T1]": "log time never goes back",
     "log time is slow enough [T1]": "log time runs at most as fast as the fastest clock",
     "log time is fast enough [T5]": "log time runs at least as fast as the slowest clock under one leader",
-    "leases end in time [T5]": "a leader ends expired sessions soon",
+    "leases end in time [T5]": "a leader ends expired sessions, locks and fetches soon",
     "not before it is due [T6]": "nothing scheduled runs early",
     "due jobs do not wait [T6]": "once all clocks are right, no due job waits longer than its lag allows",
     "a slot fires once [J13]": "slots of a recurring job fire at most once, in order",
@@ -206,6 +208,7 @@ _BY_LOSS: Final = {
     ),
     "A healthy worker could lose its jobs and locks too early, so that its work is repeated.": (
         "time goes on", "log time is slow enough", "not before its time", "leases last", "told ends are true",
+        "one failure costs no lease",
     ),
     "A job could start too early, too late or out of its order.": (
         "not before it is due", "no slot before it is due", "callbacks come last", "not too late",
@@ -214,6 +217,7 @@ _BY_LOSS: Final = {
     "Jobs could wait longer than they should, or for ever.": (
         "no job for who is gone", "log time is fast enough", "leases end in time", "due jobs do not wait",
         "callbacks come", "tenants take turns", "no slot idles for fairness", "no wake-up is lost",
+        "calls leave nothing behind",
     ),
     "More jobs could run than a limit allows, and overload what the limit protects.": (
         "within its limit", "within its rate", "workers keep their bounds",

@@ -36,6 +36,7 @@ FAULTS: Final = (
 )  # fmt: skip
 """The profile `real` draws these faults. Their order decides the case of each seed."""
 LIKELY_FAULTS: Final = (F.CRASH, F.POWER_CUT, F.ISOLATE, F.LINE_RESET, F.LINE_STALL, F.FILE_FULL)
+AROUND_CLIENTS: Final = (F.SILENT_CRASH, F.CLIENT_ISOLATE, F.CLIENT_CANCEL)
 LIKELY_OPS: Final = (K.ENQUEUE, K.SEND, K.SEND, K.READ_LOCAL, K.READ_LINEAR, K.READ_LINEAR)
 FURTHER_OPS: Final = (
     K.LOCK, K.DELETE, K.REQUEUE, K.CLOSE, K.CHAIN, K.BRIEF, K.RESCHEDULE, K.EDIT, K.PAUSE_QUEUE, K.COLLECT,
@@ -58,6 +59,7 @@ REASONS: Final[dict[str, str]] = {
     "dead_in_calm": "its recovery restarts every member",
     "durable_jobs": "only an `application` has durable tasks there",
 }
+OF_REAL_PROCESSES: Final = ("timing", "endless_ppm", "grace_ms")
 SETTINGS: Final[dict[str, tuple[str, ...]]] = {
     "raft": (),
     "sizes": (),
@@ -74,6 +76,8 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
         "supports",
         "upgrades_to",
         "durable_jobs",
+        "invisibility_ms",
+        *OF_REAL_PROCESSES,
     ),
 }
 """Lists, by section, the settings that the real stack takes from the case. For all other settings,

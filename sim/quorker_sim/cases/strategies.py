@@ -53,7 +53,11 @@ def custom_cases(
     faults to use, or is None for all."""
     chaos_ms, jobs = like.chaos_ns // MS, JobsKnobs()
     if kinds is None:
-        kinds = real_stack.FAULTS if like.real else kinds_of_faults(jobs=True, files=False, spares=0)
+        kinds = (
+            (*real_stack.FAULTS, *real_stack.AROUND_CLIENTS)
+            if like.real
+            else kinds_of_faults(jobs=True, files=False, spares=0)
+        )
         kinds = tuple(kind for kind in kinds if kind not in (FaultKind.UPGRADE, FaultKind.DOWNGRADE))
     clients, numbers = st.integers(1, jobs.clients), st.integers(0, (1 << 16) - 1)
     steps: list[CustomStep] = []

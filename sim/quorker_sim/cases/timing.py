@@ -24,14 +24,14 @@ def with_timing(case: Case, profile: str, written: Table, where: str) -> Case:
     timing = next((each for name, each in TIMINGS.items() if name == profile), None)
     if timing is None:
         raise InvalidInput(f"{where}.timing: {profile!r} is not allowed; one of: {', '.join(TIMINGS)}")
-    if case.real and profile != "fast":
-        raise InvalidInput(f'{where}.timing: with `real`, members use "fast", not {profile!r}; leave one out')
 
     def unwritten(section: str, **values: int) -> Table:
         return {f"{key}_ms": ms for key, ms in values.items() if key not in written.get(section, {})}
 
     if case.jobs is not None:
         case = with_jobs(case, **unwritten("jobs", ttl=timing.session_ttl_ms))
+    if case.jobs is not None and case.real and "timing" not in written.get("jobs", {}):
+        case = with_jobs(case, timing=profile)
     if not case.real:
         raft = replace(case.raft, **unwritten("raft", election=timing.election_ms))
         heartbeat_ms = max(1, raft.election_ms // HEARTBEATS_PER_ELECTION)

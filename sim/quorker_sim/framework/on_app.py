@@ -9,7 +9,7 @@ in each client process.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Generator, Mapping
+from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
@@ -25,10 +25,10 @@ from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, SCHEDULED
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.application import KINDS
-from quorker_sim.cases.case import Case, Fault, JobsKnobs, RunReport, by_time
-from quorker_sim.cases.expansion import REAL, expand
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RunReport, by_time
+from quorker_sim.cases.expansion import REAL, expand_plain
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.real_stack import draw_fault
+from quorker_sim.cases.real_stack import AROUND_CLIENTS, draw_fault
 from quorker_sim.framework.app_process import open_app_process, simulating
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
@@ -52,7 +52,7 @@ FAULTS_MAX: Final = 7
 
 def app_case(seed: int, members: int) -> Case:
     """Return the settings and built-in faults that a seed draws for an App."""
-    draw, case = Stream(seed, "own app"), expand(seed, replace(REAL, sizes=(members,), churn_ppm=0))
+    draw, case = Stream(seed, "own app"), expand_plain(seed, replace(REAL, sizes=(members,), churn_ppm=0))
     jobs = JobsKnobs(clients=2, colocated=draw.below(2), slots=draw.choice((2, 4)))
     plan = by_time(draw_fault(draw, case, KINDS) for _ in range(draw.between(2, FAULTS_MAX)))
     return without_idle_faults(replace(case, jobs=jobs, plan=plan, ops=(), restores=False))
@@ -64,6 +64,11 @@ class AppSubject(Subject):
 
     def case(self, seed: int, members: int) -> Case:
         return app_case(seed, members)
+
+    def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
+        case, draw = super().with_faults(case, kinds), Stream(case.seed, "around clients")
+        more = [draw_fault(draw, case, AROUND_CLIENTS) for _ in range(draw.below(3) if kinds is None else 0)]
+        return replace(case, plan=by_time((*case.plan, *more)))
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
         run = AppRun(case, trace, self._app, parts, self.resolved)

@@ -23,7 +23,7 @@ from quorker_core.jobs.steps.table import Steps
 from quorker_core.jobs.tables import Tables
 from quorker_core.member import changes
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.cases.expansion import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand
+from quorker_sim.cases.expansion import API, HISTORY, PRODUCT, STEPS, WORKFLOWS, expand_plain
 from quorker_sim.mutants.cases import store_alone
 from quorker_sim.mutants.mutant import Original, always, around, before, bug, instead
 from quorker_sim.oracles.general.steps import CANCELLED, RECEIVED, RECORDED, UNDONE, WOKEN
@@ -44,19 +44,19 @@ MISREAD: Final = (KEPT, "readers get what was stored", LOST)
 
 
 def of_history(seed: int) -> Case:
-    return expand(seed, HISTORY)
+    return expand_plain(seed, HISTORY)
 
 
 def of_workflows(seed: int) -> Case:
-    return expand(seed, WORKFLOWS)
+    return expand_plain(seed, WORKFLOWS)
 
 
 def of_product(seed: int) -> Case:
-    return expand(seed, PRODUCT)
+    return expand_plain(seed, PRODUCT)
 
 
 def of_api(seed: int) -> Case:
-    return expand(seed, API)
+    return expand_plain(seed, API)
 
 
 def of_enqueues(seed: int) -> Case:
@@ -194,7 +194,7 @@ def durable_clients(seed: int) -> Case:
 
 
 def with_bodies(seed: int) -> Case:
-    return expand(seed, STEPS)
+    return expand_plain(seed, STEPS)
 
 
 def _any_token_writes(held_by: Original, tables: Tables, command: object) -> object:

@@ -50,12 +50,26 @@ class Beliefs:
         self._held: dict[str, dict[int, Belief]] = {}
         self._revoked: set[int] = set()
         self._begun: set[int] = set()
+        self._expired: set[int] = set()
 
     def revoke(self, what: str, token: int) -> None:
         """Record that the store has revoked a job or lock on purpose. Its holder may not know
         yet."""
         self._revoked.add(token)
         self.let_go(what, token)
+
+    def expire(self, token: int) -> None:
+        """Record that the store has ended a lease for its age, so the next holder may start."""
+        self._expired.add(token)
+
+    def check(self) -> None:
+        """Check that no running process holds an expired lease. This also finds a holder that was
+        excused as frozen, and continues after it has resumed."""
+        for what, held in self._held.items():
+            for token in self._expired.intersection(held):
+                if not (holder := held[token].holder).paused and not holder.waking:
+                    problem = f"c{holder.id} still holds {what} with token {token}, which has expired"
+                    raise Violation("no overlap [T3]", problem)
 
     def hold(self, what: str, token: int, holder: Believer) -> None:
         if token in self._revoked:

@@ -182,5 +182,6 @@ def restore_cluster(
             write_first_state(DATA_DIR, identity, addresses, store, settings)
         process.kill("is restored, and loses power")
     site.note("cluster restored again" if site.sometimes["cluster restored"] else "cluster restored")
+    deployment.leases.on_restored(deployment.log.store)
     deployment.workload.on_restored(backup)
     deployment.start(*members)

@@ -22,6 +22,7 @@ import trio
 from quorker.client.gateway import async_library
 from quorker_core.errors import Unknown
 from quorker_sim.real.devices import Process
+from quorker_sim.world.kernel import ignore
 
 T = TypeVar("T")
 
@@ -30,13 +31,16 @@ class CallCancelled(Unknown):
     """Raised for a call that the fault `client-cancel` has ended."""
 
 
-def cancellable(process: Process, start: Callable[[], Awaitable[T]]) -> Callable[[], Awaitable[T]]:
+def cancellable(
+    process: Process, start: Callable[[], Awaitable[T]], before: Callable[[], None] = ignore
+) -> Callable[[], Awaitable[T]]:
     """Return `start`, which the process is about to call, with the cancellation that a fault asks
-    for. If that ends the call, it raises `CallCancelled`."""
+    for. `before` runs just before it. If it ends the call, that raises `CallCancelled`."""
     if not (moments := process.computer.cancels_at):
         return start
 
     def on_cancel(moment: int) -> None:
+        before()
         process.site.note("fault client-cancel")
         process.tell(
             f"cancels a call at the {'start' if moment % 2 else 'end'} of its wait {(moment + 1) // 2}"

@@ -11,26 +11,28 @@ from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import Entry
-from quorker_sim.oracles.beliefs import Beliefs, Believer
 from quorker_sim.oracles.checks import Oracles, Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
-from quorker_sim.oracles.lease_times import fastest_ppm
-from quorker_sim.real.devices import Site
+from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
+from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.leases import Holder
+from quorker_sim.real.loop import JumpingClock
 
 LOST: Final = "acknowledged is not lost [J1]"
+MAINTENANCE_MS: Final = 10
 
 
 class Checks:
     """Judges a `CommandWorkload`. The reference model cannot begin at a backup, so most of these
     checks end at a restore."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, deployment: Deployment) -> None:
+        site, self.leases = deployment.site, deployment.leases
         self.raft = Oracles({})
         self.raft.note = site.note
-        self.jobs = JobOracles(self.raft, fastest_ppm(site.case))
-        self.jobs.judges_time = False  # The creation time of entries is unknown here.
-        self.beliefs = Beliefs(site)
-        self.jobs.on_revoked = self.beliefs.revoke
+        self.jobs = JobOracles(self.raft, fastest_ppm(site.case), pace_of(site.case, MAINTENANCE_MS))
+        assert isinstance(site.clock, JumpingClock)
+        site.clock.before_jump = lambda: self._on_made(*deployment.uncommitted())
         if site.trace.story is not None:
             self.jobs.on_event = site.trace.story.decide
         self.created_at: dict[str, int] = {}  # the log index of each job
@@ -41,10 +43,15 @@ class Checks:
         self._site = site
         self._token_max = 0  # the highest token before the first restore
 
+    def _on_made(self, *entries: Entry) -> None:
+        """Date the entries that are new. Code takes no time, so they were made at this instant."""
+        if entries:
+            self.jobs.on_made(Persist(0, entries=entries), self._site.now_ns())
+
     def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         self.raft.committed.append(entry)
         if outcome is not None:
-            self.jobs.on_made(Persist(0, entries=(entry,)), self._site.now_ns())
+            self._on_made(entry)
             self.jobs.on_applied(node, entry.index, outcome)
             for job_id in self._model.touched:
                 self.created_at.setdefault(job_id, entry.index)
@@ -60,7 +67,7 @@ class Checks:
         ):
             raise Violation("reports are true", f"{job_id} has succeeded, but its task never returned")
 
-    def on_started(self, holder: Believer, grant: JobGrant) -> None:
+    def on_started(self, holder: Holder, grant: JobGrant) -> None:
         if not self.is_restored:
             self._token_max = max(self._token_max, grant.token)
         elif grant.token <= self._token_max:
@@ -68,7 +75,7 @@ class Checks:
                 "tokens grow [C6]",
                 f"c{holder.id} gets {grant.token} after a restore, and {self._token_max} was used",
             )
-        self.beliefs.hold(grant.job_id, grant.token, holder)
+        holder.hold(grant.job_id, grant.token)
 
     def lasting_jobs(self) -> list[str]:
         """Return the ids of the acknowledged jobs that no time to live removes during a run."""

@@ -25,7 +25,7 @@ class RealCluster(RealStack):
             with open_workload(deployment, self._operator) as deployment.workload:
                 yield
         else:
-            deployment.workload = CommandWorkload(self.site, deployment.knobs.clients)
+            deployment.workload = CommandWorkload(deployment)
             yield
 
     async def _phases(self) -> None:

@@ -4,20 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import nullcontext
+from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import trio
 
 from quorker_core.errors import OperationError, QuorkerError
-from quorker_core.jobs.commands.catalogue import (
-    Command,
-    JobGrant,
-    RemoveRecurring,
-    SetQueuePaused,
-    SetServerPaused,
-)
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.catalogue import Command, JobGrant
 from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_core.raft.messages import Entry
@@ -27,14 +24,16 @@ from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import EnqueuingClient
 from quorker_sim.clients.recorder import CallRecorder, unrecorded
-from quorker_sim.clients.requests import StoreRequests, handler_of
+from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import Order
+from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.checks import Checks
-from quorker_sim.real.devices import Process, Site
-from quorker_sim.real.worker import RESTART_SECONDS, Holder
+from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.devices import Process
+from quorker_sim.real.worker import RESTART_SECONDS, TaskRunner
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
@@ -64,13 +63,16 @@ class RealClient(EnqueuingClient):
         self._requests = (self.store_requests, *others)
         self._process, self._cluster, self._checks = process, cluster, checks
         self._session = cluster.own if isinstance(cluster, Node) else cluster.driver
-        self._holder = Holder(number, process, cluster, checks)
+        self._holder = TaskRunner(number, process, cluster, checks)
 
     async def serve(self) -> None:
         """Perform operations and run jobs until the process is asked to stop."""
         async with trio.open_nursery() as self._tasks:
             async with self._holder.working(self._tasks) if self.takes_jobs else nullcontext():
                 self._is_open = True
+                if (invisibility_ms := self._knobs.invisibility_ms) != DEFAULT_LIMITS.invisibility_ms:
+                    limits = replace(DEFAULT_LIMITS, invisibility_ms=invisibility_ms).values()
+                    self.submit(c.SetLimits(limits), OUTCOME_MS)
                 await self._process.stopping.wait()
             self._tasks.cancel_scope.cancel()
 
@@ -146,7 +148,13 @@ class RealClient(EnqueuingClient):
     ) -> None:
         value, error = None, None
         try:
-            value = await self._cluster.submit(command, timeout=patience_ms / 1000)
+            send = partial(self._cluster.submit, command, timeout=patience_ms / 1000)
+            # Nobody would release what a cancelled `AcquireLock` has taken.
+            value = await (
+                send
+                if isinstance(command, c.AcquireLock | c.ReleaseLock)
+                else cancellable(self._process, send)
+            )()
         except OperationError as raised:
             error = raised
         if not self._process.is_dead:
@@ -173,7 +181,8 @@ class RealClient(EnqueuingClient):
         floor = real_time.newest if linearizable else self.seen
         consistency: Consistency = "linearizable" if linearizable else "local"
         try:
-            answer = await self._cluster.query(name, query.arguments, consistency=consistency)
+            ask = partial(self._cluster.query, name, query.arguments, consistency=consistency)
+            answer = await cancellable(self._process, ask)()
         except OperationError as error:
             record(None, error)
             return None
@@ -205,9 +214,9 @@ PATIENCE_MS: Final = 1_000
 class CommandWorkload(RealWorkload):
     """Performs the operations of the fast simulator's clients (`SimClient`) on the real stack."""
 
-    def __init__(self, site: Site, clients: int) -> None:
-        self._checks, self._story = Checks(site), site.trace.story
-        self._numbers = range(1, clients + 1)
+    def __init__(self, deployment: Deployment) -> None:
+        self._checks, self._story = Checks(deployment), deployment.site.trace.story
+        self._numbers = range(1, deployment.knobs.clients + 1)
         self._clients: dict[int, RealClient] = {}
         self._served: set[RealClient] = set()  # the clients that have enqueued a job in this recovery
         self._restored: TakenBackup | None = None
@@ -295,7 +304,7 @@ def _winding_up(store: JobStore) -> list[Command]:
     """Return the commands that remove all schedules and end all pauses, so that all jobs can
     finish."""
     return [
-        *map(RemoveRecurring, store.recurring),
-        *(SetQueuePaused(queue.name, paused=False) for queue in store.queues.values() if queue.paused),
-        *(SetServerPaused(name, paused=False) for name in store.paused_workers),
+        *map(c.RemoveRecurring, store.recurring),
+        *(c.SetQueuePaused(queue.name, paused=False) for queue in store.queues.values() if queue.paused),
+        *(c.SetServerPaused(name, paused=False) for name in store.paused_workers),
     ]

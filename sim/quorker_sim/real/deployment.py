@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+from collections.abc import Iterator
 from contextlib import nullcontext
 from functools import partial
 from pathlib import Path
@@ -20,6 +21,7 @@ from quorker_core.raft.messages import CONFIG_KINDS, Entry
 from quorker_sim.cases.case import ClockKnobs, JobsKnobs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
+from quorker_sim.real.leases import LeaseChecks
 from quorker_sim.real.log import CommittedLog
 from quorker_sim.real.workload import RealWorkload
 from quorker_sim.stories.story import EventKind
@@ -70,6 +72,7 @@ class Deployment:
                 "prompt: the checks of promptness cannot watch real processes, and are skipped", stacklevel=2
             )
         self.site, self.knobs = site, knobs
+        self.leases = LeaseChecks(site)
         self.members: list[str] = []
         self.recordings: list[Path] = []
         self.committed = 0  # committed entries, including those before a restore
@@ -92,6 +95,7 @@ class Deployment:
         self.processes: dict[str, Process] = {}
         self._stores: dict[str, JobStore] = {}
         self._nodes: dict[Process, Node] = {}
+        self._newest: dict[str, Node] = {}  # unlike `_nodes`, also those that are still opening
         self.begin_log(JobStore(), nodes[: case.voters])
 
     def begin_log(self, store: JobStore, members: list[str]) -> None:
@@ -107,7 +111,16 @@ class Deployment:
             if len(ids) != len(self.members):
                 self.site.note("member added" if len(ids) > len(self.members) else "member removed")
             self.members[:] = [f"n{each}" for each in sorted(ids)]
+        if outcome is not None:
+            self.leases.on_applied(self.log.store, outcome)
         self.workload.on_entry(node, entry, outcome)
+
+    def uncommitted(self) -> Iterator[Entry]:
+        """Yield the uncommitted entries that members have, or had when they died."""
+        first = self.log.commit_index + 1
+        for node in self._newest.values():
+            if (log := node.replica.raft.log).last_index >= first:
+                yield from log.entries(max(first, log.first_index), log.last_index + 1)
 
     def level_in_logs(self) -> int:
         """Return the highest format level that the disk of any member needs."""
@@ -194,7 +207,7 @@ class Deployment:
             rejoin_if_empty=computer.rejoins_if_empty,
             record=self._recording_of(process),
             secret=SECRET,
-            profile="fast",
+            profile="default" if self.knobs.timing == "default" else "fast",
             unix_socket=False,
             default_timeout=CALL_SECONDS,
             segment_bytes=case.disk.segment_bytes,
@@ -225,6 +238,7 @@ class Deployment:
     def _observe(self, process: Process, node: Node) -> None:
         process.at_end.append(partial(setattr, node, "faulted", "killed"))  # prevents a hand-over
         if not process.is_dead:
+            self._newest[process.name] = node
             process.on_io = partial(self._on_io, process, node, self.log)
             if self.site.case.disk.median_ns >= SLOW_DISK_MS * MS:
                 _notice_slow_disk(node)
@@ -250,6 +264,7 @@ class Deployment:
             await node.driver.changed.wait()
 
     async def _client(self, number: int, process: Process) -> None:
+        is_last_of_even_seed = number == self.knobs.clients and self.site.case.seed % 2 == 0
         async with open_client(
             [*map(address_of, self.site.case.nodes)],
             secret=SECRET,
@@ -257,7 +272,7 @@ class Deployment:
             default_timeout=CALL_SECONDS,
             session_ttl=self.knobs.ttl_ms / 1000,
             wait=False,
-            follows_leader=number == self.knobs.clients and self.site.case.seed % 2 == 0,
+            follows_leader=number > 1 if self.knobs.timing == "default" else is_last_of_even_seed,
         ) as client:
             await self._serve(number, process, client)
 

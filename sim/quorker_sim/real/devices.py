@@ -68,6 +68,7 @@ class Site:
         self.delays: dict[Link, tuple[float, float]] = {}  # seconds for each packet and each byte
         self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
         self.frozen: set[Process] = set()
+        self.struck: set[str] = set()  # the computers that faults have harmed
         self.overlaps = Overlaps(case)
         self.events_max = case.events_max  # a `Simulation` renews this budget as time passes
         self.sometimes = Counter[str]()

@@ -64,6 +64,7 @@ class Strike:
             details["missed"] = 1
         elif fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
             site.note(f"fault {fault.kind}")
+            site.struck.add(name)
         began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
         if "missed" in details and site.case.simulation and not site.case.cold_start:
             return  # The end of a crash would restart a process that another fault keeps down.

@@ -16,6 +16,7 @@ from trio.lowlevel import Task
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.kernel import ignore
 from quorker_transport.machine import this_machine
 from quorker_transport.task_order import tasks_ordered_by
 
@@ -26,6 +27,7 @@ class JumpingClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self._now = 0.0
+        self.before_jump: Callable[[], None] = ignore
 
     def start_clock(self) -> None:
         """Do nothing, because each run has its own clock."""
@@ -36,7 +38,9 @@ class JumpingClock(trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         if deadline == math.inf:
             return deadline
-        self._now = max(self._now, deadline)
+        if deadline > self._now:
+            self.before_jump()
+            self._now = deadline
         return 0
 
 

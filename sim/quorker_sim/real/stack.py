@@ -106,7 +106,7 @@ class RealStack(ABC):
         deadline_ns = site.now_ns() + site.case.calm_ns
         deployment.workload.begin_recovery()
         self._set_wall_clocks()
-        while missing := self._operator.missing() or self._missing():
+        while missing := self._missing():
             if site.now_ns() > deadline_ns:
                 raise Violation("liveness", f"{text}, but {missing}")
             await trio.sleep(POLL_SECONDS)
@@ -125,9 +125,12 @@ class RealStack(ABC):
     def _missing(self) -> str:
         """Return the first thing that the cluster still has to do, or ""."""
         nodes, leader = self.deployment.nodes, self.deployment.leader
+        if missing := self._operator.missing():
+            return missing
         if leader is None:
             return "no member leads"
-        if missing := self.deployment.workload.missing(leader.replica.store):
+        left = self.deployment.leases.missing(self.deployment.log.store)
+        if missing := self.deployment.workload.missing(leader.replica.store) or left:
             return missing
         for name in self.deployment.members:
             raft = nodes[name].replica.raft if name in nodes else None

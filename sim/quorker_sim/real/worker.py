@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator
 from contextlib import asynccontextmanager
-from functools import cache
+from functools import cache, partial
 from typing import Final
 
 import trio
@@ -26,16 +26,16 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op
 from quorker_sim.clients.ordering import POISON, RETRIES
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.real.app_support import GRACE_SECONDS, Members
+from quorker_sim.real.app_support import Members
+from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
+from quorker_sim.real.leases import Holder
 from quorker_transport.connection import Connection
 
 TASKS: Final = ("task", "tick", "tock", POISON)
 FAILURES: Final = 0.1  # the chance that an attempt fails, if its job would be retried soon
 RESTART_SECONDS: Final = 0.04
-NOTICE_SECONDS: Final = 0.05  # A process must notice a deadline within this time.
 
 
 async def _work(seconds: float) -> None:
@@ -50,32 +50,21 @@ def _app() -> App:
     return app
 
 
-class Holder:
+class TaskRunner(Holder):
     """Runs the jobs and holds the locks of client `id`. It is the executor of the worker."""
 
     run_on_asyncio = None
 
     def __init__(self, number: int, process: Process, connection: Connection, checks: Checks) -> None:
-        self.id = number
+        super().__init__(number, process, connection, checks.leases)
         self.running: list[JobGrant] = []
-        self._process = process
-        self._connection = connection
         self._checks = checks
         self._knobs = process.site.case.jobs or JobsKnobs()
-        process.at_end.append(lambda: checks.beliefs.forget(self))
-
-    @property
-    def paused(self) -> bool:
-        return self._process in self._process.site.frozen
-
-    @property
-    def waking(self) -> bool:
-        return trio.current_time() < self._process.resumed_at + NOTICE_SECONDS
 
     @asynccontextmanager
     async def working(self, tasks: trio.Nursery) -> AsyncGenerator[None]:
         """Run jobs during the block, and then shut down as `quorker worker` does."""
-        settings = WorkerSettings(self._knobs.slots, QUEUES, GRACE_SECONDS)
+        settings = WorkerSettings(self._knobs.slots, QUEUES, self._knobs.grace_ms / 1000)
         async with serve_jobs(LoopGateway(self._connection, tasks, Members()), _app(), self, settings):
             yield
 
@@ -87,18 +76,16 @@ class Holder:
         if process.is_dead:
             await trio.sleep_forever()
         with process.judging():
-            self._check_lease(f"starts {grant.job_id}")
             self._checks.on_started(self, grant)
         if grant.is_prefetched:
             process.site.note("prefetched job started")
         self.running.append(grant)
         try:
-            await task.function(0 if is_calm else process.draw.randint(0, 4 * self._knobs.work_ms) / 1000)
+            seconds = 0 if is_calm else process.draw.randint(0, 4 * self._knobs.work_ms) / 1000
+            await task.function(self.work_seconds(seconds))
         finally:
             self.running.remove(grant)
-            self._checks.beliefs.let_go(grant.job_id, grant.token)
-            with process.judging():
-                self._check_lease(f"has run {grant.job_id} until now")
+            self.let_go(grant.job_id, grant.token)
         if not is_calm and self._is_retried_soon(grant) and process.draw.random() < FAILURES:
             return Failure(("Error",), "it happens", "")
         self._checks.returned.add(grant.job_id)
@@ -109,29 +96,20 @@ class Holder:
         job = None if model is None else model.state.jobs.get(grant.job_id)
         return job is not None and job.spec.retry is not None and job.spec.retry in RETRIES
 
-    def _check_lease(self, act: str) -> None:
-        late = -self._connection.lease_seconds
-        if late > NOTICE_SECONDS and not self.waking:
-            raise Violation(
-                "no overlap [T3]", f"c{self.id} {act}, {late:.3f} s after its lease may have ended"
-            )
-
     async def lock(self, op: Op, record: Resolve) -> None:
         """Take a lock, and hold it for a while or until it is reported as lost."""
-        resource, beliefs = f"resource {op.resource}", self._checks.beliefs
-        what, tokens = f"lock {resource}", list[int]()
+        resource, tokens = f"resource {op.resource}", list[int]()
 
         def let_go(_: str = "") -> None:
             for token in tokens:
-                beliefs.let_go(what, token)
+                self.let_go(f"lock {resource}", token)
 
         def on_granted(_: object) -> None:
             held = hold.granted.result()
             record(held.token, None)
-            if not self._process.is_dead and not why_lost(self._connection, held):
+            if not why_lost(self._connection, held):
                 tokens.append(held.token)
-                with self._process.judging():
-                    beliefs.hold(what, held.token, self)
+                self.hold(f"lock {resource}", held.token)
             tasks.start_soon(release_later)
 
         async def release_later() -> None:
@@ -145,6 +123,8 @@ class Holder:
         hold.granted.add_done_callback(on_granted)
         async with trio.open_nursery() as tasks:
             try:
-                await hold_lock(self._connection, hold)
+                with self.asking(resource):
+                    await cancellable(self._process, partial(hold_lock, self._connection, hold), let_go)()
             except QuorkerError as error:
-                record(None, error)
+                if not hold.granted.done():
+                    record(None, error)

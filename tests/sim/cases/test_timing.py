@@ -31,13 +31,18 @@ def test_timing_profile_gives_the_timeouts_of_a_real_member(profile, election, t
     ("source", "problem"),
     [
         ({"timing": "slow"}, "'slow' is not allowed; one of: default, fast"),
-        ({"timing": "default", "real": True, "jobs": {}}, 'members use "fast"'),
+        ({"jobs": {"timing": "default"}}, "jobs.timing: only real processes have this setting"),
         ([1], "is neither TOML text nor a dict"),
     ],
 )
 def test_unusable_scenario_is_refused(source, problem):
     with pytest.raises(InvalidInput, match=problem):
         parse(source)
+
+
+def test_real_members_get_the_timing_profile():
+    jobs = parse({"timing": "default", "real": True, "jobs": {}}).case.jobs
+    assert (jobs.timing, jobs.ttl_ms) == ("default", TIMINGS["default"].session_ttl_ms)
 
 
 def test_bare_operation_has_its_documented_patience_under_a_timing_profile():

@@ -27,7 +27,7 @@ from quorker_sim.campaign.fuzz import (
     write_failure,
 )
 from quorker_sim.cases.coverage import never_seen
-from quorker_sim.cases.expansion import PROFILES, SHORT, expand
+from quorker_sim.cases.expansion import PROFILES, REAL, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
@@ -50,7 +50,12 @@ class FuzzOptions:
         int | None, option(f"Seeds of each profile. Default: {SEEDS}, unless --time is given.")
     ] = None
     time: Annotated[DurationOption, option("Stop after this time: 90s, 10m, 2h.")] = None
-    profile: Annotated[str, option(f"Profiles, separated by commas: {','.join(PROFILES)}.")] = SHORT.name
+    profile: Annotated[
+        str | None,
+        option(
+            f"Profiles, separated by commas: {','.join(PROFILES)}. Default: short, and a tenth as many seeds of real."
+        ),
+    ] = None
     start: Annotated[int, option("First seed.")] = 0
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0
     keep_going: Annotated[bool, option("Continue after the first failing seed.", negative="")] = False
@@ -65,7 +70,8 @@ class FuzzOptions:
 
     def plan(self) -> FuzzPlan:
         """Return the plan of the fuzzing campaign. Raises `InvalidInput`."""
-        profiles = tuple(dict.fromkeys(self.profile.split(",")))
+        names = (SHORT.name, REAL.name) if self.profile is None else self.profile.split(",")
+        profiles = tuple(dict.fromkeys(names))
         for name in profiles:
             if name not in PROFILES:
                 raise InvalidInput(f"--profile {name!r} does not exist. Known: {','.join(PROFILES)}")
@@ -84,6 +90,7 @@ class FuzzOptions:
             jobs=jobs,
             keep_going=self.keep_going,
             watches_functions=self.require_functions,
+            aside=REAL.name if self.profile is None else "",
         )
 
     def begin(self) -> Totals:
@@ -168,7 +175,7 @@ class ProgressLine:
 
     def __init__(self, is_terminal: bool, plan: FuzzPlan, done_before: int) -> None:
         self._is_terminal = is_terminal
-        self._wanted = None if plan.seeds is None else plan.seeds * len(plan.profiles)
+        self._wanted = sum(plan.seeds_of(profile) or 0 for profile in plan.profiles) or None
         self._before = done_before
         self._begun = self._shown = time.monotonic()
         self._drawn = False

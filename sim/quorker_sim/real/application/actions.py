@@ -215,6 +215,9 @@ class Actions:
     async def fill(self) -> None:
         await fill(self._program, self._user, self._name, self._draw)
 
+    async def lock(self) -> None:
+        await LockUser(self._program, self._draw).hold()
+
     async def api(self) -> None:
         """Call any operations of the public API, and meanwhile hold locks. Workers empty most lists
         quickly, so some jobs are first put into a queue that they do not serve."""

@@ -1,4 +1,4 @@
-"""Holds locks of the App, and compares what their holders believe with the committed log."""
+"""Holds locks of the App, and checks that they behave as their options ask."""
 
 from __future__ import annotations
 
@@ -8,14 +8,12 @@ import trio
 
 from quorker.errors import LockLost, LockTimeout
 from quorker.locks import HeldLock
-from quorker_sim.cases.case import FaultKind
 from quorker_sim.real.application.calls import written
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_ASKED, require
 from quorker_sim.world.randomness import Stream
 
 LOCKS: Final = ("door", "gate")
-EXCLUSIVE: Final = "no overlap [T3]"
 NOTICE_SECONDS: Final = 0.3  # Without faults, `on_lost` is called within this time.
 
 
@@ -28,18 +26,21 @@ class LockUser:
         self._ttl_ms, self._timeout_ms = draw.choice((0, 0, 200, 900)), draw.choice((None, 0, 300, 1_200))
         self._era, self._began = self._ledger.era, trio.current_time()
         self._losses: list[str] = []
-        self._was_taken = False
+        self._holder, self._token, self._was_taken = program.holder, 0, False
 
     async def hold(self) -> None:
         draw, timeout_ms = self._draw, self._timeout_ms
         ttl: Any = written(self._ttl_ms, draw.below(4)) if self._ttl_ms else None
         timeout: Any = None if timeout_ms is None else written(timeout_ms, draw.below(4))
         self._program.tell(f"asks for the lock {self._name} with ttl={ttl} and timeout={timeout}")
-        lock = self._program.app.lock(self._name, ttl, timeout=timeout, on_lost=self._losses.append)
+        lock = self._program.app.lock(self._name, ttl, timeout=timeout, on_lost=self._on_lost)
         try:
-            with self._ledger.watching(self._program.process, self._look):
+            with self._ledger.watching(self._program.process, self._look), self._holder.asking(self._name):
                 async with lock as held:
-                    is_lost = await self._work(held)
+                    try:
+                        is_lost = await self._work(held)
+                    finally:
+                        self._holder.let_go(f"lock {self._name}", held.fence)
         except LockTimeout:
             is_due = timeout_ms is not None and self._elapsed_ms() >= timeout_ms - 10
             self._require_without_faults(
@@ -52,28 +53,31 @@ class LockUser:
             row = self._row()
             self._require_without_faults(not row or row["token"] != held.fence, "is held after its block")
 
+    def _on_lost(self, reason: str) -> None:
+        self._losses.append(reason)
+        self._holder.let_go(f"lock {self._name}", self._token)
+
     async def _work(self, held: HeldLock) -> bool:
         """Check the lock from time to time, and return whether it is lost."""
-        granted_ms = self._elapsed_ms()
-        for seconds in (0, *self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))):
+        if not held.is_lost:
+            self._token = held.fence
+            self._holder.hold(f"lock {self._name}", held.fence)
+        pauses = self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))
+        for seconds in (self._holder.work_seconds(0), *pauses):
             await trio.sleep(seconds)
             if not held.is_lost:
                 held.check()
-                self._check_held(held, self._elapsed_ms() - granted_ms)
+                self._check_options(held)
         if held.is_lost:
             await trio.sleep(NOTICE_SECONDS)
             self._require_without_faults(len(self._losses) == 1, f"is lost, and on_lost got {self._losses}")
         return held.is_lost
 
-    def _check_held(self, held: HeldLock, held_ms: int) -> None:
-        kinds = {fault.kind for fault in self._ledger.site.case.plan}
-        if self._era != self._ledger.era or kinds & {FaultKind.CLOCK_RATE, FaultKind.CLIENT_CLOCK_RATE}:
-            return
-        row = self._row()
-        require(row and row["token"] == held.fence, EXCLUSIVE, f"{held} is not lost, but the log has {row}")
-        left_ms, ttl_ms = row["expires_in_ms"], self._ttl_ms
-        require(not ttl_ms or held_ms <= 1.1 * ttl_ms, EXCLUSIVE, f"{held} is not lost after {held_ms} ms")
-        require(bool(ttl_ms) != (left_ms is None) and (left_ms or 0) <= ttl_ms, AS_ASKED, f"{held} is {row}")
+    def _check_options(self, held: HeldLock) -> None:
+        if (row := self._row()) and row["token"] == held.fence:
+            left_ms, ttl_ms = row["expires_in_ms"], self._ttl_ms
+            is_right = bool(ttl_ms) != (left_ms is None) and (left_ms or 0) <= ttl_ms
+            require(is_right, AS_ASKED, f"{held} is {row}")
 
     def _check_loss(self) -> None:
         has_expired = self._ttl_ms and self._elapsed_ms() >= self._ttl_ms / 2

@@ -14,13 +14,13 @@ from quorker import App, Call, NotApplied, Rejected, current_job
 from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
-from quorker_sim.real.app_support import GRACE_SECONDS
+from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.real.application.calls import Parcel, TaskCall, with_handles
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
-from quorker_sim.real.worker import NOTICE_SECONDS
+from quorker_sim.real.leases import Holder
 from quorker_transport.connection import Connection
 
 WITHIN_LIMIT: Final = "within its limit [J21]"
@@ -33,6 +33,8 @@ class Program:
 
     def __init__(self, app: App, process: Process, connection: Connection, ledger: Ledger) -> None:
         self.app, self.process, self.connection, self.ledger = app, process, connection, ledger
+        self.holder: Holder  # The operator's program has none.
+        self.grace_seconds = (ledger.site.case.jobs or JobsKnobs()).grace_ms / 1000
         self.running: dict[int, str] = {}  # job ids, by token
         self.slots = 0
         self.has_lent_slots = self.is_working = False
@@ -98,6 +100,7 @@ class Program:
 
 # --------------------------------------------------------- attempts, checked from inside their task
 
+NOTICE_SECONDS: Final = 0.05  # A worker must notice a timeout within this time.
 STOP_SECONDS: Final = 0.3  # Without faults, a worker stops a deleted job within this time.
 
 
@@ -158,15 +161,10 @@ class Attempt:
         require(is_within, IN_BOUNDS, f"{self.job_id} is job {busy} of a worker with {slots} slots")
 
     def check_still_allowed(self) -> None:
-        """Check that this task is not running past its lease, its timeout, or the loss of its
-        job."""
+        """Check that this task is not running past its timeout, or the deletion of its job."""
         program, now = self.program, trio.current_time()
         if program.process.resumed_at + NOTICE_SECONDS > self._began:
             return
-        late = -program.connection.lease_seconds
-        require(
-            late <= NOTICE_SECONDS, "no overlap [T3]", f"{self.job_id} runs {late:.3f} s after its deadline"
-        )
         late = now - self._began - self.call.options.get("timeout", now)
         require(late <= NOTICE_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after its timeout")
         if program.ledger.intents.is_quiet and not program.timeline.holds(self.job_id, self.token):
@@ -188,7 +186,7 @@ class Attempt:
         """Check that the worker has a reason to stop this task."""
         program, now = self.program, trio.current_time()
         has_timed_out = now - self._began >= self.call.options.get("timeout", math.inf) - NOTICE_SECONDS
-        is_grace_over = now - program.process.stopped_at >= GRACE_SECONDS - 0.001
+        is_grace_over = now - program.process.stopped_at >= program.grace_seconds - 0.001
         has_reason = has_timed_out or is_grace_over or not program.timeline.holds(self.job_id, self.token)
         require(
             has_reason or not program.ledger.intents.is_quiet, IN_BOUNDS, f"{self.job_id} is stopped early"
@@ -227,6 +225,7 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
     attempt = Attempt(program, program.ledger.intents.calls[name])
     program.tell(f"starts {attempt.job_id} ({name}) as {attempt.token}")
     program.running[attempt.token] = attempt.job_id
+    program.holder.hold(attempt.job_id, attempt.token)
     try:
         with program.process.judging():
             attempt.check_arguments(key, parcel)
@@ -245,6 +244,7 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
         raise
     finally:
         del program.running[attempt.token]
+        program.holder.let_go(attempt.job_id, attempt.token)
 
 
 class Planned(LookupError):

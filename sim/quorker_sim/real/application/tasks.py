@@ -18,7 +18,7 @@ from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
 from quorker_sim.cases.case import QUEUES
-from quorker_sim.real.app_support import GRACE_SECONDS, Members
+from quorker_sim.real.app_support import Members
 from quorker_sim.real.application.bodies import NOT_FOR_CHILDREN, workflow
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
@@ -58,7 +58,7 @@ async def plain(name: str, key: str, parcel: Parcel) -> Parcel:
             await _check_parent(attempt, current_job.parent_id)
         if call.waits_for_child:
             await _wait_for_child(attempt)
-        await attempt.work(call.work_ms)
+        await attempt.work(round(1000 * attempt.program.holder.work_seconds(call.work_ms / 1000)))
         if current_job.attempt <= call.failures:
             raise Planned(name)
         if call.work_ms > 2:
@@ -195,7 +195,7 @@ async def _work(program: Program, slots: int, until: trio.CancelScope) -> None:
     executor = Executor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
     async with (
         app.during_worker(),
-        serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, GRACE_SECONDS)),
+        serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, program.grace_seconds)),
         declaring(app, program.connection),
     ):
         with until:

@@ -43,9 +43,11 @@ from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.sizes import small_sizes
 from quorker_sim.real.application.tasks import FOLDER, open_program, run_worker
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
+from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.copies import check_copied_files
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
+from quorker_sim.real.leases import Holder
 from quorker_sim.real.operator import Operator
 from quorker_sim.real.worker import RESTART_SECONDS
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
@@ -97,7 +99,7 @@ class _Served:
     async def _perform(self, work: Work) -> None:
         with self.program.process.judging():
             try:
-                await work()
+                await cancellable(self.program.process, work)()
             except QuorkerError as error:
                 if isinstance(error, InvalidInput) and self.program.ledger.intents.is_quiet:
                     raise
@@ -127,6 +129,8 @@ class AppWorkload(RealWorkload):
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         async with open_program(process, cluster, self._ledger) as program, trio.open_nursery() as nursery:
             add_recipes(program.app)
+            program.holder = Holder(number, process, cluster, self._deployment.leases)
+            program.holder.slots = self._deployment.knobs.slots
             client = self._clients[number] = _Served(program, cluster)
             nursery.start_soon(client.serve, nursery)
             if process.computer.starts == 1 and number == 1:

@@ -13,10 +13,10 @@ import pytest
 
 from quorker.cli import main
 from quorker.cli.sim import fuzz
-from quorker.cli.sim.fuzz import ProgressLine
+from quorker.cli.sim.fuzz import FuzzOptions, ProgressLine
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.fuzz import Chunk, FuzzCampaign, FuzzPlan, Totals, run_chunk, save_state
+from quorker_sim.campaign.fuzz import Chunk, FuzzCampaign, FuzzPlan, Totals, chunks_of, run_chunk, save_state
 
 pytestmark = pytest.mark.slow
 
@@ -61,12 +61,18 @@ def test_failing_campaign_prints_commands_that_replay_the_failure(
         assert "breaks durable before sent: " in capsys.readouterr().out
 
 
+def test_campaign_without_a_profile_also_runs_the_real_stack() -> None:
+    chunks = [*chunks_of(FuzzOptions(seeds=100).plan(), ())]
+    assert chunks == [Chunk("short", 0, 50), Chunk("real", 0, 5), Chunk("short", 50, 50), Chunk("real", 5, 5)]
+    assert [*chunks_of(FuzzOptions(seeds=5, profile="real").plan(), ())] == [Chunk("real", 0, 5)]
+
+
 def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     del hasty
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--keep-going", "-o", "json"]) == EXIT_REFUSED
     document = json.loads(capsys.readouterr().out)
     assert document["runs"] == 5
-    assert document["profiles"] == ["short"]
+    assert document["profiles"] == ["short", "real"]
     assert len(document["failures"]) > 1
     assert document["failures"][0]["replay"].startswith("quorker sim replay 'rs1:")
 
@@ -83,7 +89,7 @@ def test_missing_coverage_fails_the_campaign_only_with_the_require_coverage_opti
 def test_campaign_with_a_state_file_skips_the_seeds_that_already_ran(
     capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    line = ["sim", "fuzz", "--jobs", "1", "--state", "night.json"]
+    line = ["sim", "fuzz", "--jobs", "1", "--profile", "short", "--state", "night.json"]
     assert main([*line, "--seeds", "50"]) == EXIT_OK
     assert capsys.readouterr().out.startswith("50 runs, ")
     chunks: list[Chunk] = []

@@ -1,0 +1,168 @@
+"""Judges the holders of jobs and locks on the real stack, in true time.
+
+Each task and each block of a lock reports to a `Holder`. `Beliefs` compares the holders with each
+other, and with the leases that the committed log has ended. No verdict about an overlap asks the
+product how long it believes that a lease lasts.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import Final
+
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
+from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.lease_trials import has_one_failure_at_most
+from quorker_sim.oracles.beliefs import Beliefs
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.oracles.job_checks import TIMED_OUT
+from quorker_sim.real.devices import Process, Site
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.randomness import MILLION
+from quorker_transport.connection import Connection
+from quorker_transport.member.config import TIMINGS
+
+# A leader can have entries in flight when a lease ends, and a new leader must apply them first. So
+# a lease is overdue only after this much log time, and this many entries.
+OVERDUE_MS: Final = 1_000
+OVERDUE_ENTRIES: Final = 8
+GIVE_BACK_SECONDS: Final = 5.0  # In a healthy cluster, an abandoned lock is released within this time.
+
+
+class LeaseChecks:
+    """Follows the leases and locks of the committed log, and the processes that hold them."""
+
+    def __init__(self, site: Site) -> None:
+        self.beliefs, self.spares_leases = Beliefs(site), _spares_leases(site.case)
+        self.holders: dict[int, Holder] = {}
+        self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
+        self._site = site
+        self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
+        self._overdue = Counter[str]()  # for how many entries each lease has been overdue
+        self._left_at: dict[str, float] = {}  # when each leftover was first seen
+
+    def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
+        """Check the holders and the leases after a committed entry."""
+        expired = {notice.session for notice in outcome.notices if notice.payload == "expired"}
+        for _, _, news in outcome.notices:
+            if isinstance(news, Cancellation) and news.reason != TIMED_OUT:
+                self.beliefs.revoke(news.job_id, news.token)
+        before, self._held = self._held, {token: (each.session, 0) for token, each in store.leases.items()}
+        for lock in store.locks.values():
+            self._held[lock.token] = (0, lock.expires_lt) if lock.expires_lt else (lock.session, 0)
+        for token, (session, end_lt) in before.items():
+            if token not in self._held and (session in expired or 0 < end_lt <= store.lt):
+                self.beliefs.expire(token)
+        self.beliefs.check()
+        late = [what for what, end_lt in _deadlines(store) if end_lt + OVERDUE_MS < store.lt]
+        self._overdue = Counter({what: self._overdue[what] + 1 for what in late})
+        for what, entries in self._overdue.items():
+            if entries > OVERDUE_ENTRIES:
+                raise Violation("leases end in time [T5]", f"{what} has been overdue for {entries} entries")
+
+    def on_restored(self, store: JobStore) -> None:
+        self.first_token, self._held = store.first_future_token, {}
+        for holder in self.holders.values():
+            self.beliefs.forget(holder)
+
+    def missing(self, store: JobStore) -> str:
+        """Return what a recovering cluster must still take back, or "". Raise a violation if a
+        process keeps for too long what none of its calls uses."""
+        now = self._site.seconds()
+        left = [what for holder in self.holders.values() for what in holder.leftovers(store)]
+        self._left_at = {what: self._left_at.get(what, now) for what in left}
+        for what, since in self._left_at.items():
+            if now - since > GIVE_BACK_SECONDS:
+                raise Violation(
+                    "calls leave nothing behind", f"{what} for {now - since:.1f} s without using it"
+                )
+        soon = (f"{what} does not end" for what, end_lt in _fetches(store) if end_lt < store.lt + OVERDUE_MS)
+        return left[0] if left else next(soon, "")
+
+
+def _fetches(store: JobStore) -> Generator[tuple[str, int]]:
+    for lease in map(store.leases.__getitem__, store.leases.fetched):
+        yield f"the fetch {lease.token} of {lease.job_id}", lease.since_lt + store.limits.invisibility_ms
+
+
+def _deadlines(store: JobStore) -> Generator[tuple[str, int]]:
+    """Yield each lease that the leader must end by itself, with the log time of its end."""
+    yield from _fetches(store)
+    yield from ((f"session {each.id}", each.expires_lt) for each in store.sessions.values())
+    yield from ((f"lock {each.token}", each.expires_lt) for each in store.locks.values() if each.expires_lt)
+
+
+def _spares_leases(case: Case) -> bool:
+    """Return whether no healthy process may lose its lease in this case."""
+    jobs = case.jobs or JobsKnobs()
+    is_usual = all(
+        jobs.ttl_ms >= each.session_ttl_ms for name, each in TIMINGS.items() if name == jobs.timing
+    )
+    return is_usual and has_one_failure_at_most(case)
+
+
+class Holder:
+    """Implements `Believer` for the process of client `id`, which holds jobs and locks."""
+
+    def __init__(self, number: int, process: Process, connection: Connection, leases: LeaseChecks) -> None:
+        self.id, self.slots = number, 0  # With `slots`, the worker must end up with that many.
+        self._process, self._site, self._connection, self._leases = process, process.site, connection, leases
+        self._asking = Counter[str]()  # the open calls for each lock that was ever asked for
+        self._tokens: set[int] = set()
+        leases.holders[number] = self
+        process.at_end.append(lambda: leases.beliefs.forget(self))
+
+    @property
+    def paused(self) -> bool:
+        return self._process in self._site.frozen
+
+    @property
+    def waking(self) -> bool:
+        """Return whether the process has resumed at this instant. Its code takes no time."""
+        return self._site.seconds() <= self._process.resumed_at
+
+    def hold(self, what: str, token: int) -> None:
+        if not self._process.is_dead and token >= self._leases.first_token:
+            self._tokens.add(token)
+            with self._process.judging():
+                self._leases.beliefs.hold(what, token, self)
+
+    def let_go(self, what: str, token: int) -> None:
+        if token not in self._tokens or self._process.is_dead:
+            return
+        self._tokens.remove(token)
+        self._leases.beliefs.let_go(what, token)
+        is_spared = self._leases.spares_leases and self._process.name not in self._site.struck
+        if is_spared and not self._leases.first_token and self._connection.lease_seconds <= 0:
+            problem = f"c{self.id} is healthy and has a majority, but loses {what} with its lease"
+            self._site.fail(Violation("one failure costs no lease", problem))
+
+    def work_seconds(self, usual: float) -> float:
+        """Return how long a task works. Some work until they are stopped or all faults end."""
+        case = self._site.case
+        share = case.jobs.endless_ppm / MILLION if case.jobs else 0
+        is_endless = share and self._process.draw.random() < share
+        return max(usual, case.chaos_ns / SECOND - self._site.seconds()) if is_endless else usual
+
+    @contextmanager
+    def asking(self, resource: str) -> Generator[None]:
+        """Count the block as a call that waits for this lock, or holds it."""
+        self._asking[resource] += 1
+        try:
+            yield
+        finally:
+            self._asking[resource] -= 1
+
+    def leftovers(self, store: JobStore) -> Generator[str]:
+        """Yield the locks, tickets and slots of this process's session that no call of it uses."""
+        if self._process.is_dead or (session := store.sessions.get(self._connection.session_id)) is None:
+            return
+        for kind, numbers in (("token", session.locks), ("ticket", session.waits)):
+            for number, resource in numbers.items():
+                if self._asking.get(resource) == 0:
+                    yield f"c{self.id} keeps {kind} {number} of the lock {resource}"
+        if session.asked > self.slots > 0 and not self._tokens:
+            yield f"c{self.id} keeps slot {session.asked} of {self.slots}"

@@ -1,0 +1,136 @@
+"""Runs of the real stack notice a lease that ends too early, lasts too long or is left behind."""
+
+from dataclasses import replace
+from itertools import count, islice
+
+import pytest
+
+from quorker.client import lock_requests
+from quorker.worker.worker import Worker
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.log_time import LogClock
+from quorker_core.session import ClientSession
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, with_jobs
+from quorker_sim.cases.expansion import API, PRODUCT, REAL, expand
+from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
+from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.real_stack import AROUND_CLIENTS
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import always, around, bug, instead, planted
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_transport.client.session_driver import JobReceiver
+from quorker_transport.member.config import TIMINGS
+
+pytestmark = pytest.mark.slow
+
+ALONE = Case(
+    voters=1,
+    chaos_ns=3 * SECOND,
+    calm_ns=30 * SECOND,
+    jobs=JobsKnobs(clients=1, colocated=0, endless_ppm=1_000_000),
+    real=True,
+)
+CUT_OFF = Fault(SECOND, FaultKind.CLIENT_ISOLATE, 1_800 * MS, client=1)
+JOB, LOCK = Op(800 * MS, OpKind.ENQUEUE, 1), Op(800 * MS, OpKind.LOCK, 1, hold_ms=2_000)
+
+
+def of_app(case, action, draws=3):
+    ops = tuple(Op(800 * MS, OpKind.USE, 1, action=action, draw=draw) for draw in range(draws))
+    return replace(case, application=True, ops=ops)
+
+
+def verdict(case, *changes):
+    """Return the violation that these changes of the product cause in a run that passes."""
+    check_case(case, "case")
+    assert run_case(case).violation is None
+    with planted(bug("planted", "", *changes)):
+        return run_case(case).violation
+
+
+def test_seeds_have_each_fault_around_clients_and_the_leases_of_real_timing_profiles():
+    assert {*DRAWN_TIMINGS} == {(name, each.session_ttl_ms) for name, each in TIMINGS.items()}
+    for profile in (REAL, PRODUCT, API):
+        cases = [expand(seed, profile) for seed in range(60)]
+        for case in cases:
+            check_case(case, f"seed {case.seed}")
+        assert {fault.kind for case in cases for fault in case.plan} >= {*AROUND_CLIENTS}
+        assert {case.jobs.timing for case in cases} == {*TIMINGS}
+
+
+@pytest.mark.parametrize("case", [replace(ALONE, ops=(JOB,)), of_app(ALONE, "enqueue")], ids=["plain", "app"])
+def test_task_that_outlives_its_lease_is_noticed_even_if_the_client_trusts_that_lease(case):
+    trusting = property(lambda session: session._renewed_ms + 3 * session.config.ttl_ms)
+    found = verdict(replace(case, plan=(CUT_OFF,)), instead(ClientSession, "lease_deadline_ms", trusting))
+    assert found.oracle == "no overlap [T3]"
+
+
+@pytest.mark.parametrize("case", [replace(ALONE, ops=(LOCK,)), of_app(ALONE, "lock")], ids=["plain", "app"])
+def test_holder_that_is_not_told_of_its_lost_lock_is_noticed(case):
+    found = verdict(replace(case, plan=(CUT_OFF,)), instead(lock_requests, "notify_lost", always(None)))
+    assert found.oracle == "no overlap [T3]"
+
+
+def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
+    case = replace(ALONE, ops=(JOB, Op(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
+    deaf = around(
+        Worker, "on_cancel", lambda cancel, worker, *why: worker._shutdown.is_set() or cancel(worker, *why)
+    )
+    assert verdict(with_jobs(case, grace_ms=3_000), deaf).oracle == "no overlap [T3]"
+
+
+def test_holder_that_continues_after_a_pause_is_noticed():
+    case = replace(ALONE, ops=(JOB,), plan=(Fault(SECOND, FaultKind.CLIENT_PAUSE, 1_300 * MS, client=1),))
+    assert verdict(case, instead(Worker, "on_cancel", always(None))).oracle == "no overlap [T3]"
+
+
+def test_client_that_waits_for_a_silent_leader_is_noticed():
+    silence = Fault(5 * SECOND, FaultKind.SILENT_CRASH, 9 * SECOND, Target.LEADER)
+    case = replace(
+        ALONE, voters=3, chaos_ns=14 * SECOND, plan=(silence,), ops=2 * (replace(JOB, at_ns=4 * SECOND),)
+    )
+    case = with_jobs(case, clients=2, slots=1, timing="default", ttl_ms=10_000)
+    found = verdict(case, *MUTANTS["real-client-redials-a-silent-member"].changes)
+    assert found.oracle == "one failure costs no lease"
+
+
+def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
+    case = replace(
+        ALONE,
+        chaos_ns=SECOND,
+        ops=(LOCK,),
+        plan=(Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=2),),
+    )
+    found = verdict(case, *MUTANTS["real-cancelled-caller-keeps-its-lock"].changes)
+    assert found.oracle == "calls leave nothing behind"
+
+
+@pytest.mark.sim_self_test
+def test_slot_that_a_waiting_job_never_returns_is_noticed():
+    case = of_app(with_jobs(ALONE, endless_ppm=0), "enqueue", 12)
+    with planted(bug("planted", "", instead(JobReceiver, "take_back", always(None)))):
+        verdicts = (run_case(replace(case, seed=seed)).violation for seed in range(10))
+        assert "keeps slot" in next(filter(None, verdicts)).detail
+
+
+def test_fetch_that_nobody_takes_back_is_noticed():
+    cases = (expand(seed, REAL) for seed in count())
+    fetches = islice((case for case in cases if case.jobs.invisibility_ms < 1_000), 5)
+    with planted(bug("planted", "", instead(JobStore, "reclaim_lt", always(None)))):
+        found = next(filter(None, (run_case(case).violation for case in fetches)))
+    assert found.oracle == "leases end in time [T5]"
+
+
+@pytest.mark.parametrize(
+    ("rate", "oracle"), [(1.1, "log time is slow enough [T1]"), (0.9, "log time is fast enough [T5]")]
+)
+def test_log_time_at_a_wrong_rate_is_noticed(rate, oracle):
+    wrong = instead(
+        LogClock, "lt", lambda clock, now_ms: clock.base_lt + int(rate * (now_ms - clock.since_ms))
+    )
+    assert verdict(ALONE, wrong).oracle == oracle
+
+
+def test_promotion_of_a_learner_has_the_current_log_time():
+    case = replace(ALONE, spares=1, ops=(Op(SECOND, OpKind.ADD_MEMBER, 2),))
+    assert [run_case(replace(case, seed=seed)).violation for seed in range(3)] == 3 * [None]

@@ -73,7 +73,7 @@ def _describe_record(record: requests.WireRecord) -> list[Description]:
             return [line_words("on_attach", (None, record.session))]
         case requests.Reply():
             return [_describe_reply(*each) for each in requests.unpack_replies(record.replies)]
-        case requests.NoticeMessage():
+        case requests.NoticeMessage() if record.kind != requests.IDENTITY_NOTICE:
             return [line_words("on_notice", (notice,)) for notice in _notices_in(record)]
         case requests.ProposeRefused():
             return [line_words("on_refused", (record,))]

@@ -210,7 +210,7 @@ class ProgramRun(RealRun):
             try:
                 yield
             finally:
-                self.deployment.memories.use(None)
+                self.deployment.memories.close()
 
     def strike(self, fault: Fault) -> Strike:
         return (

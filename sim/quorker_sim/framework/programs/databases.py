@@ -41,7 +41,7 @@ ARGUMENTS: Final = (
 )  # fmt: skip
 BUSY_POLL_SECONDS: Final = 0.02  # A cursor that is dropped releases its lock without a call.
 CHARACTERS_SHOWN: Final = 160
-SUBCLASSES_KEPT: Final = 4
+SUBCLASSES_KEPT: Final = 2
 WRITING: Final = re.compile(r"\s*(insert|update|delete|replace|create|drop|alter)\b", re.IGNORECASE)
 WITHOUT_DATA: Final = re.compile(r"\s*(pragma\b|select\b(?!.*\bfrom\b))", re.IGNORECASE | re.DOTALL)
 COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
@@ -108,7 +108,7 @@ class _Connection(sqlite3.Connection):
         super().close()
         wake(self._process.computer.name)
 
-    def __exit__(self, kind: Any, *error: object) -> Any:
+    def __exit__(self, kind: object, *_: object) -> Any:
         if kind is None:
             try:
                 self.commit()
@@ -219,7 +219,7 @@ def _narrate(process: ProgramProcess, sql: str) -> None:
         process.site.tell(process.name, EventKind.PERSIST, f"SQL: {shown}", outlined=int(process.up.is_set()))
 
 
-# ---------------------------------------------------------------------- clocks and randomness in SQL
+# ---------------------------------------------------------------------- time and chance in SQL
 
 OF_DATES: Final = ("date", "time", "datetime", "julianday", "unixepoch", "strftime")
 KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_timestamp": "datetime"}
@@ -247,7 +247,7 @@ def _date(process: ProgramProcess, name: str, *args: Any) -> Any:
 # ---------------------------------------------------------------------- files
 
 
-def connect(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connection:
+def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connection:
     """Replace `sqlite3.connect`."""
     process, options = here(), dict(zip(ARGUMENTS, args, strict=False), **named)
     if process.is_dead:
@@ -311,3 +311,22 @@ def _prepare(process: ProgramProcess, path: str, file: Path, *, creates: bool) -
                 Path(f"{file}{suffix}").unlink(missing_ok=True)
             elif not is_simulated and is_new and os.path.isfile(path + suffix):
                 shutil.copyfile(path + suffix, f"{file}{suffix}")
+
+
+def _register(table: dict[Any, Any], real: Any, /, *args: Any) -> None:
+    """Let an adapter or a converter that a process's own module registers end with the run."""
+    if here().memory is not None:
+        here().memories.undo.callback(table.update, {**table})
+        here().memories.undo.callback(table.clear)
+    real(*args)
+
+
+_FUNCTIONS: Final = {
+    "connect": _open,
+    "register_adapter": partial(_register, sqlite3.adapters),
+    "register_converter": partial(_register, sqlite3.converters),
+}
+OF_SQLITE: Final = {
+    f"{module}:{name}": each for module in ("sqlite3", "sqlite3.dbapi2") for name, each in _FUNCTIONS.items()
+}
+"""Holds the replacements by MODULE:NAME. Each gets the real function first."""

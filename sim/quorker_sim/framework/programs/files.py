@@ -13,6 +13,7 @@ import errno
 import io
 import os
 import posixpath
+import socket
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
@@ -43,6 +44,7 @@ FLAGS: Final = {
 }
 SYNCING: Final[int] = getattr(os, "O_DSYNC", 0)  # O_SYNC includes this bit
 LOCK_SHARED, LOCK_NOT_WAITING, UNLOCK = 1, 4, 8  # as in the module `fcntl`, which Windows lacks
+GET_INHERITANCE, SET_INHERITANCE, GET_FLAGS, SET_FLAGS = 1, 2, 3, 4
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
 
 
@@ -364,6 +366,18 @@ def _on_descriptor(method: str, real: Any, file: Any, *args: Any) -> Any:
     return getattr(_descriptor(number), method)(*args)
 
 
+def _control(real: Any, file: Any, command: int, flags: Any = 0, /) -> Any:
+    """Replace `fcntl.fcntl`, with which some servers make a socket non-blocking."""
+    found = here().descriptors.get(file if isinstance(file, int) else file.fileno())
+    if found is not None and command in (GET_INHERITANCE, SET_INHERITANCE):
+        return 0
+    if not isinstance(found, socket.socket) or command not in (GET_FLAGS, SET_FLAGS):
+        return _on_descriptor("fcntl", real, file, command, flags)
+    if command == SET_FLAGS:
+        found.setblocking(not flags & os.O_NONBLOCK)
+    return (command == GET_FLAGS) * (os.O_RDWR | os.O_NONBLOCK * (found.gettimeout() is not None))
+
+
 def _whole_path(path: Any, directory: int | None) -> Any:
     """Return the path of a simulated descriptor, or of a name in a simulated `dir_fd`."""
     if isinstance(path, int):
@@ -553,4 +567,7 @@ OF_OS: Final[dict[str, Callable[..., Any]]] = {
     "scandir": _scandir,
 }
 """Holds the replacements of the functions of `os`. Each gets the real function first."""
-OF_FCNTL: Final = {name: partial(_on_descriptor, name) for name in ("flock", "lockf")}
+OF_FCNTL: Final[dict[str, Callable[..., Any]]] = {
+    **{name: partial(_on_descriptor, name) for name in ("flock", "lockf", "ioctl")},
+    "fcntl": _control,
+}

@@ -18,7 +18,7 @@ import os
 import re
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import cache
 from importlib.util import find_spec
 from pathlib import Path
@@ -37,7 +37,9 @@ QUORKERS_FOR_DJANGO: Final = (
     (quorker.contrib, ("django", "django_app", "django_workers")),
     (quorker.runtime, ("django_sync_orm", "django_lock_waits")),
 )
+LARGE_CACHE: Final = 128
 _MISSING: Final = object()
+_large_caches: Final[dict[str, list[Any]]] = {}  # by module; searching all modules after each run is slow
 
 
 class Memory:
@@ -165,6 +167,8 @@ class MemorySwitch(trio.abc.Instrument):
 
     def __init__(self) -> None:
         self._in_use: Memory | None = None
+        self._was_used = False
+        self.undo = ExitStack()  # what the modules of processes have left in shared ones
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         process = task.context.run(this_machine).devices
@@ -176,4 +180,23 @@ class MemorySwitch(trio.abc.Instrument):
         if memory is not self._in_use:
             for each in filter(None, (self._in_use, memory)):
                 each.swap()
-            self._in_use = memory
+            self._in_use, self._was_used = memory, True
+
+    def close(self) -> None:
+        """Put the shared modules back after the run, and let those of the processes be freed."""
+        self.use(None)
+        self.undo.close()
+        for name, module in [*sys.modules.items()] if self._was_used else ():
+            if name not in _large_caches:
+                _large_caches[name] = _large_caches_in(name, module)
+            for each in _large_caches[name]:
+                each.cache_clear()
+
+
+def _large_caches_in(name: str, module: object) -> list[Any]:
+    """Return the caches of a library that could keep the functions and classes of many dead
+    processes alive. A cache with a limit may forget its entries at any time."""
+    if name.partition(".")[0] in sys.stdlib_module_names or type(module) is not ModuleType:
+        return []
+    caches = (each for each in [*vars(module).values()] if type(each) is type(_imports_django))
+    return [each for each in caches if (each.cache_info().maxsize or 0) >= LARGE_CACHE]

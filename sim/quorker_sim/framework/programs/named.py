@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.memory import Memory
 from quorker_sim.framework.programs.process import current, here
 
 Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path]"
@@ -136,13 +137,27 @@ def named_function(target: str) -> Callable[..., object]:
     return call
 
 
+def _memory_of_caller() -> Memory | None:
+    """Return the memory of the process, if one of its own modules has called a replaced
+    function."""
+    memory, caller = here().memory, sys._getframe(3).f_globals.get("__name__", "")  # pyright: ignore[reportPrivateUsage]
+    return memory if memory is not None and memory.claims(caller) else None
+
+
 def _register_at_exit(real: Any, function: Any, /, *args: Any, **named: Any) -> Any:
     """Keep the exit handlers of a process's own modules from running at the real exit."""
-    memory, caller = here().memory, sys._getframe(2).f_globals.get("__name__", "")  # pyright: ignore[reportPrivateUsage]
-    if memory is None or not memory.claims(caller):
+    if (memory := _memory_of_caller()) is None:
         return real(function, *args, **named)
     memory.exit_handlers.append(lambda: function(*args, **named))
     return function
+
+
+def _finalize(real: Any, finalizer: Any, /, *args: Any, **named: Any) -> None:
+    """End the finalizers of a process with the run. Those of Django's signals keep all its
+    modules."""
+    real(finalizer, *args, **named)
+    if _memory_of_caller() is not None:
+        here().memories.undo.callback(finalizer.detach)
 
 
 def _change_real_environment(real: Any, /, *args: Any) -> None:
@@ -152,6 +167,7 @@ def _change_real_environment(real: Any, /, *args: Any) -> None:
 
 OF_MEMORY: Final[dict[str, Callable[..., Any]]] = {
     "atexit:register": _register_at_exit,
+    "weakref:finalize.__init__": _finalize,
     **dict.fromkeys(("os:putenv", "os:unsetenv"), _change_real_environment),
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

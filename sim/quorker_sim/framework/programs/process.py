@@ -72,7 +72,7 @@ class ProgramProcess(Process):
         self.up = trio.Event()  # set when the program has started, and waits for the first time
         self.has_foreign_jobs = False  # whether this is a client whose worker runs the hosts' jobs
         self.in_main_thread: Callable[[Callable[[], None]], None] = lambda call: call()
-        self._memories = memories
+        self.memories = memories
         self._waiting: list[trio.CancelScope] = []
         self._left_behind: Directory | None = None
         earlier = peers.get(self.name)
@@ -94,7 +94,7 @@ class ProgramProcess(Process):
         """Give the process its own memory if it has none. Call this in a thread of the process."""
         if self.memory is None:
             self.memory = Memory(self._on_print)
-            self._memories.use(self.memory)
+            self.memories.use(self.memory)
             self.memory.claim_imported()
         return self.memory
 

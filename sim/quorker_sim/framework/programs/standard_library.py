@@ -178,7 +178,7 @@ REPLACEMENTS: Final[Replacements] = {
     **dict.fromkeys(("builtins:open", "io:open"), files.open_file),
     **dict.fromkeys(("builtins:__import__", "importlib:import_module"), _import),
     **{f"time:{name}": function for name, function in dates.OF_TIME.items()},
-    **dict.fromkeys(("sqlite3:connect", "sqlite3.dbapi2:connect"), databases.connect),
+    **databases.OF_SQLITE,
     **dict(zip(CLASSES, (files.open_raw, files.map_file), strict=True)),
     "socket:socket.__new__": _new_socket,
     "random:Random.seed": _seed,
@@ -240,9 +240,8 @@ def _aliases(switches: Mapping[int, object]) -> list[tuple[ModuleType, str, obje
     for key, module in [*sys.modules.items()]:
         if key not in _names_to_check or key == "__main__":  # which grows in a notebook
             _names_to_check[key] = _imported_names(key, module, switches)
-        for name in _names_to_check[key]:
-            if (replacement := switches.get(id(vars(module).get(name)))) is not None:
-                found.append((module, name, replacement))
+        values = ((name, id(vars(module).get(name))) for name in _names_to_check[key])
+        found += [(module, name, switches[value]) for name, value in values if value in switches]
     return found
 
 

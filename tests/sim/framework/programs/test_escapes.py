@@ -54,7 +54,7 @@ ATTEMPTS = {
     "real process": lambda real: system(f"touch {real.path}"),
     "changes the real file": lambda real: real.path.write_text("x"),
     "pass data_dir": lambda real: os.mkdir(real.path),
-    "changes the real": lambda real: tarfile.open(real.path, "w"),
+    "changes the real": lambda real: tarfile.TarFile(real.path, "w"),
     "the real file": lambda real: io.FileIO(real.path, "w"),
     "mmap": lambda real: mmap.mmap(os.open("/data/file", os.O_CREAT | os.O_RDWR), 1),
     "calls os.symlink": lambda real: os.symlink("/data/a", "/data/b"),

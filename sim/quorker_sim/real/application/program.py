@@ -225,7 +225,6 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
     attempt = Attempt(program, program.ledger.intents.calls[name])
     program.tell(f"starts {attempt.job_id} ({name}) as {attempt.token}")
     program.running[attempt.token] = attempt.job_id
-    program.holder.hold(attempt.job_id, attempt.token)
     try:
         with program.process.judging():
             attempt.check_arguments(key, parcel)
@@ -244,7 +243,6 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
         raise
     finally:
         del program.running[attempt.token]
-        program.holder.let_go(attempt.job_id, attempt.token)
 
 
 class Planned(LookupError):

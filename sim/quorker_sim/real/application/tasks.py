@@ -13,7 +13,10 @@ import trio
 from quorker import App, Applied, Enqueuing, Filter, Performing, QuorkerError, TaskGroup, current_job
 from quorker.admin.declared_schedules import declaring
 from quorker.options import WorkerSettings
-from quorker.tasks import result_limit
+from quorker.tasks import RegisteredTask, result_limit
+from quorker.values.failure import Failure
+from quorker.worker.backlog import GrantedJob, PrefetchRun
+from quorker.worker.children import Done
 from quorker.worker.executor import Executor
 from quorker.worker.worker import serve_jobs
 from quorker_core.jobs.records.lifecycle import SUCCEEDED
@@ -177,6 +180,18 @@ async def open_program(process: Process, connection: Connection, ledger: Ledger)
         nursery.cancel_scope.cancel()
 
 
+class _ReportingExecutor(Executor):
+    """Reports each attempt of any task to the oracle of overlaps."""
+
+    async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None) -> Done | Failure:
+        holder, grant = this_program.get().holder, job.grant
+        holder.hold(grant.job_id, grant.token)
+        try:
+            return await super().run(task, job, run)
+        finally:
+            holder.let_go(grant.job_id, grant.token)
+
+
 async def run_worker(program: Program, slots: int) -> None:
     """Run jobs until the process is asked to stop, and then shut down as `quorker worker` does. A
     worker that ends earlier is followed by a new one."""
@@ -192,7 +207,7 @@ async def _work(program: Program, slots: int, until: trio.CancelScope) -> None:
     program.slots = slots
     app, nothing = program.app, SimpleNamespace(run=None)
     gateway: Any = app.gateway()
-    executor = Executor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
+    executor = _ReportingExecutor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
     async with (
         app.during_worker(),
         serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, program.grace_seconds)),

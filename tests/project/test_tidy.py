@@ -191,6 +191,8 @@ def test_simulator_uses_no_real_clock_or_randomness() -> None:
             modules.discard("trio")  # trio runs in virtual time there, with a seeded scheduler
         if name == "real/threads.py":
             modules.discard("threading")  # its threads never run at the same time as the event loop
+        if name == "real/cancellation.py":
+            modules.discard("asyncio")  # it only cancels tasks of a simulated loop
         if name == "framework/app_process.py":
             modules -= {"asyncio", "concurrent", "time"}  # that module makes these follow the simulated clock
         if name.startswith("framework/programs/"):

@@ -37,10 +37,7 @@ class LockUser:
         try:
             with self._ledger.watching(self._program.process, self._look), self._holder.asking(self._name):
                 async with lock as held:
-                    try:
-                        is_lost = await self._work(held)
-                    finally:
-                        self._holder.let_go(f"lock {self._name}", held.fence)
+                    is_lost = await self._work(held)
         except LockTimeout:
             is_due = timeout_ms is not None and self._elapsed_ms() >= timeout_ms - 10
             self._require_without_faults(
@@ -62,6 +59,12 @@ class LockUser:
         if not held.is_lost:
             self._token = held.fence
             self._holder.hold(f"lock {self._name}", held.fence)
+        try:
+            return await self._watch(held)
+        finally:
+            self._holder.let_go(f"lock {self._name}", held.fence)
+
+    async def _watch(self, held: HeldLock) -> bool:
         pauses = self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))
         for seconds in (self._holder.work_seconds(0), *pauses):
             await trio.sleep(seconds)

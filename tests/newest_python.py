@@ -38,6 +38,9 @@ QUICK_TESTS: Final = (
     "tests/app/testing/test_draining.py",
     "tests/app/values",  # annotations and tracebacks
     "tests/app/worker/test_other_libraries.py",  # worker processes
+    "tests/sim/framework/programs/test_databases.py",
+    "tests/sim/framework/programs/test_memory.py",  # the import system
+    "tests/sim/framework/programs/test_threads.py",  # locks, threads and pools
     "tests/sim/framework/programs/test_machine.py",  # the standard library in a simulated program
     "tests/sim/framework/programs/test_network.py",
 )

@@ -16,6 +16,14 @@ class FreshSession(Session):
         return self.popen(command).communicate(timeout=PATIENCE_SECONDS)[0]
 
 
+def play_in_project(session, language, block):
+    """Like `play`, but also write the files of a Django project, which are in its folders."""
+    path = session.directory / block.partition("\n")[0].removeprefix("# ")
+    if language == "python" and (session.directory / "manage.py").exists():
+        path.write_text(block)
+    return play(session, language, block)
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
@@ -25,7 +33,7 @@ def test_guide_runs_as_printed(page, tmp_path):
     shutil.copy(DOCS.parent / "examples/key_value/key_value.py", tmp_path)
     session, guide = FreshSession(tmp_path), (DOCS / page).read_text()
     try:
-        counted = sum(play(session, language, block) for language, block in BLOCK.findall(guide))
+        counted = sum(play_in_project(session, language, block) for language, block in BLOCK.findall(guide))
     finally:
         session.stop()
     assert counted == guide.count("\n$ ")

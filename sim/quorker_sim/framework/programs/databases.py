@@ -55,7 +55,7 @@ _connect: Final = sqlite3.connect
 
 
 class _Cursor(sqlite3.Cursor):
-    connection: _Connection  # type: ignore[assignment]
+    connection: _Connection
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
         return self.connection.perform(sql, partial(super().execute, sql, parameters))
@@ -189,7 +189,7 @@ class _Connection(sqlite3.Connection):
         return results[0]
 
 
-def _with_base(factory: Any, base: type) -> Any:
+def _with_base(factory: Any, base: Any) -> Any:
     """Return a subclass of the program's class, whose calls of `super()` reach `base`."""
     if not isinstance(factory, type):
         refuse(f"passes the function {factory!r} as a factory of SQLite", "pass a class")
@@ -199,7 +199,7 @@ def _with_base(factory: Any, base: type) -> Any:
 
 
 @lru_cache(SUBCLASSES_KEPT)
-def _subclass(*bases: type) -> type:
+def _subclass(*bases: Any) -> type:
     return type(bases[0].__name__, bases, {})
 
 
@@ -321,7 +321,7 @@ def _register(table: dict[Any, Any], real: Any, /, *args: Any) -> None:
     real(*args)
 
 
-_FUNCTIONS: Final = {
+_FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {
     "connect": _open,
     "register_adapter": partial(_register, sqlite3.adapters),
     "register_converter": partial(_register, sqlite3.converters),

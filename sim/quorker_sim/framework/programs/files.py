@@ -9,6 +9,7 @@ which is in C, and which another thread could not wait for in simulated time.
 
 from __future__ import annotations
 
+import dbm.dumb
 import errno
 import io
 import os
@@ -25,9 +26,8 @@ from zlib import crc32
 
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 from quorker_sim.framework.programs.process import FIRST_DESCRIPTOR, here, refuse
-from quorker_sim.framework.programs.sockets import error_of
 from quorker_sim.framework.programs.switching import die, pause, wait_until, wake
-from quorker_sim.framework.programs.tcp import shown
+from quorker_sim.framework.programs.tcp import error_of, shown
 from quorker_sim.real.faults import RESTART_SECONDS
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
@@ -327,6 +327,20 @@ def open_raw(real: Any, file: Any, mode: str = "r", closefd: bool = True, opener
     return open_file(
         lambda *_: real(file, mode, closefd, opener), file, mode, 0, closefd=closefd, opener=opener
     )
+
+
+def open_dbm(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
+    """Replace `dbm.open`, which `shelve` calls. Only the kind that is written in Python uses
+    `open`."""
+    return real(file, flag, *args) if name_of(file) is None else dbm.dumb.open(file, flag, *args)  # type: ignore[arg-type]
+
+
+def open_dbm_in_c(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
+    if name_of(file) is not None or not flag.startswith("r"):
+        refuse(
+            f"opens {os.fsdecode(file)!r} with a dbm in C, which uses real files", "use dbm.open in data_dir"
+        )
+    return real(file, flag, *args)
 
 
 def map_file(real: Any, fileno: int, *args: Any, **named: Any) -> Any:

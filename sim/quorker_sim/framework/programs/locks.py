@@ -112,10 +112,10 @@ def _put(queue: SimpleQueue[Any], item: object, block: bool = True, timeout: flo
 
 def _of_its_lock(name: str) -> property:
     """Return an attribute for `Condition`, which binds the methods of its lock when it is made."""
-    own = vars(threading.Condition).get(name)
+    own: Any = vars(threading.Condition).get(name)
 
     def get(condition: Any) -> Any:
-        return getattr(condition._lock, name, None) or partial(own, condition)  # type: ignore[arg-type]
+        return getattr(condition._lock, name, None) or partial(own, condition)
 
     def keep(condition: Any, method: Callable[..., Any]) -> None:
         real = _REAL.get(type(condition._lock), {}).get(name)

@@ -21,7 +21,6 @@ from quorker_sim.framework.programs.process import (
     ProgramProcess,
     block,
     here,
-    in_loop,
     refuse,
 )
 from quorker_sim.framework.programs.tcp import (
@@ -34,6 +33,7 @@ from quorker_sim.framework.programs.tcp import (
     error_of,
 )
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
+from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 
 T = TypeVar("T")

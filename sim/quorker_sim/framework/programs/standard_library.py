@@ -180,6 +180,8 @@ REPLACEMENTS: Final[Replacements] = {
     **{f"time:{name}": function for name, function in dates.OF_TIME.items()},
     **databases.OF_SQLITE,
     **dict(zip(CLASSES, (files.open_raw, files.map_file), strict=True)),
+    "dbm:open": files.open_dbm,
+    **dict.fromkeys(("dbm.gnu:open", "dbm.ndbm:open"), files.open_dbm_in_c),
     "socket:socket.__new__": _new_socket,
     "random:Random.seed": _seed,
 }

@@ -8,6 +8,7 @@ import io
 import os
 import random
 import secrets
+import shelve
 import shutil
 import sqlite3
 import tarfile
@@ -64,7 +65,10 @@ def use_files(root):
         seen += [os.fstat(old.fileno()).st_ino == copy.stat().st_ino]
     with tarfile.open(root / "tree/tar", "w"), io.FileIO(root / "tree/raw", "w") as raw:
         seen += [raw.write(b"raw"), time.time() - os.path.getmtime(raw.name) < 60]
-    seen += [sorted(os.listdir(root / "tree")), shutil.rmtree(root / "tree")]
+    with shelve.open(root / "tree/branch/shelf") as shelf:
+        shelf["key"] = 1
+        seen += [dict(shelf), sorted(os.listdir(root / "tree"))]
+    shutil.rmtree(root / "tree")
     return [
         *seen,
         [(sorted(folders), files) for _, folders, files in os.walk(root)],

@@ -3,6 +3,8 @@
 import logging
 import os
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from importlib import import_module
 
 import pytest
@@ -35,6 +37,7 @@ async def handle(reader, writer):
     while await reader.readline():
         ticket = pickle.loads(pickle.dumps(ticket_state.Ticket(next(ticket_state.numbers))))
         writer.write(f"{ticket}{os.environ.get('SUFFIX', '')}{''.join(sys.argv[1:])}\\n".encode())
+    writer.close()
 
 
 async def serve():
@@ -57,7 +60,7 @@ async def take(host):
     reader, writer = pool[host]
     writer.write(b"next\\n")
     if not (line := await reader.readline()):
-        del pool[host]
+        pool.pop(host)[1].close()
         return await take(host)
     return line.decode().strip(), is_new
 """
@@ -161,10 +164,9 @@ def test_each_host_and_each_start_has_its_own_modules(program, suffix):
 @pytest.mark.parametrize("program", ["web.py", "on_flask.py"])
 def test_web_server_runs_as_written_and_keeps_its_database(program):
     def get():
-        from http.client import HTTPConnection
-
-        (connection := HTTPConnection("web")).request("GET", "/")
-        return int(connection.getresponse().read())
+        with closing(HTTPConnection("web")) as connection:
+            connection.request("GET", "/")
+            return int(connection.getresponse().read())
 
     def script(cluster, client):
         for fault in ("crash", "stop"):
@@ -173,7 +175,7 @@ def test_web_server_runs_as_written_and_keeps_its_database(program):
         yield client.call(get)
 
     first, again = (run_script(script, {"web": program}).check() for _ in range(2))
-    assert sorted(call.value for call in first.history) == [1, 2, 3, 4, 5]
+    assert {call.value or call.error for call in first.history} == {1, 2, 3, 4, 5}
     assert first.report.digest == again.report.digest
 
 

@@ -15,8 +15,9 @@ from __future__ import annotations
 import asyncio
 import math
 import selectors
+import sys
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
 from random import Random
@@ -268,11 +269,16 @@ class ProgramLoop(asyncio.SelectorEventLoop):
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         if executor is not None or self._default_executor is not None:
             return super().run_in_executor(executor, func, *args)
-        future, start = self.create_future(), in_thread(partial(func, *args))
+        return self.in_new_thread(partial(func, *args), self._threads)
+
+    def in_new_thread(
+        self, call: Callable[[], object], limiter: trio.CapacityLimiter | None = None
+    ) -> asyncio.Future[Any]:
+        future, start = self.create_future(), in_thread(call)
 
         async def run() -> None:
             try:
-                async with self._threads:
+                async with limiter or nullcontext():
                     settle = partial(future.set_result, None if future.done() else await start())
             except Exception as error:  # noqa: BLE001  # raised again in the asyncio task
                 settle = partial(future.set_exception, error)
@@ -316,6 +322,18 @@ def _run_trio(_: object, main: Any, /, *args: Any, **__: object) -> object:
     return block("trio.run", partial(main, *args))
 
 
+async def _to_thread_of_anyio(
+    _: object, function: Any, /, *args: Any, limiter: Any = None, **named: Any
+) -> Any:
+    """Replace `anyio.to_thread.run_sync`, whose idle threads all hosts would share."""
+    anyio, call, loop = sys.modules["anyio"], partial(function, *args), current_state().loop
+    async with limiter or anyio.to_thread.current_default_thread_limiter():
+        if not isinstance(loop, ProgramLoop):
+            return await in_thread(call)()
+        with anyio.CancelScope(shield=not (named.get("abandon_on_cancel") or named.get("cancellable"))):
+            return await loop.in_new_thread(partial(copy_context().run, call))
+
+
 _MAKING_LOOPS: Final = (
     "asyncio.events:new_event_loop asyncio:new_event_loop uvloop:new_event_loop "
     "asyncio.events:BaseDefaultEventLoopPolicy.new_event_loop "
@@ -325,6 +343,7 @@ OF_LOOPS: Final[dict[str, Callable[..., Any]]] = {
     **dict.fromkeys(_MAKING_LOOPS.split(), _new_loop),
     "asyncio:Runner.__init__": _make_runner,
     "trio:run": _run_trio,
+    "anyio.to_thread:run_sync": _to_thread_of_anyio,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""
 

@@ -20,7 +20,7 @@ REFUSED: Final = {
         "os:forkpty os:posix_spawn os:posix_spawnp os:execv os:execve os:kill os:killpg os:_exit"
     ),
     ("calls its event loop from a thread", "return to the event loop first"): (
-        "trio.from_thread:run trio.from_thread:run_sync"
+        "trio.from_thread:run trio.from_thread:run_sync anyio.from_thread:run anyio.from_thread:run_sync"
     ),
     (
         "waits for a real file descriptor",

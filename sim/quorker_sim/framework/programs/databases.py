@@ -40,6 +40,7 @@ ARGUMENTS: Final = (
     "timeout", "detect_types", "isolation_level", "check_same_thread", "factory", "cached_statements", "uri",
 )  # fmt: skip
 BUSY_POLL_SECONDS: Final = 0.02  # A cursor that is dropped releases its lock without a call.
+CANNOT_OPEN: Final = "unable to open database file"
 CHARACTERS_SHOWN: Final = 160
 SUBCLASSES_KEPT: Final = 2
 WRITING: Final = re.compile(r"\s*(insert|update|delete|replace|create|drop|alter)\b", re.IGNORECASE)
@@ -289,27 +290,28 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
         options["mode"], file = "memory", folder / str(process.computer.starts) / quote(path, safe="")
     else:
         file = folder / _file_name(path)
-        _prepare(process, os.path.abspath(path), file, creates=options.get("mode", "rwc") == "rwc")
+        _refuse_second_copy(process, path)
+        _prepare(os.path.abspath(path), file, creates=options.get("mode", "rwc") == "rwc")
     return f"file:{quote(str(file))}?{urlencode(options)}"
 
 
-def _prepare(process: ProgramProcess, path: str, file: Path, *, creates: bool) -> None:
-    """Make the scratch file agree with the simulated disk, or with the real file."""
-    _refuse_second_copy(process, path)
-    is_simulated, exists = files.name_of(path) is not None, os.path.isfile(path)
-    if not os.path.isdir(os.path.dirname(path)) or os.path.isdir(path):
-        raise sqlite3.OperationalError("unable to open database file")
-    if is_simulated and exists and os.path.getsize(path):
-        refuse(f"opens {path!r} with SQLite after it wrote that file itself", "let only SQLite write it")
-    if is_simulated and (exists or creates):
-        files.reserve_for_sqlite(path)
+def _prepare(path: str, file: Path, *, creates: bool) -> None:
+    """Make the scratch file agree with the simulated disk, or with the real file. No other thread
+    runs meanwhile."""
+    name = files.name_of(path)
+    try:
+        is_new = name is not None and files.reserve_for_sqlite(name, creates=creates)
+    except OSError as error:
+        raise sqlite3.OperationalError(CANNOT_OPEN) from error
     with running_on(REAL):
+        if name is None and (os.path.isdir(path) or not os.path.isdir(os.path.dirname(path))):
+            raise sqlite3.OperationalError(CANNOT_OPEN)
         file.parent.mkdir(parents=True, exist_ok=True)
-        is_new = not file.exists()
+        is_copied = name is None and not file.exists()
         for suffix in ("", "-wal", "-shm", "-journal"):
-            if is_simulated and not exists:
+            if is_new:
                 Path(f"{file}{suffix}").unlink(missing_ok=True)
-            elif not is_simulated and is_new and os.path.isfile(path + suffix):
+            elif is_copied and os.path.isfile(path + suffix):
                 shutil.copyfile(path + suffix, f"{file}{suffix}")
 
 

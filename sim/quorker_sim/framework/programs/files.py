@@ -91,13 +91,15 @@ def _refuse_database(act: str, name: str) -> None:
         refuse(f"{act} the SQLite database {name}", "only SQLite has its contents; use Connection.backup")
 
 
-def reserve_for_sqlite(path: str) -> None:
-    """Give a database an empty, durable file."""
-    files, name = here().files, name_of(path) or ""
-    if files.is_directory(name) is None:
-        files.close(files.create(name))
-    _inode(name).is_database = True
+def reserve_for_sqlite(name: str, *, creates: bool) -> bool:
+    """Give a database an empty, durable file, and return whether the database is new."""
+    opened = Descriptor(name, os.O_RDWR | os.O_CREAT * creates)
+    opened.close()
+    if opened.fstat().st_size:
+        refuse(f"opens {name} with SQLite after it wrote that file itself", "let only SQLite write it")
+    is_new, opened.inode.is_database = not opened.inode.is_database, True
     _save_name(name)
+    return is_new
 
 
 def _save_name(name: str) -> None:

@@ -125,6 +125,7 @@ class Descriptor:
         self._handle = None if found else self._files.open(name)
         self.name, self.inode = name, _inode(name)
         if flags & os.O_TRUNC:
+            _refuse_database("truncates", name)
             self.ftruncate(0)
         self.number = next(process.numbers)
         process.descriptors[self.number] = self
@@ -332,8 +333,7 @@ def open_raw(real: Any, file: Any, mode: str = "r", closefd: bool = True, opener
 
 
 def open_dbm(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
-    """Replace `dbm.open`, which `shelve` calls. Only the kind that is written in Python uses
-    `open`."""
+    """Replace `dbm.open`. Only the kind that is written in Python reaches the simulated disk."""
     return real(file, flag, *args) if name_of(file) is None else dbm.dumb.open(file, flag, *args)  # type: ignore[arg-type]
 
 

@@ -1,6 +1,6 @@
 """Gives a process its own memory: the user's modules are imported anew for it, and end with it.
 
-Python has one `sys.modules`, and `pickle`, `dataclasses` and `importlib` all look there. So the
+Python has one `sys.modules`, and serializers, `dataclasses` and `importlib` look there. So the
 modules of a process are put into it while that process runs, and taken out before another one does.
 The same happens with `sys.argv`, `sys.path`, `os.environ` and the standard output. Only one task or
 thread runs at a time, so that is a swap before a step of a trio task.

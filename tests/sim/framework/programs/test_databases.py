@@ -104,6 +104,18 @@ def test_removed_database_is_gone_and_a_connection_keeps_to_its_thread():
     assert (first[::2], first) == ((0, "2020-01-02"), value_of(call))
 
 
+def test_threads_that_create_a_database_together_share_it():
+    def add():
+        with closing(sqlite3.connect("/data/db")) as db, db:
+            db.execute("create table if not exists t (id integer primary key)")
+            return db.execute("insert into t default values").lastrowid
+
+    async def call():
+        return sorted(await asyncio.gather(*(asyncio.to_thread(add) for _ in range(4))))
+
+    assert [value_of(call, seed=seed) for seed in range(4)] == [[1, 2, 3, 4]] * 4
+
+
 def test_failed_fsync_is_an_error_of_sqlite():
     errors = []
 

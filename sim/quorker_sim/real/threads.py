@@ -32,8 +32,8 @@ CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
 DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd")
 _thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those
 # A run of ordinary programs replaces these methods.
-_get: Final[Any] = SimpleQueue.get
-_put: Final[Any] = SimpleQueue.put
+_get: Final[Any] = vars(SimpleQueue)["get"]
+_put: Final[Any] = vars(SimpleQueue)["put"]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -108,8 +108,7 @@ class SimulatedThread:
             with running_on(REAL):
                 self._real.join()
         await trio.lowlevel.checkpoint_if_cancelled()
-        ended: Any = self._request
-        return ended.unwrap()
+        return request.unwrap()  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
 
     @property
     def has_ended(self) -> bool:

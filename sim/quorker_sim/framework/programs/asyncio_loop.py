@@ -285,7 +285,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
             if not future.done() and not self.is_closed():
                 settle()
 
-        in_loop(partial(Context().run, self.process.spawn, run))
+        in_loop(lambda: Context().run(self.process.spawn, run))
         return future
 
     def add_signal_handler(self, sig: int, callback: Any, *args: Any) -> None:  # type: ignore[override]

@@ -56,7 +56,7 @@ _connect: Final = sqlite3.connect
 
 
 class _Cursor(sqlite3.Cursor):
-    connection: _Connection
+    connection: _Connection  # pyright: ignore[reportIncompatibleMethodOverride]
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
         return self.connection.perform(sql, partial(super().execute, sql, parameters))
@@ -228,12 +228,16 @@ KEYWORDS: Final = {"current_date": "date", "current_time": "time", "current_time
 
 def _replace_functions(connection: sqlite3.Connection, process: ProgramProcess) -> None:
     random = process.machine.random
+
+    def random_bytes(size: int) -> bytes:
+        return random.randbytes(max(size, 1))
+
     for name in OF_DATES:
         connection.create_function(name, -1, partial(_date, process, name), deterministic=True)
     for keyword, name in KEYWORDS.items():
         connection.create_function(keyword, 0, partial(_date, process, name))
     connection.create_function("random", 0, lambda: random.getrandbits(64) - 2**63)
-    connection.create_function("randomblob", 1, lambda size: random.randbytes(max(size, 1)))
+    connection.create_function("randomblob", 1, random_bytes)
 
 
 def _date(process: ProgramProcess, name: str, *args: Any) -> Any:

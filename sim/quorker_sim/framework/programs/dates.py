@@ -20,8 +20,16 @@ def _wall_seconds() -> float:
     return here().time_ns() / SECOND
 
 
-def _clock_ns(clock: int) -> int:
-    return here().time_ns() if clock in OF_WALL else here().machine.monotonic_ns()
+def _in_ns(is_wall: bool, _: object) -> int:
+    return here().time_ns() if is_wall else here().machine.monotonic_ns()
+
+
+def _in_seconds(is_wall: bool, real: object) -> float:
+    return _in_ns(is_wall, real) / SECOND
+
+
+def _of_clock(read: Callable[[bool, object], float], real: object, clock: int) -> float:
+    return read(clock in OF_WALL, real)
 
 
 def _from_seconds(real: Any, seconds: float | None = None, /) -> Any:
@@ -34,12 +42,12 @@ def _formatted(arguments: int, real: Any, /, *args: Any) -> Any:
 
 
 OF_TIME: Final[dict[str, Callable[..., Any]]] = {
-    "time": lambda _: _wall_seconds(),
-    "time_ns": lambda _: here().time_ns(),
-    **dict.fromkeys(("monotonic", "perf_counter"), lambda _: here().machine.monotonic_ns() / SECOND),
-    **dict.fromkeys(("monotonic_ns", "perf_counter_ns"), lambda _: here().machine.monotonic_ns()),
-    "clock_gettime": lambda _, clock: _clock_ns(clock) / SECOND,
-    "clock_gettime_ns": lambda _, clock: _clock_ns(clock),
+    "time": partial(_in_seconds, True),
+    "time_ns": partial(_in_ns, True),
+    **dict.fromkeys(("monotonic", "perf_counter"), partial(_in_seconds, False)),
+    **dict.fromkeys(("monotonic_ns", "perf_counter_ns"), partial(_in_ns, False)),
+    "clock_gettime": partial(_of_clock, _in_seconds),
+    "clock_gettime_ns": partial(_of_clock, _in_ns),
     **dict.fromkeys(("gmtime", "localtime", "ctime"), _from_seconds),
     "asctime": partial(_formatted, 1),
     "strftime": partial(_formatted, 2),

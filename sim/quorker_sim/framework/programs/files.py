@@ -327,14 +327,16 @@ def open_file(
 
 def open_raw(real: Any, file: Any, mode: str = "r", closefd: bool = True, opener: Any = None) -> Any:
     """Replace `io.FileIO`."""
-    return open_file(
-        lambda *_: real(file, mode, closefd, opener), file, mode, 0, closefd=closefd, opener=opener
-    )
+
+    def open_real(*_: object) -> Any:
+        return real(file, mode, closefd, opener)
+
+    return open_file(open_real, file, mode, 0, closefd=closefd, opener=opener)
 
 
 def open_dbm(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
     """Replace `dbm.open`. Only the kind that is written in Python reaches the simulated disk."""
-    return real(file, flag, *args) if name_of(file) is None else dbm.dumb.open(file, flag, *args)  # type: ignore[arg-type]
+    return real(file, flag, *args) if name_of(file) is None else dbm.dumb.open(file, flag, *args)
 
 
 def open_dbm_in_c(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:

@@ -118,7 +118,7 @@ def _of_its_lock(name: str) -> property:
         return getattr(condition._lock, name, None) or partial(own, condition)
 
     def keep(condition: Any, method: Callable[..., Any]) -> None:
-        real = _REAL.get(type(condition._lock), {}).get(name)
+        real = _REAL.get(condition._lock.__class__, {}).get(name)
         vars(condition)[name] = method if real is None else real.__get__(condition._lock)
 
     return property(get, keep)

@@ -31,6 +31,11 @@ def kept_log_settings() -> Generator[dict[str, Callable[..., Any]]]:
             keep(logger)
         real(*args, **named)
 
+    def get_logger(real: Any, /, *args: Any) -> logging.Logger:
+        return keep(real(*args))
+
+    def leave_handlers_open(_: object) -> None: ...
+
     def configure_basics(real: Any, /, **named: Any) -> None:
         if named.get("force"):
             logging.root.handlers.clear()  # It would close them.
@@ -41,9 +46,9 @@ def kept_log_settings() -> Generator[dict[str, Callable[..., Any]]]:
     disabled = logging.root.manager.disable
     try:
         yield {
-            "logging:Manager.getLogger": lambda real, *args: keep(real(*args)),
+            "logging:Manager.getLogger": get_logger,
             "logging:basicConfig": configure_basics,
-            "logging.config:_clearExistingHandlers": lambda _: None,  # It would close the real handlers.
+            "logging.config:_clearExistingHandlers": leave_handlers_open,
             **dict.fromkeys(("logging.config:dictConfig", "logging.config:fileConfig"), keep_all),
         }
     finally:

@@ -50,7 +50,7 @@ class Memory:
         output = io.TextIOWrapper(io.BufferedWriter(_Output(tell)), "utf-8", line_buffering=True)
         self.exit_handlers: list[Callable[[], object]] = []
         self._modules: dict[str, ModuleType] = {"__main__": ModuleType("__main__")}
-        self._variables: list[tuple[dict[str, Any], str, object]] = [
+        self._variables: list[tuple[Any, str, object]] = [
             (vars(sys), "argv", [""]),
             (vars(sys), "path", [*sys.path]),
             (vars(sys), "stdout", output),

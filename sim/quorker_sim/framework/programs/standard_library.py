@@ -110,7 +110,12 @@ def _absolute(
     """Return the module that a call of `__import__` or `import_module` names, or its package."""
     if name.startswith("."):
         return str(base or named.get("package"))
-    return (base or named.get("globals") or {}).get("__package__") or name if level else name
+    variables: dict[str, str] = base or named.get("globals") or {}
+    return variables.get("__package__") or name if level else name
+
+
+def _own_address(_: object) -> str:
+    return here().address
 
 
 def _sleep(seconds: float) -> None:
@@ -153,7 +158,7 @@ _SIMULATED: Final[dict[str, Callable[..., Any]]] = {
     "socket:socketpair": sockets.socket_pair,
     "socket:gethostbyname": sockets.resolve,
     "socket:gethostname": lambda: here().name,
-    "werkzeug.serving:get_interface_ip": lambda _: here().address,  # It asks through a UDP socket.
+    "werkzeug.serving:get_interface_ip": _own_address,  # It asks through a UDP socket.
     "socket:getfqdn": _full_name,
     "socket:getnameinfo": _name_info,
     **POLLING,

@@ -92,7 +92,7 @@ def _start(_: object, thread: threading.Thread) -> None:
 
     # Like a real thread, it inherits no context variables.
     Context().run(_begin, process, thread, _from_this_line(main), Nap(0, is_optional=True))
-    in_loop(partial(Context().run, process.spawn_even_if_dead, partial(_serve, process, thread)))
+    in_loop(lambda: Context().run(process.spawn_even_if_dead, partial(_serve, process, thread)))
 
 
 async def _serve(process: ProgramProcess, thread: threading.Thread) -> None:
@@ -195,6 +195,10 @@ async def _to_thread(_: object, function: Any, /, *args: Any, limiter: Any = Non
         return await start()
 
 
+def _limiter_of_process(_: object) -> trio.CapacityLimiter:
+    return here().trio_threads
+
+
 OF_THREADS: Final[dict[str, Callable[..., Any]]] = {
     "threading:Thread.start": _start,
     "threading:Thread.join": _join,
@@ -202,6 +206,6 @@ OF_THREADS: Final[dict[str, Callable[..., Any]]] = {
     "concurrent.futures.thread:ThreadPoolExecutor.submit": _submit,
     "concurrent.futures.thread:ThreadPoolExecutor.shutdown": _shutdown,
     "trio.to_thread:run_sync": _to_thread,
-    "trio.to_thread:current_default_thread_limiter": lambda _: here().trio_threads,
+    "trio.to_thread:current_default_thread_limiter": _limiter_of_process,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

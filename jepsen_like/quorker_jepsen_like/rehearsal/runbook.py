@@ -7,10 +7,10 @@ from typing import Final
 
 import trio
 
-from quorker.application import App
 from quorker_jepsen_like.rehearsal.aging import new_batch
 from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
 from quorker_jepsen_like.rehearsal.shell import PATIENCE_SECONDS
+from quorker_jepsen_like.rehearsal.shop import shop_app
 
 WORKERS: Final = 12  # Each tries the members in an order of its own.
 FROZEN_SECONDS: Final = 15.0  # This is longer than a lease.
@@ -49,9 +49,10 @@ async def _run_long_job(
     operator: Operator, number: int, end: trio.Event, aborted: list[int], task_status: trio.TaskStatus[None]
 ) -> None:
     """Be a worker whose only job runs until `end`. Report the start once that job runs."""
-    cluster, app, begun = operator.cluster, App("shop"), trio.Event()
+    cluster, queue, begun = operator.cluster, f"linger-{number}", trio.Event()
+    app, desk = shop_app(cluster.directory), cluster.desk
 
-    @app.task(name="linger", queue=f"linger-{number}", runs_in="trio")
+    @app.task(name="linger", queue=queue, runs_in="trio")
     async def linger() -> None:
         begun.set()
         try:
@@ -60,8 +61,10 @@ async def _run_long_job(
             aborted.append(number)
             raise
 
-    addresses, desk = cluster.addresses.values(), cluster.desk
-    async with app.connect(*addresses, secret=desk.secret, tls=desk.tls, timeout=PATIENCE_SECONDS, workers=1):
+    addresses = cluster.addresses.values()
+    async with app.connect(
+        *addresses, secret=desk.secret, tls=desk.tls, timeout=PATIENCE_SECONDS, workers=1, queues=[queue]
+    ):
         job = await linger.aenqueue()
         await begun.wait()
         task_status.started()

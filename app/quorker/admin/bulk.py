@@ -362,7 +362,23 @@ def change_matches(
     actor: str, verb: JobVerb, search: JobSearch, on_progress: Callable[[int], None] = lambda _: None
 ) -> Operation[int]:
     """Delete or restore all matching jobs, and return how many changed. `on_progress` gets the
-    running total."""
+    running total. After Ctrl-C, the audit trail gets that total."""
+    totals = [0]
+
+    def note(total: int) -> None:
+        totals[0] = total
+        on_progress(total)
+
+    try:
+        return (yield from _change_pages(actor, verb, search, note))
+    except KeyboardInterrupt:
+        yield from _record(actor, verb, totals[0], search.text, "at least, then interrupted")
+        raise
+
+
+def _change_pages(
+    actor: str, verb: JobVerb, search: JobSearch, on_progress: Callable[[int], None]
+) -> Operation[int]:
     change_page = {DELETE: _delete_page, RESTORE: _restore_page}[verb]
     changed, after, is_recorded = 0, "", False
     pending: deque[dict[str, States]] = deque()

@@ -131,3 +131,13 @@ async def test_interrupted_change_counts_the_jobs_whose_answer_is_missing(memory
     assert [await run(connection, reads.job_state(each)) for each in ids].count("Deleted") == 74
     assert (await trail(connection))[-1] == "ann: Delete: 74 jobs (outcome unknown for 64) matching all"
     assert "deleted 10 of 100 jobs, and the outcome is unknown for 64 more" in capsys.readouterr().err
+
+
+@pytest.mark.trio
+async def test_interrupted_purge_records_how_far_it_has_got(memory, monkeypatch):
+    monkeypatch.setattr(bulk, "PAGE_ROWS", 2)
+    connection, progress = memory.connect(), Mock(side_effect=[None, KeyboardInterrupt])
+    await connection.submit(EnqueueJobs((NewJob("send", b""),) * 7))
+    with pytest.raises(KeyboardInterrupt):
+        await run(connection, change_matches("ann", DELETE, waiting_search("default", (), ""), progress))
+    assert (await trail(connection))[-1].startswith("ann: Delete: 4 jobs (at least, then interrupted)")

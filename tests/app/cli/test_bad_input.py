@@ -244,7 +244,7 @@ async def test_member_with_a_copy_of_a_running_members_directory_is_refused(
     (address,) = free_addresses(1)
     ran = await node(*member_options(cluster, 3, copy, address))
     assert ran.is_refusal(EXIT_REFUSED), ran
-    assert "of node 3: its data directory was copied" in ran.err
+    assert f"node 3 still runs at {cluster.addresses[3]}, so its data directory was copied" in ran.err
     assert "--rejoin" not in ran.err, "that would take the place of the member that runs"
 
 

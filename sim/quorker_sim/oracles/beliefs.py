@@ -7,11 +7,13 @@ cannot stop, so an overlap with it is only counted and is no violation.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Protocol
+from typing import Final, Protocol
 
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import Trace
+
+TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
 
 
 class Believer(Protocol):

@@ -27,6 +27,7 @@ from quorker_core.raft.messages import NOBODY, Entry, NodeId
 from quorker_core.wire.records import session_of
 from quorker_sim.network.connection import SimQuery
 from quorker_sim.oracles.answers import Ages, RealTime, ReportedEnds
+from quorker_sim.oracles.beliefs import TIMED_OUT
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.byte_limit import ByteLimitedStore
@@ -43,7 +44,6 @@ from quorker_sim.stories.words import fields_words, record_words, reply_words
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
 
-TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
 ROUNDING_MS: Final = 2
 WHOLE: Final = "batches are whole [J19]"
 

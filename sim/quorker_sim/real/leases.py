@@ -16,9 +16,8 @@ from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.lease_trials import has_one_failure_at_most
-from quorker_sim.oracles.beliefs import Beliefs
+from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.oracles.job_checks import TIMED_OUT
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import MILLION

@@ -99,15 +99,17 @@ class TaskRunner(Holder):
     async def lock(self, op: Op, record: Resolve) -> None:
         """Take a lock, and hold it for a while or until it is reported as lost."""
         resource, tokens = f"resource {op.resource}", list[int]()
+        gave_up = trio.Event()  # A cancelled caller does not use a lock that it still gets.
 
         def let_go(_: str = "") -> None:
+            gave_up.set()
             for token in tokens:
                 self.let_go(f"lock {resource}", token)
 
         def on_granted(_: object) -> None:
             held = hold.granted.result()
             record(held.token, None)
-            if not why_lost(self._connection, held):
+            if not gave_up.is_set() and not why_lost(self._connection, held):
                 tokens.append(held.token)
                 self.hold(f"lock {resource}", held.token)
             tasks.start_soon(release_later)

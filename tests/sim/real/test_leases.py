@@ -105,6 +105,14 @@ def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
     assert found.oracle == "calls leave nothing behind"
 
 
+def test_caller_that_is_cancelled_at_any_moment_hands_its_lock_on_without_an_overlap():
+    ops = (replace(LOCK, hold_ms=200), replace(LOCK, at_ns=900 * MS, hold_ms=10, node=2))
+    case = with_jobs(replace(ALONE, chaos_ns=SECOND, ops=ops), clients=2)
+    for moment in range(1, 9):
+        cancel = Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=moment)
+        assert run_case(replace(case, plan=(cancel,))).violation is None
+
+
 @pytest.mark.sim_self_test
 def test_slot_that_a_waiting_job_never_returns_is_noticed():
     case = of_app(with_jobs(ALONE, endless_ppm=0), "enqueue", 12)

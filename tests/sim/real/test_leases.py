@@ -106,8 +106,8 @@ def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
 
 
 def test_caller_that_is_cancelled_at_any_moment_hands_its_lock_on_without_an_overlap():
-    ops = (replace(LOCK, hold_ms=200), replace(LOCK, at_ns=900 * MS, hold_ms=10, node=2))
-    case = with_jobs(replace(ALONE, chaos_ns=SECOND, ops=ops), clients=2)
+    ops = (replace(LOCK, hold_ms=200, wait=True), replace(LOCK, at_ns=900 * MS, hold_ms=10, node=2))
+    case = with_jobs(replace(ALONE, chaos_ns=SECOND, ops=ops), clients=2, colocated=1)
     for moment in range(1, 9):
         cancel = Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=moment)
         assert run_case(replace(case, plan=(cancel,))).violation is None

@@ -3,6 +3,7 @@
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from random import Random
+from unittest.mock import patch
 
 import trio
 import trio.testing
@@ -52,7 +53,9 @@ async def virtual_members(count=3, seed=0):
     """Yield the members and their network. The test needs the `autojump_clock`."""
     network, members = Network(), Members(count)
     machine = replace(REAL, monotonic_ns=network.monotonic_ns, devices=network, random=Random(seed))
-    with running_on(machine), trio.fail_after(1000):
+    # Callbacks of `run_sync_soon` do not inherit the machine, but must read the same clock.
+    same_clock = patch("quorker_transport.clock.this_machine", lambda: machine)
+    with running_on(machine), same_clock, trio.fail_after(1000):
         async with trio.open_nursery() as nursery:
             for member in members.all:
                 member.endpoint = Endpoint("127.0.0.1", member.node)

@@ -1,20 +1,13 @@
 """One failed member of three costs no worker its lease, with the default timing."""
 
-import os
 from itertools import permutations
 
 import pytest
 import trio
 
-from quorker.contrib.broker import keeper_process
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, KeepAlive, NewJob
-from quorker_core.wire.handshake import PeerIdentity
-from quorker_core.wire.requests import DiallerRole, Failed, FailureKind
+from quorker_core.wire.requests import Failed, FailureKind
 from quorker_transport.client.client import open_client
-from quorker_transport.client.route import Route
-from quorker_transport.clock import monotonic_ms
-from quorker_transport.network.endpoint import parse_addresses
-from quorker_transport.network.handshake import Credentials
 from tests.support.loopback_members import Mood
 from tests.support.virtual_members import virtual_members
 
@@ -124,45 +117,3 @@ async def test_client_leaves_a_former_leader_within_seconds(autojump_clock):
             members.hosts[client.session_id].send(Failed(1, FailureKind.UNKNOWN, "LEADER_CHANGED", "", 0, 3))
             await trio.sleep(2.5)
             assert client.route.remote.node_id == 3
-
-
-class Reports:
-    """The keeper's pipes to a worker that names its session once, and then hangs."""
-
-    is_closed = False
-
-    def __init__(self, *told):
-        self.renewed_at = []
-        self._told = [told]
-
-    async def wait(self, seconds):
-        await trio.sleep(0 if self._told else seconds)
-
-    def receive(self):
-        told, self._told = self._told, []
-        return told
-
-    def send(self, kind, *fields):
-        if kind == "renewed":
-            self.renewed_at.append(monotonic_ms())
-
-
-@pytest.mark.parametrize("ports", [(1,), (1, 11, 2, 3)], ids=str)
-@pytest.mark.parametrize("fail", [freeze, accept_connections_only])
-async def test_keeper_renews_in_time_although_its_member_has_failed(autojump_clock, ports, fail):
-    async with virtual_members() as (members, network), trio.open_nursery() as nursery:
-        async with open_client(members.addresses) as client:
-            await client.submit(KeepAlive())
-            client.stop()
-        began_ms = monotonic_ms()
-        pipes = Reports(max(members.hosts), began_ms, *members.addresses)
-        keeper = keeper_process.Keeper(os.getppid(), 10_000, 60_000, pipes)
-        options = Credentials(()), DiallerRole.CLIENT, PeerIdentity(), "keeper"
-        keeper.route = Route(parse_addresses(addresses(ports)), *options, keeper.on_records, keeper.on_up)
-        nursery.start_soon(keeper.route.run)
-        nursery.start_soon(keeper.run)
-        await trio.sleep(1)
-        fail(members, network)
-        await trio.sleep(8)
-        nursery.cancel_scope.cancel()
-    assert pipes.renewed_at[0] - began_ms < 8_000

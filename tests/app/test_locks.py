@@ -10,6 +10,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext
 from pathlib import Path
 from types import ModuleType
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -17,7 +18,9 @@ import trio.testing
 
 from quorker import NO_RETRY, App, BlockingCall, JobFailed, LockLost, LockTimeout, OpenConnection
 from quorker.client.gateway import QueryRequest
+from quorker.client.lock_requests import LockRequest
 from quorker.connection_context import attach
+from quorker.locks import Lock
 from quorker.members.loopback_addresses import free_addresses
 from quorker.options import WorkerSettings
 from quorker_core.errors import InvalidInput
@@ -287,6 +290,13 @@ async def test_holder_learns_of_the_loss_before_the_next_holder_gets_the_lock(
         with pytest.raises(LockLost, match="its session could not be renewed in time"):
             await hold_and_vanish()
     assert said == ["its session could not be renewed in time"]
+
+
+def test_lock_of_a_worker_process_that_is_past_its_deadline_is_lost_although_the_store_still_has_it():
+    gateway = Mock(request_blocking=lambda _: (7, 0, 1), why_lost=lambda *_: "its time to live is over")
+    lock = Lock(Mock(gateway=lambda: gateway), LockRequest("a", 1_000, None), None)
+    with pytest.raises(LockLost, match="its time to live is over"), lock:
+        pass
 
 
 def test_lock_is_lost_when_the_node_is_closed(app: App, tmp_path: Path) -> None:

@@ -460,6 +460,14 @@ async def test_task_stuck_in_c_code_is_killed_when_its_lease_ends(alive: Alive) 
         assert await result(pool, call("add", 1, 1)) == 2
 
 
+async def test_import_of_a_task_is_killed_when_its_lease_ends(tmp_path: Path) -> None:
+    (module := tmp_path / "hanging_import.py").write_text("import time; time.sleep(600)")
+    hanging = call("work")._replace(module_name=module.stem, module_file=str(module))
+    async with open_child_pool(1, lambda: 0.0) as pool:
+        with trio.fail_after(15), pytest.raises(LeaseOver):
+            await pool.run(hanging, no_requests, notes.append)
+
+
 @pytest.mark.slow
 async def test_task_in_a_worker_process_keeps_running_while_its_lease_is_renewed(alive: Alive) -> None:
     """Each renewal lasts half as long as the function."""

@@ -1,0 +1,132 @@
+"""When a member's writes count as durable, and what it does about its disk, in virtual time."""
+
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+import trio
+
+from quorker_core.disk.filesystem import DiskFull
+from quorker_core.errors import StorageFailed
+from quorker_core.jobs.commands.batch import encode_group
+from quorker_core.jobs.commands.catalogue import OpenSession, encode
+from quorker_core.raft.effects import Persist, Send
+from quorker_transport.machine import REAL
+from tests.transport.member.test_driver import TTL_MS, Elsewhere, now_ms, open_sessions
+from tests.transport.member.test_driver import driver as driver  # noqa: PLC0414  # a fixture
+
+pytestmark = pytest.mark.trio
+
+
+def submit(driver, nonce):
+    driver.member.submit(driver.owner, encode_group(0, 0, [(nonce, encode(OpenSession("a", TTL_MS)))]))
+
+
+@contextmanager
+def in_thread(monkeypatch, begin_disk_call):
+    machine = replace(REAL, devices=Mock(begin_disk_call=begin_disk_call))
+    monkeypatch.setattr("quorker_transport.directory.disk_thread.this_machine", lambda: machine)
+    with Elsewhere.disk_thread.needed():
+        yield
+
+
+def at_once(call, deliver):
+    result = call()
+    deliver(lambda: result)
+
+
+async def test_each_write_of_the_thread_is_acknowledged_only_after_its_own_fsync(
+    driver, autojump_clock, monkeypatch
+):
+    await trio.sleep(2)  # The last seal is due until then.
+    calls, replies = [], []
+    with in_thread(monkeypatch, lambda *call: calls.append(call)):
+        for nonce in (1, 2):
+            submit(driver, nonce)
+            driver.pump()
+        while calls:
+            await trio.sleep(0.01)
+            replies.append(driver.owner.replies)
+            at_once(*calls.pop())
+            await trio.sleep(0.01)
+    assert (replies[:2], driver.owner.replies) == ([0, 1], 2)
+
+
+async def test_message_that_promises_durability_waits_for_the_fsync(driver, autojump_clock, monkeypatch):
+    happened, drain = [], driver.member.drain
+
+    def with_promises():
+        effects = drain()
+        return [replace(each, then=(Send(2, "promise"),)) if type(each) is Persist else each for each in effects]
+
+    monkeypatch.setattr(driver.member, "drain", with_promises)
+    driver.links = Mock(send=lambda _, message: happened.append(message))
+    driver.writer.disk.write = lambda _: happened.append("fsync")
+    await open_sessions(driver, 1)
+    assert happened[:2] == ["fsync", "promise"]
+
+
+@pytest.mark.parametrize("has_thread", [False, True])
+async def test_steady_writes_are_sealed_within_a_second(driver, autojump_clock, monkeypatch, has_thread):
+    await trio.sleep(2)
+    disk, sealed_ms = driver.writer.disk, []
+    disk.seal = lambda: sealed_ms.append(now_ms())
+    disk.tried_ms.clear()
+    with in_thread(monkeypatch, at_once) if has_thread else nullcontext():
+        await open_sessions(driver, 150)
+        await trio.sleep(1.1)
+    assert all(any(0 <= sealed - written <= 1_001 for sealed in sealed_ms) for written in disk.tried_ms)
+
+
+async def test_failed_fsync_ends_the_driver_although_another_task_has_pumped(driver, autojump_clock):
+    second = type(driver)(driver.member, driver.writer.disk, Elsewhere(), Elsewhere(), driver.owner)
+    driver.writer.disk.write = Mock(side_effect=[StorageFailed("fsync failed")])
+
+    async def pump():
+        await trio.sleep(0.001)
+        submit(second, 1)
+        second.pump_now()
+
+    with trio.fail_after(0.01), pytest.RaisesGroup(StorageFailed):
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(pump)
+            nursery.start_soon(second.run)
+
+
+async def test_leader_refuses_new_jobs_within_a_second_of_low_space(driver, autojump_clock):
+    driver.writer.disk.is_low = True
+    await trio.sleep(1.01)
+    assert not driver.replica.has_space
+    driver.writer.disk.is_low = False
+    await trio.sleep(0.11)
+    assert driver.replica.has_space
+
+
+async def test_free_space_is_checked_at_each_new_segment(driver, autojump_clock):
+    driver.writer.disk.is_low, driver.writer.disk.segment = True, 2
+    submit(driver, 1)
+    driver.pump()
+    assert not driver.replica.has_space
+
+
+async def test_replica_hears_for_how_long_its_disk_has_been_full(driver, autojump_clock, monkeypatch):
+    """A leader then steps down, so that a member with space takes over."""
+    monkeypatch.setattr(type(driver.replica), "disk_latency", latency := Mock())
+    driver.writer.disk.is_full = True
+    await open_sessions(driver, 1)
+    await trio.sleep(2)
+    assert latency.call_args.args[0] >= 1_800
+
+
+async def test_member_continues_if_its_next_segment_does_not_fit(driver, autojump_clock, monkeypatch):
+    async def call_here(function):
+        function()
+
+    monkeypatch.setattr("quorker_transport.member.log_writer.in_thread", call_here)
+    disk = driver.writer.disk
+    disk.wants_prepare, disk.prepare = True, Mock(side_effect=DiskFull("no space left"))
+    await open_sessions(driver, 1)
+    await trio.sleep(3)
+    assert driver.owner.replies == 1
+    assert 2 <= disk.prepare.call_count <= 4

@@ -22,8 +22,8 @@ from quorker.runtime.importing import MAIN_IN_CHILD, CodeChanged
 from quorker.telemetry import task_logging
 from quorker.values.failure import Failure
 from quorker.values.payload import decode_result, encode_call
-from quorker.worker.child_protocol import ChildCall
-from quorker.worker.children import AnswerRequest, Done
+from quorker.worker.child_protocol import ChildCall, pack_frame
+from quorker.worker.children import AnswerRequest, Child, ChildOrder, Done
 from quorker.worker.pool import ChildPool, open_child_pool
 from quorker.worker.watchdog import LeaseOver
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
@@ -458,6 +458,20 @@ async def test_task_stuck_in_c_code_is_killed_when_its_lease_ends(alive: Alive) 
         await alive.wait_gone()
         lease_seconds = math.inf
         assert await result(pool, call("add", 1, 1)) == 2
+
+
+async def test_busy_worker_process_ends_itself_when_its_pipe_closes(alive: Alive, nursery) -> None:
+    """Its worker and the watchdog may have been killed together."""
+    child = await Child.start(nursery)
+    try:
+        await child.send_order(pack_frame("load", ("sync_functions", str(FUNCTIONS)), None), ChildOrder())
+        await child.next_outcome(no_requests, notes.append)
+        await child.send_order(pack_frame("run", call("hang", alive.path), [], 0.0), ChildOrder())
+        await alive.wait_started()
+        await child._to_child.aclose()
+        await alive.wait_gone()
+    finally:
+        await child.kill()
 
 
 async def test_import_of_a_task_is_killed_when_its_lease_ends(tmp_path: Path) -> None:

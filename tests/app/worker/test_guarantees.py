@@ -7,6 +7,7 @@ import threading
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -15,12 +16,42 @@ from trio.testing import wait_all_tasks_blocked
 from quorker import App, JobFailed, JobHandle, OpenConnection, current_job
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
+from quorker.worker.reports import POSTPONE_MS, Reports
+from quorker.worker.worker import Worker
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.catalogue import ReleaseJob
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.memory import MemoryStore
 
 pytestmark = pytest.mark.trio
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
+
+
+async def test_job_that_is_lost_between_its_arrival_and_its_start_does_not_continue(app, serve, monkeypatch):
+    accept, lost = Worker._accept, []
+
+    def accept_and_lose(worker, grants):
+        accept(worker, grants)
+        if not lost:
+            lost.append(grants[0].token)
+            worker.on_cancel(grants[0].token, "its session has ended")
+
+    @app.task(runs_in="trio")
+    async def report_fence() -> int:
+        await trio.lowlevel.checkpoint()
+        return current_job.fence
+
+    monkeypatch.setattr(Worker, "_accept", accept_and_lose)
+    async with serve(app):
+        assert await (await report_fence.aenqueue()).aresult() > lost[0]
+
+
+async def test_job_returns_to_its_queue_if_the_store_refuses_to_suspend_it():
+    gateway, refusal = Mock(), Rejected("store_full", "")
+    handle = Mock(report_nowait=lambda grant, report, resolve: resolve(None, refusal))
+    Reports(gateway, handle, Mock(), Mock(), Mock(), bool).suspend(Mock(job_id="job", token=7), Mock())
+    assert gateway.connection.submit_nowait.call_args.args[0] == ReleaseJob("job", 7, POSTPONE_MS)
 
 
 async def test_deleting_a_job_stops_it_at_once(

@@ -12,6 +12,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from itertools import groupby
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
@@ -461,6 +462,29 @@ def test_full_device_or_quota_raises_disk_full(
     assert sorted(path.name for path in (data_dir / "wal").iterdir()) == names
     disk.prepare()
     disk.close()
+
+
+def test_write_error_of_the_device_is_not_taken_for_a_full_disk(reopen, monkeypatch):
+    """A write that finds the disk full is tried again."""
+    disk = reopen()
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.EIO, "injected")))
+        with pytest.raises(StorageFailed):
+            disk.write([Persist(1, HardState(2, 1), entries=(Entry(1, 1, data=b"a"),))])
+    disk.close()
+
+
+def test_free_space_leaves_out_the_blocks_that_are_reserved_for_root(reopen, monkeypatch):
+    disk = reopen()
+    monkeypatch.setattr(os, "statvfs", lambda _: Mock(f_bavail=1, f_bfree=1 << 30, f_frsize=4096))
+    assert disk.is_low
+    disk.close()
+
+
+def test_name_of_a_new_log_file_is_synced(data_dir, reopen, synced):
+    reopen().close()
+    (segment,) = (data_dir / "wal").iterdir()
+    assert f"{data_dir}/wal: {segment.name}" in synced
 
 
 def test_failed_fdatasync_refuses_all_later_calls(

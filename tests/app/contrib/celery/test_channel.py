@@ -21,7 +21,7 @@ from quorker.contrib.broker.client import read_urls, without_secret
 from quorker.contrib.broker.messages import RETENTION_MS, requeued, stored_queue
 from quorker.contrib.broker.parts import Parts
 from quorker.contrib.celery import messages, running_tasks, transport
-from quorker_core.errors import ConfigurationError
+from quorker_core.errors import ConfigurationError, Rejected
 from quorker_core.jobs.commands.catalogue import ReleaseJob, RemoveHash, RequeueJob, Transaction
 from quorker_core.jobs.queries.rows import JobPage
 from quorker_jepsen_like.waiting import until
@@ -126,6 +126,18 @@ def test_rejected_message_is_kept_as_a_failed_job(channel):
     channel.basic_get("rejected").reject()
     (job,) = channel.cluster.query("jobs_by_task", task="shop.unknown")["rows"]
     assert (job["state"], job["error"]) == ("Failed", ["Rejected", "the worker rejected this message"])
+
+
+def test_message_returns_to_its_queue_if_its_outcome_is_refused(url, channel):
+    send(channel, "refused", "a")
+    with Connection(url) as connection:
+        received = []
+        with connection.Consumer([Queue("refused")], callbacks=[lambda _, message: received.append(message)]):
+            connection.drain_events(timeout=60)
+            lease = received[0].delivery.lease
+            lease._session._on_reported(lease, None, Rejected("store_full", "the store is full"))
+            connection.drain_events(timeout=15)
+        assert received[1].delivery_info["redelivered"]
 
 
 def test_closing_a_consumer_requeues_its_unacknowledged_messages(url, channel):

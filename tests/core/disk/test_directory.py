@@ -481,6 +481,13 @@ def test_free_space_leaves_out_the_blocks_that_are_reserved_for_root(reopen, mon
     disk.close()
 
 
+def test_closing_a_directory_seals_its_log(reopen, monkeypatch):
+    disk = reopen()
+    monkeypatch.setattr(Disk, "seal", seal := Mock())
+    disk.close()
+    seal.assert_called_once()
+
+
 def test_name_of_a_new_log_file_is_synced(data_dir, reopen, synced):
     reopen().close()
     (segment,) = (data_dir / "wal").iterdir()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -163,3 +164,23 @@ async def test_receiver_with_a_full_disk_refuses_the_snapshot_and_stays_connecte
     await cluster.wait_equal()
     assert not full
     assert 3 not in lost
+
+
+@pytest.mark.slow
+async def test_snapshot_that_is_damaged_on_its_way_is_sent_again(cluster, monkeypatch):
+    send_now, damaged, results = cluster[1].links.send_now, [], []
+    on_result = cluster[1].snapshots.sender.on_result
+
+    def damage_once(to, record):
+        if isinstance(record, SnapshotChunk) and record.offset and not damaged:
+            record = replace(record, data=bytes([record.data[0] ^ 1]) + record.data[1:])
+            damaged.append(record)
+        return send_now(to, record)
+
+    monkeypatch.setattr(cluster[1].links, "send_now", damage_once)
+    monkeypatch.setattr(
+        cluster[1].snapshots.sender, "on_result", lambda result: results.append(result) or on_result(result)
+    )
+    await cluster.start(3)
+    await cluster.wait_equal()
+    assert "arrived damaged" in repr(results)

@@ -12,7 +12,12 @@ from quorker_core.errors import StorageFailed
 from quorker_core.jobs.commands.batch import encode_group
 from quorker_core.jobs.commands.catalogue import OpenSession, encode
 from quorker_core.raft.effects import Persist, Send
+from quorker_jepsen_like.waiting import wait_until
+from quorker_transport.directory.disk import Disk
 from quorker_transport.machine import REAL
+from quorker_transport.member.config import NodeConfig
+from quorker_transport.member.start import open_node
+from tests.support.calls import enqueue
 from tests.transport.member.test_driver import TTL_MS, Elsewhere, now_ms, open_sessions
 from tests.transport.member.test_driver import driver as driver  # noqa: PLC0414  # a fixture
 
@@ -58,7 +63,9 @@ async def test_message_that_promises_durability_waits_for_the_fsync(driver, auto
 
     def with_promises():
         effects = drain()
-        return [replace(each, then=(Send(2, "promise"),)) if type(each) is Persist else each for each in effects]
+        return [
+            replace(each, then=(Send(2, "promise"),)) if type(each) is Persist else each for each in effects
+        ]
 
     monkeypatch.setattr(driver.member, "drain", with_promises)
     driver.links = Mock(send=lambda _, message: happened.append(message))
@@ -130,3 +137,21 @@ async def test_member_continues_if_its_next_segment_does_not_fit(driver, autojum
     await trio.sleep(3)
     assert driver.owner.replies == 1
     assert 2 <= disk.prepare.call_count <= 4
+
+
+async def test_member_continues_if_its_snapshot_does_not_fit(tmp_path, monkeypatch):
+    async with open_node(NodeConfig(data_dir=tmp_path, snapshot_after_entries=5)) as node:
+        monkeypatch.setattr(Disk, "snapshot_writer", full := Mock(side_effect=DiskFull("no space left")))
+        for _ in range(10):
+            await enqueue(node)
+        await wait_until(lambda: full.called and node.replica.saving is None, "a snapshot has failed")
+        assert await enqueue(node)
+
+
+async def test_write_that_has_failed_in_the_thread_is_not_acknowledged(driver, autojump_clock, monkeypatch):
+    await trio.sleep(2)
+    with in_thread(monkeypatch, lambda _, deliver: deliver(Mock(side_effect=StorageFailed("fsync failed")))):
+        submit(driver, 1)
+        with pytest.raises(StorageFailed):
+            driver.pump()
+    assert driver.owner.replies == 0

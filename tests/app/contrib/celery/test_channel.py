@@ -128,6 +128,7 @@ def test_rejected_message_is_kept_as_a_failed_job(channel):
     assert (job["state"], job["error"]) == ("Failed", ["Rejected", "the worker rejected this message"])
 
 
+@pytest.mark.slow
 def test_message_returns_to_its_queue_if_its_outcome_is_refused(url, channel):
     send(channel, "refused", "a")
     with Connection(url) as connection:

@@ -1,7 +1,9 @@
-"""When the watchdog kills, in virtual time. No process is started or killed."""
+"""When the watchdog kills, mostly in virtual time."""
 
 import math
 import os
+import subprocess
+import sys
 import time
 from unittest.mock import MagicMock, Mock
 
@@ -13,6 +15,7 @@ from quorker.worker.watchdog import Watchdog
 from quorker.worker.watchdog_process import IDLE, LEASE, ORDER, VERDICT
 
 GROUP = 77
+NO_GROUP = 2**31 - 1  # above the largest process id
 
 
 def kills_after(monkeypatch, *orders, closed_at=20.0):
@@ -56,6 +59,16 @@ def test_task_is_killed_within_50_ms_of_the_death_of_its_worker(monkeypatch):
 def test_clock_of_the_watchdog_counts_while_the_machine_is_suspended(monkeypatch):
     monkeypatch.setattr(watchdog_process, "time", Mock(clock_gettime=lambda clock: clock))
     assert watchdog_process.now() == time.CLOCK_BOOTTIME
+
+
+def test_watchdog_outlasts_a_stop_signal_to_all_processes():
+    """A verdict for a process group that cannot exist shows that the watchdog still works."""
+    command = [sys.executable, "-I", "-S", watchdog_process.__file__]
+    with subprocess.Popen(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
+        for _ in range(2):
+            process.stdin.write(ORDER.pack(NO_GROUP, 1e-9))
+            assert process.stdout.read(VERDICT.size) == VERDICT.pack(NO_GROUP, False)
+            process.terminate()
 
 
 class Started(list):

@@ -470,7 +470,7 @@ def test_write_error_of_the_device_is_not_taken_for_a_full_disk(reopen, monkeypa
     with monkeypatch.context() as patch:
         patch.setattr(os, "pwrite", Mock(side_effect=OSError(errno.EIO, "injected")))
         with pytest.raises(StorageFailed):
-            disk.write([Persist(1, HardState(2, 1), entries=(Entry(1, 1, data=b"a"),))])
+            disk.prepare()
     disk.close()
 
 

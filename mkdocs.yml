@@ -144,6 +144,7 @@ nav:
       - choose-a-simulation.md
       - your-own-simulation.md
       - simulate-programs.md
+      - real-bugs.md
       - faults.md
       - scenarios.md
       - measure-a-run.md

@@ -24,6 +24,15 @@ def play_in_project(session, language, block):
     return play(session, language, block)
 
 
+def run_guide(page, folder):
+    session, guide = FreshSession(folder), (DOCS / page).read_text()
+    try:
+        counted = sum(play_in_project(session, language, block) for language, block in BLOCK.findall(guide))
+    finally:
+        session.stop()
+    assert counted == guide.count("\n$ ")
+
+
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
@@ -31,9 +40,4 @@ def play_in_project(session, language, block):
 )
 def test_guide_runs_as_printed(page, tmp_path):
     shutil.copy(DOCS.parent / "examples/key_value/key_value.py", tmp_path)
-    session, guide = FreshSession(tmp_path), (DOCS / page).read_text()
-    try:
-        counted = sum(play_in_project(session, language, block) for language, block in BLOCK.findall(guide))
-    finally:
-        session.stop()
-    assert counted == guide.count("\n$ ")
+    run_guide(page, tmp_path)

@@ -131,7 +131,9 @@ class Director:
         elif isinstance(part, CustomFault) and not cluster.is_calm:
             if self._story is not None:
                 self._story.begin(NEMESIS, EventKind.OPERATION, f"{step.name} strikes")
+            cluster.note_fault()
             yield from _as_process(step.name, self._follow, step.name, part.strike, draw)
+            cluster.note_fault()
 
     def _follow(self, name: str, hook: Callable[..., object], argument: object) -> object:
         """Call a hook for which the run does not wait."""

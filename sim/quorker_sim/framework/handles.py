@@ -113,9 +113,10 @@ class SimulatedCluster(ABC):
         count = (case.jobs or JobsKnobs()).clients
         self.clients = [SimulatedClient(self, number) for number in range(1, count + 1)]
         self.on_returned: Callable[[ClientCall], None] = lambda _: None
+        self.on_stuck: Callable[[], None] = lambda: None  # may add to the story why something hangs
         self.timeout_ms = PATIENT_MS
         self.is_checking = False  # whether the `check` methods have begun
-        self.faults_end_ns: int | None = None  # of the built-in faults that have begun
+        self.faults_end_ns: int | None = None  # of the faults that have begun
         self.journal: Journal | None = None
         self.undecided = 0  # how many oracles have reached no verdict
         self.evidence = Evidence()
@@ -208,6 +209,10 @@ class SimulatedCluster(ABC):
             self.story.begin(RUN, EventKind.OPERATION, text)
 
     # ------------------------------------------------------------------ for the simulators
+
+    def note_fault(self, for_ns: int = 0) -> None:
+        """Record that a built-in or custom fault lasts at least this long from now on."""
+        self.faults_end_ns = max(self.faults_end_ns or 0, self.env.now + for_ns)
 
     @abstractmethod
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:

@@ -25,9 +25,9 @@ from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.on_app import AppSubject, RealRun, app_case
 from quorker_sim.framework.programs import asyncio_loop
 from quorker_sim.framework.programs.beside_app import AppConnections
-from quorker_sim.framework.programs.caller import Caller, missing_recovery
+from quorker_sim.framework.programs.caller import Caller, missing_recovery, tell_waits
 from quorker_sim.framework.programs.errors import ExpectedErrors, expected_classes
-from quorker_sim.framework.programs.fault_drawing import CLIENTS, FaultDrawing
+from quorker_sim.framework.programs.fault_drawing import CLIENTS, FaultDrawing, with_followers
 from quorker_sim.framework.programs.host_faults import OF_ONE_HOST, HostStrike
 from quorker_sim.framework.programs.hosts import (
     Installation,
@@ -122,7 +122,7 @@ class Programs(Subject):
                         f"faults: {kind} takes {needed} hosts, and there are {len(self._hosts)}"
                     )
         faults = self._faults.drawn(case, kinds)
-        return without_idle_faults(replace(case, plan=by_time((*case.plan, *faults))))
+        return with_followers(without_idle_faults(replace(case, plan=by_time((*case.plan, *faults)))))
 
     def resolved(self, fault: Fault) -> Fault:
         fault = super().resolved(fault)
@@ -199,6 +199,8 @@ class ProgramRun(RealRun):
         super().__init__(case, trace, parts, resolve, partial(ProgramDeployment, installation, self.serve))
         self._app = app
         self._connections = AppConnections(app, self.deployment)
+        self.timeline.cluster.on_stuck = partial(tell_waits, self.deployment)
+        self.deployment.errors.is_healthy = lambda: self.timeline.cluster.faults_end_ns is None
 
     @contextmanager
     def _simulating(self) -> Generator[None]:

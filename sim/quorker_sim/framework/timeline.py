@@ -35,6 +35,8 @@ POLL_NS: Final = 10 * MS
 # long, so that a saved failure does not depend on the latency of a single call.
 SHORTEST_NS: Final = 250 * MS
 SETUP_NS: Final = 120 * SECOND
+SHUTDOWN_NS: Final = 5 * SECOND  # A `stop` counts its time from the end of the process.
+HALF_OPEN_NS: Final = 300 * SECOND  # the default timeout of aiohttp, which is among the longest
 Resolve: TypeAlias = Callable[[Fault], Fault]
 """Replaces the names in a fault by numbers. Raises `InvalidInput` if the fault cannot strike."""
 
@@ -79,6 +81,7 @@ class Timeline:
         yield from self._hooks("setup", self.director.setup(), max(calm_ns, SETUP_NS))
         first = len(self.cluster.history)
         yield from self._chaos()
+        yield from self._wait_for_timeouts()
         yield from self._stage.recover()
         self.cluster.evidence.proofs.expect(
             "no call succeeded outside of `setup` and `check`: check the requests, and their `timeout_ms`",
@@ -91,6 +94,7 @@ class Timeline:
         deadline_ns = self._env.now + self._case.calm_ns
         while problem := missing():
             if self._env.now >= deadline_ns:
+                self.cluster.on_stuck()
                 raise Violation("liveness", f"{although}, but {problem}")
             yield self._env.timeout(POLL_NS)
 
@@ -98,6 +102,7 @@ class Timeline:
         process = self._env.process(hooks)
         yield process | self._env.timeout(limit_ns)
         if process.is_alive:
+            self.cluster.on_stuck()
             limit = f"within {duration_text(limit_ns)}; if it needs longer, raise `wait_seconds`"
             raise Violation("liveness", f"a `{name}` method does not end {limit}")
 
@@ -115,13 +120,23 @@ class Timeline:
         self._takes_faults = False
         yield env.until(self._injected_until_ns + MS)
 
+    def _wait_for_timeouts(self) -> ProcessGenerator:
+        """After the silent crash of a host, a call may rightly wait until its own timeout or that
+        of its library. That time does not count towards the recovery."""
+        if any(
+            fault.kind is FaultKind.SILENT_CRASH and fault.host for fault in (*self._plan, *self._injected)
+        ):
+            calls, deadline_ns = [*self.cluster.history], self._env.now + HALF_OPEN_NS
+            while any(call.returned_ns is None for call in calls) and self._env.now < deadline_ns:
+                yield self._env.timeout(SECOND)
+
     def _perform(self, fault: Fault, origin_ns: int) -> ProcessGenerator:
         yield self._env.until(origin_ns + fault.at_ns)
         self._begin(fault)
 
     def _begin(self, fault: Fault) -> None:
-        end_ns = self._env.now + (fault.for_ns if rule_of(fault.kind).lasts else 0)
-        self.cluster.faults_end_ns = max(self.cluster.faults_end_ns or 0, end_ns)
+        shutdown_ns = SHUTDOWN_NS if fault.kind is FaultKind.STOP else 0
+        self.cluster.note_fault(shutdown_ns + fault.for_ns if rule_of(fault.kind).lasts else 0)
         self._stage.begin_fault(fault)
 
     def _inject(self, fault: Fault, call: str) -> None:

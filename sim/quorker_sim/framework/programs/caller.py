@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import inspect
+import math
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
@@ -72,19 +74,9 @@ class Caller:
         where = f"; it waits in {place}" if place else ""
         process.tell(f"gives up a call after {seconds:g} s{where}")
         if must_end and not process.is_dead:
-            for each in (*map(self._deployment.processes.__getitem__, self._deployment.hosts), process):
-                self._tell_waits(each, place)
+            tell_waits(self._deployment, known=place)
             detail = f"a call of {process.name} in `check` does not end within {seconds:g} s{where}"
             site.fail(Violation(ANSWERED, detail, blames=process.name))
-
-    def _tell_waits(self, process: Process, known: str) -> None:
-        """Add to the story where the tasks of a process wait."""
-        tasks = (task for task in self._deployment.errors.tasks_of(process) if not task.done())
-        stacks = (*(stack_of(task.get_coro()) for task in tasks), *trio_stacks(process))
-        places = Counter(sorted(place for place in map(place_of, stacks) if place not in ("", known)))
-        for place, number in () if process.is_dead else places.most_common(PLACES_MAX):
-            text = f"has {number} tasks that wait" if number > 1 else "waits"
-            process.site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
 
     def _on_died(self) -> None:
         while self._open:
@@ -104,11 +96,21 @@ class _Call:
         return place_of(self._stack)
 
     async def run(self, function: Callable[[], object]) -> object:
+        is_async = inspect.iscoroutinefunction(function)
         try:
-            return await self._deployment.run(self._process, function, self._around)
+            return await self._deployment.run(
+                self._process, function if is_async else partial(self._in_thread, function), self._around
+            )
         except BaseException as error:
-            # trio and threads have been unwound by now, but asyncio has not seen the cancellation.
-            self._stack = stack_of(self._awaited) or [*walk_tb(error.__traceback__)]
+            # trio has unwound the call by now, but asyncio has not seen the cancellation.
+            self._stack = self._stack or stack_of(self._awaited) or [*walk_tb(error.__traceback__)]
+            raise
+
+    def _in_thread(self, function: Callable[[], object]) -> object:
+        try:
+            return function()
+        except BaseException as error:
+            self._stack = [*walk_tb(error.__traceback__)]
             raise
 
     def _around(self, start: Callable[[], Awaitable[Any]]) -> Callable[[], Awaitable[Any]]:
@@ -119,21 +121,35 @@ class _Call:
         return cancellable(self._process, begin)
 
 
+def tell_waits(deployment: ProgramDeployment, known: str = "") -> None:
+    """Add to the story where the tasks of all hosts and clients wait, except at `known`."""
+    site = deployment.site
+    for process in (each for each in deployment.processes.values() if not each.is_dead):
+        tasks = (task for task in deployment.errors.tasks_of(process) if not task.done())
+        stacks = (*(stack_of(task.get_coro()) for task in tasks), *trio_stacks(process))
+        places = Counter(sorted(place for place in map(place_of, stacks) if place not in ("", known)))
+        for place, number in places.most_common(PLACES_MAX):
+            text = f"has {number} tasks that wait" if number > 1 else "waits"
+            site.tell(process.name, EventKind.NOTE, f"{text} in {place}", outlined=1)
+
+
 def missing_recovery(cluster: SimulatedCluster) -> str:
-    """Return a warning if a function has worked, but several calls after the last fault have an
-    unknown outcome, and none of them succeeds. That may be so for all clients, or for one."""
+    """Return a warning if the calls after the last fault have stopped working: all of them, or
+    those of one client while another client is served."""
     if cluster.faults_end_ns is None:
         return ""
     working = [call.request[0] for call in cluster.history if call.ok]
     after = [call for call in cluster.history if call.called_ns > cluster.faults_end_ns]
     groups = {"a host may never answer again": after}
+    served_ns = min((call.called_ns for call in after if call.ok), default=math.inf)
     for client in cluster.clients:
-        groups[f"c{client.id} may be stuck for good"] = [call for call in after if call.client == client.id]
+        own = [call for call in after if call.client == client.id and call.called_ns >= served_ns]
+        groups[f"c{client.id} may be stuck for good"] = own
     for suspicion, calls in groups.items():
-        lost = [call for call in calls if call.unknown and call.request[0] in working]
+        lost = [call for call in calls if call.request[0] in working]
         if len(lost) >= FAILURES_IN_A_ROW and all(call.unknown for call in calls):
             return (
-                f"{suspicion}, because all {len(calls)} calls after the last fault fail, such as "
+                f"{suspicion}, because {len(calls)} calls in a row fail after the last fault, such as "
                 f"{lost[-1]} ({lost[-1].error}): to see where they wait, make a call of each client in `check`"
             )
     return ""

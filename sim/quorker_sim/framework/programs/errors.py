@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from itertools import count
 from traceback import walk_tb
 from typing import Any, Final, TypeAlias, cast
@@ -51,15 +51,19 @@ class ErrorJudge:
     def __init__(self, expected: ErrorClasses) -> None:
         self.expects_timeouts = TimeoutError in expected
         self.suspicions: dict[str, str] = {}  # by the class of the error
-        self._expected = expected
+        self.is_healthy: Callable[[], bool] = lambda: True  # whether no fault has begun yet
+        self._expected = {*map(_name_of, expected)}
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
 
+    def _is_expected(self, error: BaseException) -> bool:
+        """Compare names, because a host with its own modules has its own copy of each class."""
+        return not isinstance(error, Violation) and not self._expected.isdisjoint(
+            map(_name_of, type(error).__mro__)
+        )
+
     def _unexpected(self, error: BaseException) -> list[BaseException]:
-        leaves = () if isinstance(error, self._expected) else leaves_of(error)
-        return [
-            each for each in leaves if isinstance(each, Violation) or not isinstance(each, self._expected)
-        ]
+        return [each for each in leaves_of(error) if not self._is_expected(each)]
 
     # ------------------------------------------------------------------ errors that are not caught
 
@@ -69,7 +73,7 @@ class ErrorJudge:
         is_normal = isinstance(error, SystemExit) and not error.code
         if is_normal or (process.has_disk_error and isinstance(error, OSError)):
             process.kill("ends" if is_normal else f"ends with {error!r}")
-        elif not isinstance(error, Violation) and not self._unexpected(error):
+        elif not self._unexpected(error):
             process.restart_seconds = process.restart_seconds or RESTART_SECONDS
             process.kill(f"ends with {error!r}")
         else:
@@ -105,7 +109,7 @@ class ErrorJudge:
         is_standard = type(error).__module__.partition(".")[0] in sys.stdlib_module_names
         is_mistake = is_standard and isinstance(error, MISTAKES)
         is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
-        is_healthy = not any(what.startswith("fault ") for what in process.site.sometimes)
+        is_healthy = self.is_healthy()
         if is_handled:
             fails = is_own and is_standard and isinstance(error, BLUNDERS)
         elif is_healthy:
@@ -143,6 +147,10 @@ class ErrorJudge:
 @assumption("the mark of asyncio's unretrieved errors", otherwise="a simulation may miss the error of a task")
 def _tasks_mark_their_errors() -> bool:
     return hasattr(asyncio.Task, "_log_traceback")
+
+
+def _name_of(kind: type) -> tuple[str, str]:
+    return kind.__module__, kind.__qualname__
 
 
 def _follows_io_error(error: BaseException | None) -> bool:

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, Target, by_time
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
 from quorker_sim.cases.real_stack import draw_fault
 from quorker_sim.framework.programs.host_faults import OF_ONE_HOST
-from quorker_sim.world.kernel import MS
+from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.randomness import Stream
 
 K = FaultKind
@@ -29,7 +29,13 @@ HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times
 OF_NETWORK_CLIENTS: Final = (K.SILENT_CRASH, K.CLIENT_ISOLATE, K.CLIENT_CANCEL)
 """By default, these faults come from a stream of their own, and only in some seeds."""
 CANCELS_MAX: Final = 8
-MOMENTS_MAX: Final = (2, 6, 16, 64)  # A request of redis-py waits twice, and one of httpx about 30 times.
+LEAD_NS: Final = 10 * US  # A cancellation begins this long before its request.
+MOMENTS_MAX: Final = (
+    4,
+    8,
+    16,
+    64,
+)  # Most calls wait a few times, but those of some libraries far more often.
 
 
 class FaultDrawing:
@@ -90,6 +96,20 @@ def _draw_cancels(case: Case) -> Iterator[Fault]:
     its first call, so that each one can be shrunk away by itself."""
     draw = Stream(case.seed, "cancellations")
     for step in draw.sample(case.custom, draw.between(1, CANCELS_MAX)):
-        for_ns = (2 if draw.below(4) else draw.log_uniform(20, 1_000)) * MS
+        for_ns = 2 * LEAD_NS if draw.below(4) else draw.log_uniform(20, 1_000) * MS
         moment = draw.between(1, draw.choice(MOMENTS_MAX))
-        yield Fault(max(0, step.at_ns - MS), K.CLIENT_CANCEL, for_ns, amount=moment, client=step.client)
+        yield Fault(max(0, step.at_ns - LEAD_NS), K.CLIENT_CANCEL, for_ns, amount=moment, client=step.client)
+
+
+def with_followers(case: Case) -> Case:
+    """Move other requests close behind the cancelled ones, on the same client. What a
+    cancellation leaves in a pool often harms only a call that comes at once."""
+    draw, steps = Stream(case.seed, "followers"), [*case.custom]
+    cancels = [fault for fault in case.plan if fault.kind is K.CLIENT_CANCEL]
+    aimed = {fault.at_ns + LEAD_NS for fault in cancels}
+    free = [number for number, step in enumerate(steps) if step.at_ns not in aimed]
+    for fault, number in zip(cancels, draw.sample(free, len(cancels)), strict=False):
+        delay_ns = 2 * LEAD_NS + draw.log_uniform(1, 2 * HOPS[-1]) * case.network.median_ns
+        at_ns = min(case.chaos_ns, fault.at_ns + delay_ns)
+        steps[number] = replace(steps[number], at_ns=at_ns, client=fault.client or steps[number].client)
+    return replace(case, custom=by_time(steps))

@@ -57,12 +57,10 @@ def place_of(stack: Stack) -> str:
     for frame, line in stack:
         name, package = frame.f_code.co_qualname.rpartition("<locals>.")[2], _package_of(frame)
         place = f"{name} at {Path(frame.f_code.co_filename).name}:{line}"
-        if package in ("trio", "anyio", "outcome") or (
-            package in sys.stdlib_module_names and not is_users_frame(frame)
-        ):
+        if package in ("trio", "anyio") or (package in sys.stdlib_module_names and not is_users_frame(frame)):
             primitive = primitive or ("" if "__" in name else name)
         elif is_users_frame(frame):
             users, library, primitive = place, "", ""
-        elif not _is_quorkers(frame):
+        elif not _is_quorkers(frame) and package != "outcome":
             library, primitive = place, ""
     return ", in ".join(filter(None, (users, library, primitive))) if users or library else ""

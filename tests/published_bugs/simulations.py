@@ -1,0 +1,47 @@
+"""One simulation for each published bug, all with the default faults."""
+
+import asyncio
+from functools import partial
+
+import servers
+import subscriber
+import tickets
+from workloads import Echoes
+
+from quorker_sim import Programs, Simulation, Workload
+
+
+class Tickets(Workload):
+    def setup(self, client):
+        self.issued = set()
+
+    def request(self, client, draw):
+        if (call := (yield client.call(tickets.take))).ok:
+            assert call.value not in self.issued, f"{call.value} was issued twice"
+            self.issued.add(call.value)
+
+
+class Subscribed(Workload):
+    requests = 2
+
+    def request(self, client, draw):
+        yield client.call(asyncio.sleep, 0)
+
+    def check(self, client):
+        yield self.cluster.sleep(20_000)
+        assert subscriber.subscribers, "nobody has subscribed again"
+
+
+def subscription(keepalive):
+    return Programs({"cache": subscriber.serve, "listener": partial(subscriber.listen, keepalive)})
+
+
+redis_reply = Simulation(Programs({"cache": servers.redis}), Echoes("redis_client:echo"))
+redis_pool = Simulation(Programs({"cache": servers.redis}), Echoes("redis_client:echo_bounded"))
+httpx_pool = Simulation(Programs({"web": servers.http}), Echoes("httpx_client:echo"))
+# Some callers are so patient that only a lost wake-up ends their wait.
+aiohttp_pool = Simulation(Programs({"web": servers.http}), Echoes("aiohttp_client:echo", (1_000, 100_000)))
+smtp = Simulation(Programs({"mail": "mail:serve"}), Echoes("mail:echo"))
+tinydb = Simulation(Programs({"tickets": tickets.serve}), Tickets)
+half_open = Simulation(subscription(keepalive=False), Subscribed)
+with_keepalive = Simulation(subscription(keepalive=True), Subscribed)

@@ -1,0 +1,186 @@
+"""Programs meet cancellations, silent crashes and long outages."""
+
+import asyncio
+import errno
+import socket
+import time
+from contextlib import closing, suppress
+from functools import partial
+
+import pytest
+import trio
+
+from quorker_sim import Programs, Simulation, Workload
+from quorker_sim.world.kernel import MS, SECOND
+from tests.sim.framework.programs.running import idle, run_script
+
+
+@pytest.mark.parametrize("library", [asyncio, trio])
+def test_call_is_cancelled_at_each_of_its_waits(library):
+    reached = set()
+
+    async def work():
+        for number in range(3):
+            try:
+                await library.sleep(0.001)
+            except BaseException:
+                reached.add(number)
+                raise
+
+    def script(cluster, client):
+        for moment in range(1, 13):
+            cluster.inject("client-cancel", 1, ms=2, amount=moment)
+            yield cluster.sleep(1)
+            yield client.call(work)
+            yield cluster.sleep(2)
+
+    history = run_script(script, runs_in=library.__name__).check().history
+    assert (reached, history[0].unknown, history[-1].ok) == ({0, 1, 2}, True, True)
+
+
+async def holds_connections():
+    streams = []
+    await (await asyncio.start_server(lambda *pair: streams.append(pair), port=7)).serve_forever()
+
+
+def listen(keepalive=False, speaks_at=None):
+    """Wait for bytes that never come, and return the error and the seconds until it."""
+    with socket.create_connection(("server", 7)) as connection:
+        began = time.monotonic()
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, keepalive)
+        for name, value in ((socket.TCP_KEEPIDLE, 4), (socket.TCP_KEEPINTVL, 1), (socket.TCP_KEEPCNT, 3)):
+            connection.setsockopt(socket.IPPROTO_TCP, name, value)
+        if speaks_at:
+            time.sleep(speaks_at)
+            connection.send(b"?")
+        with pytest.raises(OSError, match="Connection") as caught:
+            connection.recv(1)
+        return caught.value.errno, round(time.monotonic() - began)
+
+
+@pytest.mark.parametrize(
+    ("fault", "seconds", "options", "result"),
+    [
+        ("silent-crash", 2, {}, None),
+        ("silent-crash", 2, {"speaks_at": 1}, (errno.ECONNRESET, 2)),
+        ("silent-crash", 2, {"speaks_at": 9}, (errno.ECONNRESET, 9)),
+        ("silent-crash", 2, {"keepalive": True}, (errno.ECONNRESET, 4)),
+        ("silent-crash", 9, {"keepalive": True}, (errno.ETIMEDOUT, 7)),
+        ("isolate", 9, {"keepalive": True}, (errno.ETIMEDOUT, 7)),
+        ("isolate", 5, {"keepalive": True}, None),
+        ("pause", 9, {"keepalive": True}, None),
+    ],
+)
+def test_dead_peer_is_noticed_only_by_sending_or_by_keepalive(fault, seconds, options, result):
+    def script(cluster, client):
+        client.call(partial(listen, **options), timeout_ms=12_000)
+        yield cluster.sleep(100)
+        yield cluster.inject(fault, "server", duration=seconds)
+        yield cluster.sleep(12_000)
+
+    assert run_script(script, {"server": holds_connections}).check().history[0].value == result
+
+
+def test_host_without_power_refuses_no_connection():
+    def script(cluster, client):
+        cluster.inject("silent-crash", "server", duration=3)
+        yield cluster.sleep(1)
+        assert str((yield client.call(asyncio.open_connection, "server", 7)).error) == "the time ran out"
+
+    run_script(script, {"server": holds_connections}).check()
+
+
+def test_call_on_a_half_open_connection_may_wait_longer_than_the_recovery():
+    def script(cluster, client):
+        listening = client.call(listen, timeout_ms=60_000)
+        yield cluster.sleep(100)
+        cluster.inject("silent-crash", "server", ms=10)
+        yield listening
+
+    assert run_script(script, {"server": holds_connections}).check().history[0].unknown
+
+
+def test_some_default_seeds_have_an_outage_that_outlasts_timeouts_and_requests_after_it():
+    class Calls(Workload):
+        def request(self, client, draw): ...
+
+    def longest(**options):
+        cases = map(Simulation(Programs({"server": idle}), Calls, **options).case, range(80))
+        return max(((each.for_ns, each, case) for case in cases for each in case.plan), key=lambda x: x[0])
+
+    for_ns, fault, case = longest()
+    assert for_ns > 60 * SECOND
+    assert case.custom[-1].at_ns >= fault.at_ns + for_ns
+    assert longest(faults=["crash"])[0] < 3 * SECOND
+    assert longest(duration=2)[0] <= 2 * SECOND
+
+
+# ---------------------------------------------------------------------- searches
+
+
+def pools(careful):
+    """Return a simulation whose clients lose a slot if they are cancelled just as they get it."""
+    slots = {}
+
+    async def use():
+        slot = slots.setdefault(asyncio.get_running_loop(), asyncio.Semaphore())
+        await slot.acquire()
+        try:
+            await asyncio.sleep(0)
+        except asyncio.CancelledError:
+            if careful:
+                slot.release()
+            raise
+        slot.release()
+
+    class Uses(Workload):
+        def request(self, client, draw):
+            yield client.call(use)
+
+        def check(self, client):
+            for each in self.cluster.clients:
+                yield each.call(use)
+
+    return Simulation(Programs({"server": idle}), Uses)
+
+
+def subscriptions(careful):
+    """Return a simulation whose subscriber has no keepalive."""
+    subscribers = []
+
+    async def feed():
+        subscribers.clear()
+        await (await asyncio.start_server(lambda *pair: subscribers.append(pair), port=7)).serve_forever()
+
+    async def subscribe():
+        while True:
+            with suppress(OSError):
+                reader, writer = await asyncio.open_connection("feed", 7)
+                with closing(writer):
+                    writer.get_extra_info("socket").setsockopt(
+                        socket.SOL_SOCKET, socket.SO_KEEPALIVE, careful
+                    )
+                    writer.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, 1)
+                    await reader.read()
+            await asyncio.sleep(0.2)
+
+    class Subscribed(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield client.call(idle)
+
+        def check(self, client):
+            yield self.cluster.sleep(80_000)
+            assert subscribers
+
+    return Simulation(Programs({"feed": feed, "sub": subscribe}), Subscribed, wait_seconds=90)
+
+
+@pytest.mark.sim_self_test
+@pytest.mark.parametrize(("make", "kind"), [(pools, "client-cancel"), (subscriptions, "silent-crash")])
+def test_default_faults_find_the_bug_and_it_shrinks_to_one_short_fault(make, kind):
+    failure = make(careful=False).search(60).failure
+    (fault,) = failure.shrink().case.plan
+    assert (fault.kind, fault.for_ns <= 2 * MS) == (kind, True)
+    make(careful=True).check(failure.case.seed + 10)

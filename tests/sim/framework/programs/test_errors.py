@@ -1,0 +1,272 @@
+"""The errors and hangs of programs reach the verdict, and correct programs still pass."""
+
+import asyncio
+import http.server
+import json
+import logging
+import re
+import time
+from contextlib import closing
+from functools import partial
+
+import pytest
+import trio
+
+from quorker_sim import CustomFault, Programs, Simulation, SimulationWarning, Workload
+from tests.sim.framework.programs.running import run_call, run_script
+
+
+class Declined(Exception):
+    pass
+
+
+def raises(error):
+    raise error
+
+
+# A server from an installed package, which catches and logs what its handler raises.
+LIBRARY = {"logging": logging, "__name__": "web_server"}
+SOURCE = """
+def handle(handler):
+    try:
+        handler()
+    except Exception:
+        logging.getLogger("web_server").exception("the handler fails")
+"""
+exec(compile(SOURCE, "/site-packages/web_server.py", "exec"), LIBRARY)  # noqa: S102
+
+
+async def library_logs(error):
+    LIBRARY["handle"](partial(raises, error))
+
+
+async def program_logs(error):
+    try:
+        raises(error)
+    except type(error):
+        logging.getLogger("shop").exception("a bad request")
+
+
+async def keeps_task(error):
+    async def work():
+        raises(error)
+
+    task = asyncio.create_task(work())
+    await asyncio.Event().wait()
+    task.cancel()
+
+
+def verdict(act, error, *, after_fault, **options):
+    """Return "fails", "warns" or "passes" for a host that does `act(error)` after a second."""
+
+    async def main():
+        await asyncio.sleep(1)
+        await act(error.with_traceback(None))
+
+    class Waits(Workload):
+        requests = 2
+
+        def setup(self, client):
+            if after_fault:
+                yield self.cluster.inject("pause", "server", ms=1)
+
+        def request(self, client, draw):
+            yield client.call(asyncio.sleep, 0)
+
+    search = Simulation(Programs({"server": main}, **options), Waits, faults=[])._search(1)
+    return "fails" if search.failure else "warns" if search.warnings else "passes"
+
+
+@pytest.mark.parametrize(
+    ("act", "error", "before_a_fault", "after_a_fault"),
+    [
+        (library_logs, AssertionError(), "fails", "fails"),
+        (library_logs, KeyError(), "fails", "fails"),
+        (library_logs, ValueError(), "fails", "passes"),
+        (library_logs, RuntimeError(), "warns", "passes"),
+        (library_logs, Declined(), "warns", "passes"),
+        (library_logs, ConnectionResetError(), "passes", "passes"),
+        (program_logs, AssertionError(), "fails", "fails"),
+        (program_logs, KeyError(), "warns", "warns"),
+        (program_logs, ValueError(), "passes", "passes"),
+        (keeps_task, TypeError(), "fails", "fails"),
+        (keeps_task, TimeoutError(), "passes", "passes"),
+    ],
+)
+def test_swallowed_error_fails_the_run_unless_something_excuses_it(act, error, before_a_fault, after_a_fault):
+    assert verdict(act, error, after_fault=False) == before_a_fault
+    assert verdict(act, error, after_fault=True) == after_a_fault
+
+
+@pytest.mark.parametrize("act", [library_logs, program_logs, keeps_task])
+def test_expected_error_neither_fails_nor_warns(act):
+    assert verdict(act, KeyError(), after_fault=False, expected_errors=LookupError) == "passes"
+
+
+def test_expected_error_makes_a_call_unknown_and_restarts_a_host():
+    starts = []
+
+    async def main():
+        starts.append(1)
+        if len(starts) == 1:
+            raise KeyError
+
+    run = run_call(partial(raises, KeyError()), {"server": main}, expected_errors=[KeyError]).check()
+    assert (run.history[0].unknown, len(starts)) == (True, 2)
+
+
+def test_logger_that_is_switched_off_hides_no_error(monkeypatch):
+    monkeypatch.setattr(logging.getLogger("web_server"), "disabled", True)
+    assert verdict(library_logs, AssertionError(), after_fault=False) == "fails"
+
+
+def test_error_of_a_task_that_is_awaited_late_is_the_programs_business():
+    async def awaits_late(error):
+        task = asyncio.create_task(asyncio.to_thread(raises, error))
+        await asyncio.sleep(0.2)
+        with pytest.raises(KeyError):
+            await task
+        await asyncio.Event().wait()
+
+    assert verdict(awaits_late, KeyError(), after_fault=False) == "passes"
+
+
+def test_error_that_a_server_of_the_standard_library_prints_fails_the_run():
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            raise KeyError("balance")
+
+    async def get():
+        reader, writer = await asyncio.open_connection("server", 80)
+        with closing(writer):
+            writer.write(b"GET / HTTP/1.0\r\n\r\n")
+            await reader.read()
+
+    run = run_call(get, {"server": lambda: http.server.HTTPServer(("", 80), Handler).serve_forever()})
+    assert re.search(r"KeyError in server at test_errors.py:\d+: 'balance'", str(run.violation))
+
+
+def test_reply_that_cannot_be_parsed_fails_the_run_only_before_any_fault():
+    def script(cluster, client):
+        yield cluster.inject("client-pause", 1, ms=1)
+        yield client.call(json.loads, "{")
+
+    assert "JSONDecodeError in c1" in str(run_call(partial(json.loads, "{")).violation)
+    assert run_script(script).check().history[0].unknown
+
+
+def test_custom_fault_excuses_errors_too():
+    replies = []
+
+    class Garbles(CustomFault):
+        strikes = 2
+
+        def strike(self, draw):
+            replies.append("{")
+
+    class Parses(Workload):
+        def setup(self, client):
+            replies[:] = ["{}"]
+
+        def request(self, client, draw):
+            yield client.call(json.loads, replies[-1])
+
+    assert (
+        Simulation(Programs({"server": int}), Parses, Garbles, faults=[]).run(0).check().history[-1].unknown
+    )
+
+
+def test_error_of_a_user_is_not_explained_with_quorkers_core():
+    run = run_call(partial(raises, KeyError()))
+    with pytest.raises(Exception, match="KeyError in c1") as caught:
+        run.check()
+    assert not re.search("core|cluster|guarantee", f"{caught.value.__notes__[0]} {run.explain()}")
+
+
+# ---------------------------------------------------------------------- hangs
+
+
+async def stuck_on(library):
+    await library.Event().wait()
+
+
+def stuck_in_a_thread():
+    time.sleep(99)
+
+
+def check_calls(function, host=None, timeout_ms=None, **options):
+    class Checks(Workload):
+        requests = 0
+
+        def request(self, client, draw): ...
+
+        def check(self, client):
+            yield client.call(function, timeout_ms=timeout_ms)
+
+    return Simulation(Programs({"server": host or int}, **options), Checks, faults=[]).run(0)
+
+
+@pytest.mark.parametrize("library", [asyncio, trio])
+def test_call_that_hangs_in_check_fails_the_run_and_the_story_says_where_all_wait(library):
+    async def serve():
+        await library.sleep(999)
+
+    run = check_calls(partial(stuck_on, library), serve, runs_in=library.__name__)
+    assert re.search(r"20 s; it waits in stuck_on at test_errors.py:\d+, in Event.wait$", str(run.violation))
+    assert re.search(r"server +waits in serve at test_errors.py:\d+, in sleep", run.outline())
+
+
+def test_sync_call_that_hangs_in_check_names_its_line():
+    assert "it waits in stuck_in_a_thread at test_errors.py" in str(check_calls(stuck_in_a_thread).violation)
+
+
+def test_short_poll_or_expected_timeout_in_check_stays_unknown():
+    for options in ({"timeout_ms": 4_999}, {"expected_errors": TimeoutError}):
+        assert check_calls(stuck_in_a_thread, **options).check().history[0].unknown
+    assert check_calls(stuck_in_a_thread, timeout_ms=5_000).violation
+
+
+def test_request_that_never_ends_is_shown_where_it_waits():
+    def script(cluster, client):
+        yield client.call(stuck_on, asyncio, timeout_ms=10**6)
+
+    assert re.search(r"c1 +waits in stuck_on at test_errors.py", run_script(script).outline())
+
+
+async def locking_server(releases):
+    lock = asyncio.Lock()
+
+    async def handle(reader, writer):
+        await lock.acquire()
+        try:
+            await reader.readuntil()
+            await asyncio.sleep(0.05)
+            writer.write(b"1\n")
+            await writer.drain()
+        except (OSError, EOFError):
+            if not releases:
+                return
+        lock.release()
+        writer.close()
+
+    await (await asyncio.start_server(handle, port=7)).serve_forever()
+
+
+async def take():
+    reader, writer = await asyncio.open_connection("server", 7)
+    with closing(writer):
+        writer.write(b"\n")
+        return await reader.readuntil()
+
+
+class Takes(Workload):
+    def request(self, client, draw):
+        yield client.call(take)
+
+
+@pytest.mark.slow
+def test_search_warns_of_a_host_that_never_answers_again():
+    seeds = range(3, 48, 4)
+    with pytest.warns(SimulationWarning, match="a host may never answer again"):
+        Simulation(Programs({"server": partial(locking_server, False)}), Takes).search(seeds)
+    assert not Simulation(Programs({"server": partial(locking_server, True)}), Takes).search(seeds).warnings

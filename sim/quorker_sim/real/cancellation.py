@@ -3,6 +3,7 @@
 Each time that a call waits, it has two moments. Moment 1 is the start of its first wait, moment 2
 is the end of that wait, moment 3 is the start of its second wait, and so on. The even moments
 matter most: the reply has arrived, the call has not seen it yet, and timeouts seldom hit that gap.
+The waits of the tasks that a call starts count too, but it is always the call that is cancelled.
 
 Only what the library itself can do happens here. asyncio can cancel a task whose future is done.
 trio can do the like only for an `Event`, because its locks and channels hand something over when
@@ -14,8 +15,9 @@ from __future__ import annotations
 import asyncio
 import types
 from collections.abc import Awaitable, Callable, Generator
+from contextvars import ContextVar
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar, cast
 
 import trio
 
@@ -51,62 +53,119 @@ def cancellable(
 
 async def cancelled_at(moment: int, start: Callable[[], Awaitable[T]], on_cancel: Callable[[], object]) -> T:
     """Return the result of `start()`, or raise `CallCancelled` if the call reaches this moment."""
+
+    async def call() -> T:
+        return await start()
+
     task = asyncio.current_task() if async_library() == "asyncio" else None
-    call = _Call(moment, start, on_cancel)
     if task is None:
         with trio.CancelScope() as scope:
-            return await call.run(scope.cancel, call.raise_on_trio)
+            moments = _Moments(moment, scope.cancel, on_cancel)
+            steps = _Steps(call(), moments)
+            with _TrioSubtasks(moments):
+                return cast("T", await steps.run(steps.raise_on_trio))
     else:
+        moments = _Moments(moment, task.cancel, on_cancel)
+        _MOMENTS.set(moments)
         try:
-            return await call.run(task.cancel, partial(asyncio.sleep, 0))
+            return cast("T", await _Steps(call(), moments).run(partial(asyncio.sleep, 0)))
         except asyncio.CancelledError:
-            if not call.is_cancelled or task.uncancel():
+            if not moments.has_cancelled or task.uncancel():
                 raise
+        finally:
+            moments.left = 0  # Some subtasks outlive the call.
     raise CallCancelled("the call was cancelled")
 
 
-class _Call:
+def as_subtask(create: Callable[[Any], asyncio.Task[T]], coroutine: Any) -> asyncio.Task[T]:
+    """Return the asyncio task that `create` makes for a coroutine. If a call that may be cancelled
+    starts this task, its waits count as moments."""
+    moments = _MOMENTS.get(None)
+    if moments is None or moments.left <= 0 or not asyncio.iscoroutine(coroutine):
+        return create(coroutine)
+
+    async def counted() -> Any:
+        return await _Steps(coroutine, moments).run(partial(asyncio.sleep, 0))
+
+    task = create(counted())
+    task.add_done_callback(lambda _: coroutine.close())  # It may never have been started.
+    return task
+
+
+def stepped_by(frame: types.FrameType) -> object:
+    """Return the coroutine that this frame steps through, or None. Python cannot see that link."""
+    steps = frame.f_locals.get("self") if frame.f_globals is globals() else None
+    return steps.coroutine if isinstance(steps, _Steps) else None
+
+
+class _Moments:
+    """Counts down the moments of one call."""
+
+    def __init__(self, moment: int, cancel: Callable[[], object], on_cancel: Callable[[], object]) -> None:
+        self.left, self._cancel, self._on_cancel = moment, cancel, on_cancel
+        self.has_cancelled = False
+
+    def cancel_if_due(self) -> bool:
+        """Count one moment, and return whether it has cancelled the call."""
+        self.left -= 1
+        if not self.left:
+            self.has_cancelled = True
+            self._on_cancel()
+            self._cancel()
+        return not self.left
+
+
+_MOMENTS: Final = ContextVar[_Moments]("moments")
+
+
+class _TrioSubtasks(trio.abc.Instrument):
+    """Counts the moments of the trio tasks in the nurseries that the `with` block opens."""
+
+    def __init__(self, moments: _Moments) -> None:
+        self._moments, self._parent = moments, trio.lowlevel.current_task()
+        self._outer = self._parent.child_nurseries
+
+    def __enter__(self) -> None:
+        trio.lowlevel.add_instrument(self)
+
+    def __exit__(self, *_: object) -> None:
+        trio.lowlevel.remove_instrument(self)
+
+    def before_task_step(self, task: trio.lowlevel.Task) -> None:
+        nursery = task.parent_nursery
+        while nursery is not None and nursery.parent_task is not self._parent:
+            nursery = nursery.parent_task.parent_nursery
+        if nursery is not None and nursery not in self._outer:
+            self._moments.cancel_if_due()
+
+    after_task_step = before_task_step
+
+
+class _Steps:
     """Steps through a coroutine, and counts its moments."""
 
-    def __init__(
-        self, moment: int, start: Callable[[], Awaitable[Any]], on_cancel: Callable[[], object]
-    ) -> None:
-        async def call() -> Any:
-            return await start()
-
-        self._left, self._coroutine, self._on_cancel = moment, call(), on_cancel
-        self.is_cancelled = False
+    def __init__(self, coroutine: Any, moments: _Moments) -> None:
+        self.coroutine, self._moments = coroutine, moments
 
     @types.coroutine
-    def run(
-        self, cancel: Callable[[], object], raise_now: Callable[[], Awaitable[None]]
-    ) -> Generator[Any, Any, Any]:
-        resume: Callable[[], Any] = partial(self._coroutine.send, None)
+    def run(self, raise_now: Callable[[], Awaitable[None]]) -> Generator[Any, Any, Any]:
+        resume: Callable[[], Any] = partial(self.coroutine.send, None)
         while True:
             try:
                 request = resume()
             except StopIteration as end:
                 return end.value
-            if self._is_due():
-                cancel()
+            self._moments.cancel_if_due()
             try:
-                resume = partial(self._coroutine.send, (yield request))
-                if self._is_due():
-                    cancel()
+                resume = partial(self.coroutine.send, (yield request))
+                if self._moments.cancel_if_due():
                     yield from raise_now().__await__()
             except BaseException as error:  # noqa: BLE001  # It is raised again inside the call.
-                resume = partial(self._coroutine.throw, error)
-
-    def _is_due(self) -> bool:
-        self._left -= 1
-        if not self._left:
-            self.is_cancelled = True
-            self._on_cancel()
-        return not self._left
+                resume = partial(self.coroutine.throw, error)
 
     async def raise_on_trio(self) -> None:
         """Raise `trio.Cancelled` if the call has waited for an event, and no shield protects it."""
-        awaited: Any = self._coroutine
+        awaited: Any = self.coroutine
         while awaited := getattr(awaited, "cr_await", None):
             if getattr(awaited, "cr_code", None) is trio.Event.wait.__code__:
                 await trio.lowlevel.checkpoint_if_cancelled()

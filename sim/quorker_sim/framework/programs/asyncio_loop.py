@@ -32,6 +32,7 @@ from quorker.worker.loops import AsyncioLoop
 from quorker_sim.framework.programs.process import ProgramProcess, block, here, refuse
 from quorker_sim.framework.programs.sockets import getaddrinfo, socket_of
 from quorker_sim.framework.programs.threads import in_thread
+from quorker_sim.real.cancellation import as_subtask
 from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import Violation
@@ -252,7 +253,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         return _Future(loop=self)
 
     def create_task(self, coro: Any, **named: Any) -> asyncio.Task[Any]:
-        task = self._new_task(coro, named)
+        task = as_subtask(partial(self._new_task, named=named), coro)
         self.process.errors.watch(self.process, task)
         return task
 

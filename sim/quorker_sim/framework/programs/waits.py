@@ -11,6 +11,7 @@ from typing import Any, TypeAlias
 import trio
 
 from quorker_sim.framework.programs.lines import is_users
+from quorker_sim.real.cancellation import stepped_by
 from quorker_sim.real.devices import Process
 from quorker_transport.machine import this_machine
 
@@ -36,7 +37,8 @@ def stack_of(coroutine: Any) -> Stack:
     stack: list[tuple[FrameType, int]] = []
     while frame := getattr(coroutine, "cr_frame", None) or getattr(coroutine, "gi_frame", None):
         stack.append((frame, frame.f_lineno))
-        coroutine = getattr(coroutine, "cr_await", None) or getattr(coroutine, "gi_yieldfrom", None)
+        awaited = getattr(coroutine, "cr_await", None) or getattr(coroutine, "gi_yieldfrom", None)
+        coroutine = awaited or stepped_by(frame)
     return stack
 
 

@@ -15,8 +15,21 @@ from quorker_sim.world.kernel import MS, SECOND
 from tests.sim.framework.programs.running import idle, run_script
 
 
+async def directly(library, work):
+    await work()
+
+
+async def in_subtask(library, work):
+    if library is asyncio:
+        await asyncio.gather(work())
+    else:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(work)
+
+
 @pytest.mark.parametrize("library", [asyncio, trio])
-def test_call_is_cancelled_at_each_of_its_waits(library):
+@pytest.mark.parametrize("start", [directly, in_subtask])
+def test_call_is_cancelled_at_each_of_its_waits(library, start):
     reached = set()
 
     async def work():
@@ -31,7 +44,7 @@ def test_call_is_cancelled_at_each_of_its_waits(library):
         for moment in range(1, 13):
             cluster.inject("client-cancel", 1, ms=2, amount=moment)
             yield cluster.sleep(1)
-            yield client.call(work)
+            yield client.call(start, library, work)
             yield cluster.sleep(2)
 
     history = run_script(script, runs_in=library.__name__).check().history

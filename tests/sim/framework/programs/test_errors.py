@@ -228,6 +228,8 @@ def test_short_poll_or_expected_timeout_in_check_stays_unknown():
 
 def test_request_that_never_ends_is_shown_where_it_waits():
     def script(cluster, client):
+        cluster.inject("client-cancel", 1, ms=5, amount=9)
+        yield cluster.sleep(1)
         yield client.call(stuck_on, asyncio, timeout_ms=10**6)
 
     assert re.search(r"c1 +waits in stuck_on at test_errors.py", run_script(script).outline())

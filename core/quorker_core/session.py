@@ -7,7 +7,8 @@ leader and passes in the replies. The simulator and the real node run this class
 If a session has expired, the commands that were sent in it fail with `Unknown`. That would hit the
 first call of each process that has stood still. So once the local deadline has passed, new commands
 wait behind a *probe*, a renewal whose reply says whether the session lives. If it does not, they
-were never sent, and belong to the next session.
+were never sent, and belong to the next session. Real clients and members probe, also in full-stack
+runs. The simulator's own clients do not, so that they keep sending commands in expired sessions.
 """
 
 from __future__ import annotations
@@ -79,6 +80,7 @@ class SessionConfig:
     The session expires after `ttl_ms` without a command. Unanswered commands are sent again after
     `retransmit_ms`. With `replaces`, opening the session ends older sessions of the same name.
     Unless `idle_ms` is 0, a session that holds nothing is closed after that time without a command.
+    With `probes`, new commands wait for an answered renewal once the local deadline has passed.
     """
 
     name: str
@@ -86,6 +88,7 @@ class SessionConfig:
     retransmit_ms: int = 2_000
     replaces: bool = True
     idle_ms: int = 0
+    probes: bool = False
 
 
 @dataclass(slots=True)
@@ -152,7 +155,7 @@ class ClientSession:
         return seq
 
     def _start_probe(self) -> None:
-        if self.state is SessionState.OPEN and not self._probe:
+        if self.config.probes and self.state is SessionState.OPEN and not self._probe:
             self._probe = self._next_seq
             self.submit(KeepAlive(), self.now_ms, self.now_ms + PROBE_MS, self._on_probed)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from functools import partial
 from random import Random
 from typing import Any
@@ -84,6 +85,7 @@ def test_open_session_command_is_repeated_with_the_same_nonce_until_answered() -
 
 
 def test_commands_past_the_local_deadline_wait_for_one_probe_however_late_its_reply(session) -> None:
+    session.config = replace(session.config, probes=True)
     session.now_ms = session.lease_deadline_ms
     submit(session, 2)
     assert group_of(session)[2] == [1]

@@ -196,6 +196,7 @@ def test_demands_that_would_hold_in_vain_are_named():
     assert "call the function" in str(passes_a_function.run().violation)
 
 
+@pytest.mark.slow
 def test_command_prints_the_evidence_in_lines(tmp_path, monkeypatch, capsys):
     file = tmp_path / "plain_sim.py"
     file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, faults=[])")

@@ -769,7 +769,8 @@ async def open_client(
     parsed = parse_addresses(addresses)
     credentials = Credentials(open_secrets(secret), None if tls is None else Tls(tls))
     party = PeerIdentity(cluster_id=b"" if cluster is None else cluster_id_of(cluster))
-    session = SessionConfig(name, int((session_ttl or TTL_SECONDS) * 1000), idle_ms=int(IDLE_SECONDS * 1000))
+    ttl_ms = int((session_ttl or TTL_SECONDS) * 1000)
+    session = SessionConfig(name, ttl_ms, idle_ms=int(IDLE_SECONDS * 1000), probes=True)
     client = Client(session, default_timeout, observer=observer)
     client.follows_leader, client.tls = follows_leader, credentials.tls
     role = DiallerRole.OBSERVER if observer else DiallerRole.CLIENT

@@ -96,7 +96,7 @@ class Node:
         self.tls: Tls | None = None
         self.second_cluster = SecondCluster()
         name, timing = config.name or f"node-{config.node_id}", config.timing
-        session = SessionConfig(name, timing.session_ttl_ms, timing.retransmit_ms)
+        session = SessionConfig(name, timing.session_ttl_ms, timing.retransmit_ms, probes=True)
         self.own = SessionDriver(
             session, self.wake, config.default_timeout, self.out_of_reach, lambda: replica.store.level
         )

@@ -17,7 +17,14 @@ from quorker.admin.backups import Saved, SendPart, back_up, record, resume_resto
 from quorker.admin.reads import run
 from quorker.admin.text import count_text, instant_text
 from quorker.cli import resources
-from quorker.cli.backup_streams import FileOrDash, is_standard_output, open_input, open_output, read_input
+from quorker.cli.backup_streams import (
+    DASH,
+    FileOrDash,
+    is_standard_output,
+    open_input,
+    open_output,
+    read_input,
+)
 from quorker.cli.options import ClientOptions, client_program
 from quorker.cli.output import print_note, print_one, print_result
 from quorker.cli.status import jobs_text
@@ -280,7 +287,7 @@ def restore(
     if others_join and len(addresses) < 2:
         raise InvalidInput("--others-join needs --members with this member and the others")
     founder = id if others_join else min(addresses, default=id)
-    with restoring(data) as aside, open_input(file) as (source, _):
+    with restoring(data, is_piped=file == DASH) as aside, open_input(file) as (source, _):
         origin, now_wt = source.origin, wall_ms()
         # Only the founder needs the position at which the new Raft log starts.
         # The position is computed for every member, because computing it also validates --epoch.

@@ -116,7 +116,7 @@ async def test_backup_that_fails_midway_cannot_be_restored(back_up, tmp_path, mo
     give_input(monkeypatch, (tmp_path / "out").read_bytes())
     assert await run("restore", "-", "new") == EXIT_CORRUPT
     assert "standard input is damaged at byte" in capsys.readouterr().err
-    assert not (tmp_path / "new").exists()
+    assert [each.name for each in (tmp_path / "new").iterdir()] == ["unfinished-restore"]
 
 
 async def test_misspelt_option_is_refused_instead_of_being_used_as_the_file_name(back_up, tmp_path, capsys):

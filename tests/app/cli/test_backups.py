@@ -1,6 +1,7 @@
 """Refusals of `quorker backup` and `quorker restore`. tests/e2e/cluster/test_backup.py tests the
 rest."""
 
+import io
 import os
 import signal
 import subprocess
@@ -29,6 +30,13 @@ def file(tmp_path):
     path = tmp_path / "shop.backup"
     path.write_bytes(b"".join([encoder.header, *chunks, encoder.footer()]))
     return path
+
+
+def test_restore_from_a_pipe_that_breaks_off_counts_as_interrupted(file, tmp_path, monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.TextIOWrapper(io.BytesIO(file.read_bytes()[:-1])))
+    assert main(["restore", "-", str(tmp_path / "n1")]) == EXIT_CORRUPT
+    assert [each.name for each in (tmp_path / "n1").iterdir()] == ["unfinished-restore"]
+    assert main(["restore", str(file), str(tmp_path / "n1")]) == 0
 
 
 def test_damaged_file_is_refused_with_its_location(file, tmp_path, capsys):

@@ -1,5 +1,6 @@
 """One failed member of three costs no worker its lease, with the default timing."""
 
+from functools import partial
 from itertools import permutations
 
 import pytest
@@ -89,6 +90,30 @@ async def test_job_outlasts_a_member_that_answers_ever_later(autojump_clock):
 
         async with open_client(members.addresses) as client:
             assert await stopped_jobs(members, client, slow_down) == []
+            nursery.cancel_scope.cancel()
+
+
+async def test_busy_worker_keeps_a_slow_connection_that_still_renews_its_lease(autojump_clock):
+    async with virtual_members() as (members, _), trio.open_nursery() as nursery:
+
+        async def serve_later(serve, *arrived):
+            await trio.sleep(min(4, trio.current_time() - began))
+            serve(*arrived)
+
+        async def keep_busy():
+            while True:
+                client.submit_nowait(KeepAlive(), lambda *_: None)
+                await trio.sleep(0.2)
+
+        def slow_down():
+            for each in members.all:
+                each.on_client_requests = partial(nursery.start_soon, serve_later, each.on_client_requests)
+            nursery.start_soon(keep_busy)
+
+        async with open_client(members.addresses) as client:
+            began = trio.current_time()
+            assert await stopped_jobs(members, client, slow_down) == []
+            assert client.route.connections == 1
             nursery.cancel_scope.cancel()
 
 

@@ -629,12 +629,17 @@ class Client:
     def _saw(self, index: int, *, is_read: bool = False) -> None:
         """Record that an answer as of log index `index` has arrived, and restart the timer that
         detects a stuck member. While commands are waiting, the answer to a read does not restart
-        the timer, because a member that is cut off from the others still answers reads. No answer
-        restarts it while a lease waits for its renewal, because a slow member may answer ever
-        later."""
+        the timer, because a member that is cut off from the others still answers reads."""
         self.seen_index = max(self.seen_index, index)
-        if not (is_read and self._awaits_commit) and not self.driver.is_late():
-            self._received_ms = monotonic_ms()
+        if not (is_read and self._awaits_commit):
+            self._on_heard(monotonic_ms())
+
+    def _on_heard(self, now_ms: int) -> None:
+        """Restart the timer that detects a stuck member. If a lease waits for its renewal, the
+        timer counts from when that was due. So the client leaves a member that answers ever later,
+        but keeps a slow one whose answers still renew the lease in time."""
+        heard_ms = self.driver.session.renew_at_ms if self.driver.is_late() else now_ms
+        self._received_ms = max(self._received_ms, heard_ms)
 
     def _on_reply(self, reply: Reply) -> None:
         self.seen_index = max(self.seen_index, reply.applied_index)
@@ -649,8 +654,7 @@ class Client:
         self._replied_index = index
         if has_gone_back and self._has_carried_session:
             self._on_older_data(index)
-        if not self.driver.is_late():  # as in `_saw`, but the replies may have renewed the lease
-            self._received_ms = self.driver.session.now_ms
+        self._on_heard(session.now_ms)
         if self.driver.session.has_unsent:
             self._wake()
 

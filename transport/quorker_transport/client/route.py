@@ -152,6 +152,8 @@ class Route:
         address = parse_endpoint(member)
         if len(self._given) < 2 or address not in self._given or isinstance(self._address, Path):
             return
+        if self.is_up and address == self._address:
+            return
         before = self.connections
         self._start_attempt(address, replaces=True)
         while self.connections == before and address in self._dialling:

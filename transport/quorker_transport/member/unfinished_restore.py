@@ -20,7 +20,7 @@ from quorker_core.disk.identity import IDENT
 from quorker_core.disk.recovery import WAL_DIRECTORY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.disk.state_slots import SLOT_NAMES
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import CorruptionError, InvalidInput
 from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, fsync_directory
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.network.address_book import PEERS
@@ -36,9 +36,10 @@ def is_unfinished(names: Collection[str]) -> bool:
 
 
 @contextmanager
-def restoring(directory: Path) -> Generator[Path]:
+def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
     """Yield the place in which to write the files of a member. They move into `directory` at the
-    end of the block. After an error, the mark is as it was before. After Ctrl-C, it stays.
+    end of the block. After an error, the mark is as it was before. After Ctrl-C, it stays. It also
+    stays if a backup that `is_piped` is damaged, because its sender was probably interrupted.
 
     Raises `InvalidInput` unless the directory is new, is empty, or holds an incomplete restore.
     """
@@ -56,9 +57,10 @@ def restoring(directory: Path) -> Generator[Path]:
         _remove(*leftovers, *aside.iterdir())
         try:
             yield aside
-        except Exception:
-            _remove(*(aside.iterdir() if was_marked else [aside]))
-            if is_new:
+        except Exception as error:
+            keeps_mark = was_marked or (is_piped and isinstance(error, CorruptionError))
+            _remove(*(aside.iterdir() if keeps_mark else [aside]))
+            if is_new and not keeps_mark:
                 directory.rmdir()
             raise
         for names in ({*os.listdir(aside)} - {IDENT}, {IDENT}):

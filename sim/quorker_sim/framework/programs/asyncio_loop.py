@@ -31,6 +31,7 @@ from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
 from quorker_sim.framework.programs.process import ProgramProcess, block, here, refuse
 from quorker_sim.framework.programs.sockets import getaddrinfo, socket_of
+from quorker_sim.framework.programs.switching import hurry
 from quorker_sim.framework.programs.threads import in_thread
 from quorker_sim.real.cancellation import as_subtask
 from quorker_sim.real.threads import in_loop, is_simulated_thread
@@ -43,6 +44,7 @@ T = TypeVar("T")
 RESOLUTION_SECONDS: Final = 1e-6
 JITTER_SECONDS: Final = 1e-8  # orders timers, and is too small to change when they are due
 ITERATIONS_PER_TURN: Final = 20
+ITERATIONS_OF_POLLING: Final = 100  # at one instant; such a loop may wait for a thread that pauses
 ITERATIONS_MAX: Final = 200_000  # at one instant
 UNWINDING_ROUNDS: Final = 20
 DEFAULT_THREADS: Final = 32  # the most that asyncio starts, whatever the number of cores
@@ -139,6 +141,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
             due_ns = clock.true_ns(clock.monotonic_ms(site.now_ns()) + idle_ms)
             await self.process.sleep_until(min(due_ns / SECOND, self._polling.next_change()))
         else:
+            if self._polls >= ITERATIONS_OF_POLLING:
+                hurry(self.process)
             await trio.lowlevel.checkpoint()
 
     def _step(self) -> None:
@@ -269,8 +273,11 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:  # type: ignore[override]
         if executor is not None or self._default_executor is not None:
-            return super().run_in_executor(executor, func, *args)
-        return self.in_new_thread(partial(func, *args), self._threads)
+            future = super().run_in_executor(executor, func, *args)
+        else:
+            future = self.in_new_thread(partial(func, *args), self._threads)
+        future.add_done_callback(partial(self.process.errors.keep_if_failed, self.process))
+        return future
 
     def in_new_thread(
         self, call: Callable[[], object], limiter: trio.CapacityLimiter | None = None

@@ -27,6 +27,7 @@ HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a po
 PLACES_MAX: Final = 5  # in the story, for each process
 FAILURES_IN_A_ROW: Final = 3
 ANSWERED: Final = "calls end after the faults"
+IF_INTENDED: Final = "if it waits on purpose, pass expected_errors=[TimeoutError] to Programs"
 
 
 class Caller:
@@ -76,7 +77,7 @@ class Caller:
         if must_end and not process.is_dead:
             tell_waits(self._deployment, known=place)
             detail = f"a call of {process.name} in `check` does not end within {seconds:g} s{where}"
-            site.fail(Violation(ANSWERED, detail, blames=process.name))
+            site.fail(Violation(ANSWERED, f"{detail}: {IF_INTENDED}", blames=process.name))
 
     def _on_died(self) -> None:
         while self._open:

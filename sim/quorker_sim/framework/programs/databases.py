@@ -18,12 +18,12 @@ import re
 import shutil
 import sqlite3
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
 from functools import cached_property, lru_cache, partial
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final, TypeVar, cast
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
@@ -49,9 +49,10 @@ COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
 READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
 RETURNING: Final = re.compile(r"\breturning\b", re.IGNORECASE)
 SETTING_TIMEOUT: Final = re.compile(r"pragma\s+(?:\w+\.)?busy_timeout\s*[=(]\s*['\"]?(\d+)", re.IGNORECASE)
-OPENING_FILES: Final = re.compile(
-    r"(^|;)\s*(attach\b(?!.*':memory:')|vacuum\s+(\w+\s+)?into\b)", re.IGNORECASE
-)
+TOKENS: Final = re.compile(
+    r"""--[^\n]*|/\*.*?\*/|((?:'[^']*')+|"[^"]*"|`[^`]*`|\[[^]]*]|[?:@$]?\w+|\S)""", re.DOTALL
+)  # Comments match as "".
+IN_MEMORY: Final = ("", ":memory:", "file::memory:")
 _connect: Final = sqlite3.connect
 
 
@@ -59,7 +60,7 @@ class _Cursor(sqlite3.Cursor):
     connection: _Connection  # pyright: ignore[reportIncompatibleMethodOverride]
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
-        return self.connection.perform(sql, partial(super().execute, sql, parameters))
+        return self.connection.perform(sql, partial(super().execute, sql, parameters), parameters)
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Any:
         return self.connection.perform(sql, partial(super().executemany, sql, [*parameters]))
@@ -75,7 +76,10 @@ class _Connection(sqlite3.Connection):
     def cursors(self) -> WeakSet[sqlite3.Cursor]:
         return WeakSet()
 
-    def begin_simulation(self, process: ProgramProcess, timeout: float, *, checks_thread: bool) -> None:
+    def begin_simulation(
+        self, process: ProgramProcess, timeout: float, *, checks_thread: bool, is_in_memory: bool
+    ) -> None:
+        self._is_in_memory = is_in_memory
         self._process, self._busy_seconds, self._has_read = process, timeout, False
         self._thread = threading.current_thread() if checks_thread else None
         process.at_end.append(partial(_abandon, ref(self)))
@@ -85,7 +89,8 @@ class _Connection(sqlite3.Connection):
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         self._require_use()
-        cursor = super().cursor(_with_base(factory, _Cursor))
+        is_plain = not isinstance(factory, type) and getattr(self, "_is_in_memory", True)  # It meets no lock.
+        cursor: sqlite3.Cursor = super().cursor(factory if is_plain else _with_base(factory, _Cursor))
         self.cursors.add(cursor)
         return cursor
 
@@ -134,12 +139,12 @@ class _Connection(sqlite3.Connection):
                 "SQLite objects created in a thread can only be used in that same thread"
             )
 
-    def perform(self, sql: str, call: Callable[[], T]) -> T:
+    def perform(self, sql: str, call: Callable[[], T], parameters: Any = ()) -> T:
         """Make the call that executes `sql`."""
         if not hasattr(self, "_process"):
             return call()
         self._require_use()
-        if OPENING_FILES.search(sql):
+        if _opens_file(sql, parameters):
             refuse("uses ATTACH or VACUUM INTO", "give each SQLite file its own connection")
         if not WITHOUT_DATA.match(sql):
             pause()
@@ -188,6 +193,30 @@ class _Connection(sqlite3.Connection):
         while not results:
             wait_until(attempt, self._process.computer.name, "a lock of SQLite", BUSY_POLL_SECONDS)
         return results[0]
+
+
+def _opens_file(sql: str, parameters: Any) -> bool:
+    """Return whether a statement in `sql` is VACUUM INTO, or attaches a database on a disk."""
+    words = [";", *filter(None, TOKENS.findall(sql.lower()))] if re.search("(?i)attach|vacuum", sql) else []
+    for start in (index + 1 for index, word in enumerate(words) if word == ";"):
+        match [word for word in words[start : start + 4] if word != "database"]:
+            case ["vacuum", "into", *_] | ["vacuum", _, "into", *_]:
+                return True
+            case ["attach", name, after, *_] if after != "as" or _value_of(name, parameters) not in IN_MEMORY:
+                return True
+            case _:
+                pass
+    return False
+
+
+def _value_of(word: str, parameters: Any) -> object:
+    """Return the value of a literal, or of the first placeholder of a statement."""
+    if word[0] not in "?:@$":
+        return word.strip("'\"")
+    if isinstance(parameters, Mapping):
+        named = cast("Mapping[str, object]", parameters)
+        return next((value for key, value in named.items() if key.lower() == word[1:]), None)
+    return next(iter(parameters), None)
 
 
 def _with_base(factory: Any, base: Any) -> Any:
@@ -258,11 +287,14 @@ def _open(real: Any, database: Any, *args: Any, **named: Any) -> sqlite3.Connect
     if process.is_dead:
         die()
     timeout, checks_thread = options.get("timeout", 5.0), options.get("check_same_thread", True)
-    factory = _with_base(options.get("factory", sqlite3.Connection), _Connection)
     target = _target(process, os.fsdecode(database), is_uri=options.get("uri", False))
-    options.update(timeout=0, check_same_thread=False, factory=factory, uri=True)
+    factory, is_in_memory = options.get("factory", sqlite3.Connection), "mode=memory" in target
+    if is_in_memory and not isinstance(factory, type):  # It needs neither the disk nor a lock.
+        plain: sqlite3.Connection = real(target, **{**options, "uri": True})
+        return plain
+    options.update(timeout=0, check_same_thread=False, factory=_with_base(factory, _Connection), uri=True)
     connection: _Connection = real(target, **options)
-    connection.begin_simulation(process, timeout, checks_thread=checks_thread)
+    connection.begin_simulation(process, timeout, checks_thread=checks_thread, is_in_memory=is_in_memory)
     return connection
 
 

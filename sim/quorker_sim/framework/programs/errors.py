@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from itertools import count
 from traceback import walk_tb
 from typing import Any, Final, TypeAlias, cast
@@ -26,8 +27,10 @@ from quorker_transport.assumptions import assumption
 
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
 ExpectedErrors: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
-BLUNDERS: Final = (AssertionError, AttributeError, NameError)
+TYPOS: Final = (AttributeError, NameError)
 """No correct program logs these errors of its own code, even if it catches them."""
+BLUNDERS: Final = (*TYPOS, AssertionError)
+"""No correct program leaves these errors of its own code to a worker or a thread pool."""
 MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError, RecursionError, TypeError)
 """No fault excuses a program that lets one of these errors escape."""
 OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
@@ -52,6 +55,8 @@ class ErrorJudge:
         self.expects_timeouts = TimeoutError in expected
         self.suspicions: dict[str, str] = {}  # by the class of the error
         self.is_healthy: Callable[[], bool] = lambda: True  # whether no fault has begun yet
+        self.unread: dict[Future[Any], Process] = {}  # the futures of thread pools
+        self._failed: list[tuple[Process, asyncio.Future[Any]]] = []
         self._expected = {*map(_name_of, expected)}
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
@@ -92,26 +97,28 @@ class ErrorJudge:
             if type(each).__module__ == "builtins" and not isinstance(each, OSError | EOFError):
                 self.on_uncaught(process, each)
             else:
-                self._weigh(process, each, "raises", is_handled=False)
+                self._weigh(process, each, "raises")
 
     # ------------------------------------------------------------------ errors that are swallowed
 
     def on_logged(self, process: Process, error: BaseException, *, is_retried: bool = False) -> None:
         """Judge an error that is logged or printed. Its traceback begins where it was caught."""
         caught = error.__traceback__
-        is_handled = is_retried or caught is None or is_users_frame(caught.tb_frame)
-        for each in self._unexpected(error):
-            self._weigh(process, each, "logs", is_handled=is_handled)
+        is_handled = caught is None or is_users_frame(caught.tb_frame)
+        fatal = BLUNDERS if is_retried else TYPOS if is_handled else ()
+        self._weigh_all(process, error, "logs", fatal)
 
-    def _weigh(self, process: Process, error: BaseException, verb: str, *, is_handled: bool) -> None:
+    def _weigh(self, process: Process, error: BaseException, verb: str, fatal: ErrorClasses = ()) -> None:
+        """Fail the run, warn or do nothing. If the error may have been handled on purpose, `fatal`
+        has the only classes that fail the run."""
         if process.is_dead or isinstance(error, OF_FAULTS):
             return
         is_standard = type(error).__module__.partition(".")[0] in sys.stdlib_module_names
         is_mistake = is_standard and isinstance(error, MISTAKES)
         is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
-        is_healthy = self.is_healthy()
+        is_healthy, is_handled = self.is_healthy(), bool(fatal)
         if is_handled:
-            fails = is_own and is_standard and isinstance(error, BLUNDERS)
+            fails = is_own and is_standard and isinstance(error, fatal)
         elif is_healthy:
             fails = is_mistake or (is_standard and isinstance(error, ValueError))
         else:
@@ -134,14 +141,31 @@ class ErrorJudge:
     def tasks_of(self, process: Process) -> list[asyncio.Task[Any]]:
         return [*self._tasks[process].values()] if process in self._tasks else []
 
+    def keep_if_failed(self, process: Process, future: asyncio.Future[Any]) -> None:
+        """Keep an ended future of `run_in_executor` for `judge_tasks`, if it has an error."""
+        if _is_forgotten(future):
+            self._failed.append((process, future))
+
     def judge_tasks(self) -> None:
         """Judge the errors that nobody has retrieved. asyncio reports such an error only when it
         frees the task, and that never happens while a variable holds the task."""
-        for process in self._tasks if _tasks_mark_their_errors() else ():
-            forgotten = (task for task in self.tasks_of(process) if getattr(task, "_log_traceback", False))
-            errors = filter(None, (task.exception() for task in forgotten))
-            for error in (each for group in errors for each in self._unexpected(group)):
-                self._weigh(process, error, "never awaits a task that raises", is_handled=False)
+        tasks = [(process, task) for process in self._tasks for task in self.tasks_of(process)]
+        for process, task in (*tasks, *self._failed) if _tasks_mark_their_errors() else ():
+            if _is_forgotten(task):
+                self._weigh_all(process, task.exception(), "never awaits a task that raises", ())
+        for future, process in [*self.unread.items()]:
+            if future.done() and not future.cancelled():
+                self._weigh_all(process, future.exception(), "never reads a future that raises", BLUNDERS)
+
+    def _weigh_all(
+        self, process: Process, error: BaseException | None, verb: str, fatal: ErrorClasses
+    ) -> None:
+        for each in () if error is None else self._unexpected(error):
+            self._weigh(process, each, verb, fatal)
+
+
+def _is_forgotten(future: asyncio.Future[Any]) -> bool:
+    return getattr(future, "_log_traceback", False)
 
 
 @assumption("the mark of asyncio's unretrieved errors", otherwise="a simulation may miss the error of a task")

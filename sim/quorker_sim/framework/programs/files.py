@@ -491,6 +491,18 @@ def _scandir(real: Any, path: Any = ".") -> Any:
     return _Entries(iter([_Entry(directory, name) for name in os.listdir(directory)]))
 
 
+def _chdir(real: Any, path: Any) -> None:
+    """Change the real current directory until the run ends."""
+    before, path = os.getcwd(), _whole_path(path, None)
+    try:
+        real(path)
+    except OSError:
+        if name_of(path) is not None and os.path.isdir(path):
+            refuse(f"calls os.chdir into {here().data_dir}, which is not simulated,", "use absolute paths")
+        raise
+    here().memories.undo.callback(real, before)
+
+
 def _mkdir(name: str, *_: object, **__: object) -> None:
     if here().files.is_directory(name) is not None:
         _fail(errno.EEXIST, name)
@@ -583,6 +595,7 @@ OF_OS: Final[dict[str, Callable[..., Any]]] = {
     **{name: partial(_on_path, act, False) for name, act in _READING.items()},
     **{name: partial(_on_path, act, True) for name, act in _WRITING.items()},
     "scandir": _scandir,
+    "chdir": _chdir,
 }
 """Holds the replacements of the functions of `os`. Each gets the real function first."""
 OF_FCNTL: Final[dict[str, Callable[..., Any]]] = {

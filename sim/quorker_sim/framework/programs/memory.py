@@ -17,6 +17,7 @@ import io
 import os
 import re
 import sys
+import threading
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import cache
@@ -55,6 +56,9 @@ class Memory:
             (vars(sys), "path", [*sys.path]),
             (vars(sys), "stdout", output),
             (vars(sys), "stderr", output),
+            (vars(sys), "excepthook", sys.excepthook),
+            (vars(sys), "unraisablehook", sys.unraisablehook),
+            (vars(threading), "excepthook", threading.excepthook),
             (vars(os.environ), "_data", dict(vars(os.environ)["_data"])),
             (vars(vars(importlib)["_bootstrap"]), "_module_locks", {}),
         ]

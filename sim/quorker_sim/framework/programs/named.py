@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import importlib
+import logging
 import os
 import re
 import runpy
 import shlex
+import socket
 import sys
+import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from operator import attrgetter
@@ -165,8 +168,30 @@ def _change_real_environment(real: Any, /, *args: Any) -> None:
         real(*args)
 
 
+def _set_for_run(get: Callable[[], object], real: Any, /, *args: Any, **named: Any) -> None:
+    """Change a setting of the real process until the run ends."""
+    here().memories.undo.callback(real, get())
+    real(*args, **named)
+
+
+def _set_umask(real: Any, mask: int, /) -> Any:
+    here().memories.undo.callback(real, before := real(mask))
+    return before
+
+
+def _capture_warnings(real: Any, capture: bool) -> None:
+    before = warnings.showwarning
+    real(capture)
+    if warnings.showwarning is not before:
+        here().memories.undo.callback(real, not capture)
+
+
 OF_MEMORY: Final[dict[str, Callable[..., Any]]] = {
     "atexit:register": _register_at_exit,
+    "logging:captureWarnings": _capture_warnings,
+    "logging:setLogRecordFactory": partial(_set_for_run, logging.getLogRecordFactory),
+    "os:umask": _set_umask,
+    "socket:setdefaulttimeout": partial(_set_for_run, socket.getdefaulttimeout),
     "weakref:finalize.__init__": _finalize,
     **dict.fromkeys(("os:putenv", "os:unsetenv"), _change_real_environment),
 }

@@ -206,7 +206,12 @@ class ProgramSocket(socket.socket):
         in_loop(partial(self.process.spawn, dial))
         if self._timeout == 0:
             raise error_of(errno.EINPROGRESS)
-        self._wait("connect", EVENT_WRITE)
+        try:
+            self._wait("connect", EVENT_WRITE)
+        except BaseException as error:
+            if not isinstance(error, OSError):  # `create_connection` closes only after an `OSError`.
+                self.close()
+            raise
         if self._error:
             raise error_of(self._error)
 

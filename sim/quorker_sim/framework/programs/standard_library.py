@@ -36,11 +36,13 @@ from quorker_sim.framework.programs.process import block, current, here
 from quorker_sim.framework.programs.switching import switching_threads
 from quorker_sim.framework.programs.threads import OF_THREADS
 from quorker_sim.framework.programs.trio_sockets import TrioSocket
+from quorker_sim.real.threads import Nap, call_in_loop
 
 Replacements: TypeAlias = Mapping[str, Callable[..., Any]]
 """Maps MODULE:NAME to a function that gets the real function, and then the arguments."""
 NOT_SEARCHED: Final = frozenset({"quorker_sim", "quorker_transport", "builtins", "importlib"})
 CLASSES: Final = ("io:FileIO", "mmap:mmap")  # Code subclasses them, and tests for their instances.
+SLEEP_SECONDS_MIN: Final = 5e-5  # the default timer slack of Linux
 
 
 class _Switch:
@@ -120,6 +122,8 @@ def _own_address(_: object) -> str:
 
 def _sleep(seconds: float) -> None:
     block("time.sleep", partial(trio.sleep, seconds))
+    if seconds < SLEEP_SECONDS_MIN:  # A loop around `sleep(0)` must let time pass.
+        call_in_loop(Nap(SLEEP_SECONDS_MIN, is_optional=True))
 
 
 def _random_bytes(size: int) -> bytes:

@@ -66,7 +66,7 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
     while not attempt():
         if (left := deadline - process.site.seconds()) <= 0:
             return False
-        if not is_simulated_thread() and hurry(process):
+        if not is_simulated_thread() and _hurry_or_die(process):
             continue
         _waiting.setdefault(thing, []).append(nap := Nap(left))
         try:
@@ -83,7 +83,15 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
 def hurry(process: ProgramProcess) -> bool:
     """Run the threads that only pause, and return whether there was one. An event loop calls this
     instead of blocking, because the thread that it waits for would really go on meanwhile."""
-    return sum(thread.hurry() for thread in [*process.threads.values()]) > 0
+    return sum(thread.hurry() for thread in [*process.threads.values()] if not process.is_dead) > 0
+
+
+def _hurry_or_die(process: ProgramProcess) -> bool:
+    """Like `hurry`, but stop the caller if a crash has struck in one of the threads."""
+    has_run = hurry(process)
+    if process.is_dead:
+        die()
+    return has_run
 
 
 def wake(thing: object) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, ThreadPoolExecutor
 from concurrent.futures import thread as pools_module
 from contextvars import Context
 from functools import partial
@@ -177,8 +177,18 @@ def _submit(real: Any, pool: ThreadPoolExecutor, /, *args: Any, **named: Any) ->
     future = real(twin := _twin_of(pool), *args, **named)
     for thread in vars(twin)["_threads"]:  # Python must not wait at its exit for one that is abandoned.
         vars(pools_module)["_threads_queues"].pop(thread, None)
+    here().errors.unread[future] = here()
     pause()
     return future
+
+
+def _read(real: Any, future: Future[Any], timeout: float | None = None) -> Any:
+    """Replace `Future.result` and `Future.exception`, which hand an error to the program."""
+    try:
+        return real(future, timeout)
+    finally:
+        if future.done():
+            here().errors.unread.pop(future, None)
 
 
 def _shutdown(real: Any, pool: ThreadPoolExecutor, wait: bool = True, **named: Any) -> None:
@@ -205,6 +215,8 @@ OF_THREADS: Final[dict[str, Callable[..., Any]]] = {
     "threading:main_thread": _main_thread,
     "concurrent.futures.thread:ThreadPoolExecutor.submit": _submit,
     "concurrent.futures.thread:ThreadPoolExecutor.shutdown": _shutdown,
+    "concurrent.futures:Future.result": _read,
+    "concurrent.futures:Future.exception": _read,
     "trio.to_thread:run_sync": _to_thread,
     "trio.to_thread:current_default_thread_limiter": _limiter_of_process,
 }

@@ -197,3 +197,29 @@ def test_default_faults_find_the_bug_and_it_shrinks_to_one_short_fault(make, kin
     (fault,) = failure.shrink().case.plan
     assert (fault.kind, fault.for_ns <= 2 * MS) == (kind, True)
     make(careful=True).check(failure.case.seed + 10)
+
+
+@pytest.mark.parametrize("is_cut", [True, False])
+def test_sync_call_that_runs_out_of_time_leaves_no_connection_open(is_cut):
+    unclosed = []
+
+    def serve():
+        listener = socket.create_server(("", 7))
+        while True:
+            unclosed.append(listener.accept()[0])
+            unclosed[0].recv(1)
+            unclosed.pop().close()
+
+    def ask():
+        with socket.create_connection(("server", 7)) as connection:
+            connection.recv(1)
+
+    def script(cluster, client):
+        if is_cut:
+            cluster.inject("isolate", "server", ms=400)
+        yield cluster.sleep(10)
+        yield client.call(ask, timeout_ms=200)
+        yield cluster.sleep(3000)
+        assert not unclosed
+
+    assert run_script(script, {"server": serve}).check().history[0].unknown

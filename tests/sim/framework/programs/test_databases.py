@@ -10,7 +10,7 @@ from functools import partial
 
 import pytest
 
-from tests.sim.framework.programs.running import run_script, value_of
+from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 
 @pytest.mark.parametrize("journal", ["delete", "wal"])
@@ -134,3 +134,24 @@ def test_failed_fsync_is_an_error_of_sqlite():
 
     run_script(script, {"server": main}).check()
     assert errors == ["disk I/O error"]
+
+
+def test_database_in_memory_may_attach_another_and_use_functions_as_factories():
+    def call():
+        db = sqlite3.connect(":memory:")
+        db.execute("attach ? as a", [":memory:"])
+        db.execute("attach database :Name as b", {"Name": ""})
+        db.executescript("attach ':memory:' as c; -- ; attach 'file' as d")
+        other = sqlite3.connect(":memory:", factory=partial(sqlite3.Connection))
+        cursors = db.cursor(partial(sqlite3.Cursor)), db, other
+        return {each.execute("select 'it''s; attach the file'").fetchone()[0] for each in cursors}
+
+    assert value_of(call) == {"it's; attach the file"}
+
+
+@pytest.mark.parametrize(
+    "sql", ["/**/ attach '{}' as a; select ':memory:'", "attach '' || '{}' as a", "vacuum main into '{}'"]
+)
+def test_statement_that_would_open_a_real_file_is_refused(sql, tmp_path):
+    run = run_call(lambda: sqlite3.connect(":memory:").executescript(sql.format(tmp_path / "db")))
+    assert "uses ATTACH or VACUUM INTO" in str(run.violation)

@@ -6,6 +6,7 @@ import json
 import logging
 import re
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 
@@ -56,6 +57,25 @@ async def keeps_task(error):
     task.cancel()
 
 
+async def forgets_executor(error, pool=None):
+    asyncio.get_running_loop().run_in_executor(pool, raises, error)
+    await asyncio.Event().wait()
+
+
+async def forgets_future(error):
+    ThreadPoolExecutor(1).submit(raises, error)
+    await asyncio.Event().wait()
+
+
+async def reads_futures(error):
+    pool, loop = ThreadPoolExecutor(1), asyncio.get_running_loop()
+    first, second = (pool.submit(raises, error) for _ in range(2))
+    others = (loop.run_in_executor(each, raises, error) for each in (pool, None))
+    await asyncio.gather(*others, asyncio.to_thread(second.result), return_exceptions=True)
+    first.exception()
+    await asyncio.Event().wait()
+
+
 def verdict(act, error, *, after_fault, **options):
     """Return "fails", "warns" or "passes" for a host that does `act(error)` after a second."""
 
@@ -86,7 +106,13 @@ def verdict(act, error, *, after_fault, **options):
         (library_logs, RuntimeError(), "warns", "passes"),
         (library_logs, Declined(), "warns", "passes"),
         (library_logs, ConnectionResetError(), "passes", "passes"),
-        (program_logs, AssertionError(), "fails", "fails"),
+        (program_logs, AssertionError(), "warns", "warns"),
+        (program_logs, NameError(), "fails", "fails"),
+        (forgets_executor, AssertionError(), "fails", "fails"),
+        (partial(forgets_executor, pool=ThreadPoolExecutor(1)), AssertionError(), "fails", "fails"),
+        (forgets_future, AssertionError(), "fails", "fails"),
+        (forgets_future, KeyError(), "warns", "warns"),
+        (reads_futures, AssertionError(), "passes", "passes"),
         (program_logs, KeyError(), "warns", "warns"),
         (program_logs, ValueError(), "passes", "passes"),
         (keeps_task, TypeError(), "fails", "fails"),
@@ -212,7 +238,8 @@ def test_call_that_hangs_in_check_fails_the_run_and_the_story_says_where_all_wai
         await library.sleep(999)
 
     run = check_calls(partial(stuck_on, library), serve, runs_in=library.__name__)
-    assert re.search(r"20 s; it waits in stuck_on at test_errors.py:\d+, in Event.wait$", str(run.violation))
+    assert re.search(r"20 s; it waits in stuck_on at test_errors.py:\d+, in Event.wait: ", str(run.violation))
+    assert "expected_errors=[TimeoutError]" in str(run.violation)
     assert re.search(r"server +waits in serve at test_errors.py:\d+, in sleep", run.outline())
 
 

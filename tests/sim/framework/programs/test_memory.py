@@ -2,7 +2,9 @@
 
 import logging
 import os
+import socket
 import sys
+import warnings
 from contextlib import closing
 from http.client import HTTPConnection
 from importlib import import_module
@@ -12,7 +14,7 @@ import pytest
 from quorker import App
 from quorker_core.errors import InvalidInput
 from quorker_sim import Programs
-from tests.sim.framework.programs.running import run_script
+from tests.sim.framework.programs.running import run_call, run_script
 
 STATE = """
 import itertools
@@ -195,3 +197,30 @@ def test_web_server_runs_as_written_and_keeps_its_database(program):
 def test_program_that_cannot_run_is_refused_at_once(hosts, options, words):
     with pytest.raises(InvalidInput, match=words):
         Programs(hosts, **options)
+
+
+SETTINGS = """
+import logging, os, socket, sys
+
+os.chdir("..")
+socket.setdefaulttimeout(3)
+sys.excepthook = print
+logging.captureWarnings(True)
+logging.setLogRecordFactory(lambda *args: logging.LogRecord(*args))
+"""
+
+
+def test_settings_of_the_real_process_end_with_the_run(tmp_path):
+    def settings():
+        hooks = sys.excepthook, warnings.showwarning, logging.getLogRecordFactory()
+        return os.getcwd(), socket.getdefaulttimeout(), hooks
+
+    (tmp_path / "sets.py").write_text(SETTINGS)
+    before = settings()
+    run_call(int, {"server": "sets.py"}).check()
+    assert settings() == before
+
+
+def test_chdir_into_the_simulated_disk_is_refused_by_name(tmp_path):
+    run = run_call(lambda: os.chdir(tmp_path / "data"), data_dir=str(tmp_path / "data"))
+    assert "calls os.chdir into" in str(run.violation)

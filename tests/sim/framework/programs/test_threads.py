@@ -14,6 +14,7 @@ import anyio
 import pytest
 import trio
 
+from quorker_sim.framework.programs.process import here
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 # All hosts and runs share these, and they were made before any run.
@@ -188,3 +189,50 @@ def test_thread_that_catches_everything_does_not_hang_the_end_of_the_run():
                 time.sleep(1)
 
     value_of(int, {"server": main})
+
+
+def test_crash_in_a_thread_stops_the_event_loop_that_waits_for_its_lock():
+    crashes, zombies = [], []
+
+    def save():
+        with LOCK, Path("/data/log").open("ab") as file:
+            here().before_call["fdatasync"] = here().kill
+            crashes.append(here())
+            os.fsync(file.fileno())
+
+    async def main():
+        task = asyncio.create_task(asyncio.to_thread(save))
+        while not LOCK.locked() and not task.done():  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        with LOCK:
+            zombies.append(here().is_dead)
+
+    for seed in range(4):
+        run_call(int, {"server": main}, seed=seed).check()
+    assert [each.is_dead for each in crashes] == [True] * 4
+    assert not any(zombies)
+
+
+@pytest.mark.parametrize("has_own_loop", [False, True])
+def test_event_loop_may_poll_for_a_thread_that_pauses(has_own_loop):
+    def save():
+        time.sleep(0)
+        return Path("/data/file").write_text("abc")
+
+    async def poll():
+        task = asyncio.create_task(asyncio.to_thread(save))
+        while not task.done():  # noqa: ASYNC110
+            await asyncio.sleep(0)
+        return task.result()
+
+    assert value_of((lambda: asyncio.run(poll())) if has_own_loop else poll) == 3
+
+
+def test_thread_that_spins_on_sleep_lets_time_pass():
+    def spin():
+        with pytest.raises(ValueError, match="negative"):
+            time.sleep(-1)
+        threading.Timer(0.001, (event := threading.Event()).set).start()
+        return any(time.sleep(0) or event.is_set() for _ in range(1_000))
+
+    assert value_of(spin)

@@ -71,6 +71,15 @@ async def release_later(client, token):
     "use", [use_lock, use_lock_with_ttl, use_lock_for_worker_process, use_distributed_lock, declare_schedules]
 )
 async def test_lock_is_free_after_a_cancellation_at_any_step(autojump_clock, use, is_held):
+    async def use_until(cancel):
+        async with trio.open_nursery() as nursery:
+            if is_held:
+                nursery.start_soon(release_later, client, (await client.submit(AcquireLock("a")))[1])
+            trio.lowlevel.add_instrument(cancel)
+            with cancel.scope:
+                await use(app, client)
+            trio.lowlevel.remove_instrument(cancel)
+
     app = App("test")
     async with (
         virtual_members(1) as (members, _),
@@ -79,13 +88,7 @@ async def test_lock_is_free_after_a_cancellation_at_any_step(autojump_clock, use
     ):
         await client.submit(KeepAlive())
         for step in count(1):
-            async with trio.open_nursery() as nursery:
-                if is_held:
-                    nursery.start_soon(release_later, client, (await client.submit(AcquireLock("a")))[1])
-                trio.lowlevel.add_instrument(cancel := CancelAt(step))
-                with cancel.scope:
-                    await use(app, client)
-                trio.lowlevel.remove_instrument(cancel)
+            await use_until(cancel := CancelAt(step))
             await trio.sleep(0.01)
             assert members.store.query("locks", {}) == [], f"cancelled at step {step}"
             if not cancel.scope.cancel_called:

@@ -53,6 +53,9 @@ EXAMPLES = {
     "queue_name",  # a parameter of Django
     "url_prefix",  # a parameter of Flask
     "dsn",  # a parameter of Sentry
+    "dir",  # a parameter of tempfile
+    "default_factory",  # a parameter of dataclasses
+    "synchronous",  # a setting of SQLite
     "stale",  # a parameter of the HTTP API
     "member",  # a parameter of the HTTP API
     "no_history",  # a parameter of the HTTP API

@@ -20,6 +20,13 @@ async def serve():
     await servers.serve(6379, answer)
 
 
+async def read_news(client):
+    async with client.pubsub() as channel:
+        await channel.subscribe("news")
+        async for _ in channel.listen():
+            pass
+
+
 async def listen(keepalive):
     from redis import RedisError
     from redis.asyncio import Redis
@@ -27,8 +34,5 @@ async def listen(keepalive):
     client = Redis(host="cache", socket_keepalive=keepalive, socket_keepalive_options=KEEPALIVE)
     while True:
         with suppress(RedisError):
-            async with client.pubsub() as channel:
-                await channel.subscribe("news")
-                async for _ in channel.listen():
-                    pass
+            await read_news(client)
         await asyncio.sleep(0.2)

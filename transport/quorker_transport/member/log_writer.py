@@ -105,13 +105,12 @@ class LogWriter:
         if now_ms < self._retry_at_ms:
             return False
         call, writes, began = self.late or (None, self.unwritten[:], this_machine().perf_counter())
+        stalls = self._has_stalled and self._member.disk_speed.is_slow(now_ms)
         if call is None and disk_thread.is_needed(now_ms):
             call = disk_thread.begin(partial(self.disk.write, writes))
-        elif call is None and self._stalls(now_ms) and now_ms >= self._seal_at_ms:
+        elif call is None and stalls and now_ms >= self._seal_at_ms:
             return False  # The seal goes first, or the thread might never be idle for it.
-        elif call is None and (
-            self._stalls(now_ms) or (self.slow_disk.is_slow and self._should_overlap(now_ms))
-        ):
+        elif call is None and (stalls or (self.slow_disk.is_slow and self._should_overlap(now_ms))):
             call = disk_thread.begin(partial(self.disk.write, writes), self._wake)
         if call is not None and not call.is_over():
             self.late = LateWrite(call, writes, began)
@@ -128,9 +127,6 @@ class LogWriter:
         else:
             self._on_written(writes, (call.ended if call else this_machine().perf_counter()) - began)
         return True
-
-    def _stalls(self, now_ms: int) -> bool:
-        return self._has_stalled and self._member.disk_speed.is_slow(now_ms)
 
     def _should_overlap(self, now_ms: int) -> bool:
         """Return whether a write on the loop would delay the commit of another entry. If a seal is
@@ -205,7 +201,7 @@ class LogWriter:
             self._seal_at_ms = NEVER
             if self._disk_thread.is_needed(now_ms):
                 nursery.start_soon(self._disk_thread.run, self.disk.seal)
-            elif self._stalls(now_ms):
+            elif self._has_stalled and self._member.disk_speed.is_slow(now_ms):
                 nursery.start_soon(self._seal_in_thread)
             else:
                 self._seal_on_loop()

@@ -42,6 +42,6 @@ def is_users(file: str) -> bool:
 
 @cache
 def _has_packages(folder: str) -> bool:
-    """Return whether packages are installed in a folder, as by `pip install --target`."""
+    """Return whether packages are installed in a folder that pip was told to use."""
     with running_on(REAL):
         return any(Path(folder).glob("*.dist-info"))

@@ -144,7 +144,8 @@ def test_database_in_memory_may_attach_another_and_use_functions_as_factories():
         db.executescript("attach ':memory:' as c; -- ; attach 'file' as d")
         other = sqlite3.connect(":memory:", factory=partial(sqlite3.Connection))
         cursors = db.cursor(partial(sqlite3.Cursor)), db, other
-        return {each.execute("select 'it''s; attach the file'").fetchone()[0] for each in cursors}
+        with closing(db), closing(other):
+            return {each.execute("select 'it''s; attach the file'").fetchone()[0] for each in cursors}
 
     assert value_of(call) == {"it's; attach the file"}
 
@@ -153,5 +154,9 @@ def test_database_in_memory_may_attach_another_and_use_functions_as_factories():
     "sql", ["/**/ attach '{}' as a; select ':memory:'", "attach '' || '{}' as a", "vacuum main into '{}'"]
 )
 def test_statement_that_would_open_a_real_file_is_refused(sql, tmp_path):
-    run = run_call(lambda: sqlite3.connect(":memory:").executescript(sql.format(tmp_path / "db")))
+    def call():
+        with closing(sqlite3.connect(":memory:")) as db:
+            db.executescript(sql.format(tmp_path / "db"))
+
+    run = run_call(call)
     assert "uses ATTACH or VACUUM INTO" in str(run.violation)

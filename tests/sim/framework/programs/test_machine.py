@@ -15,6 +15,7 @@ import tarfile
 import tempfile
 import time
 import uuid
+from contextlib import closing
 from datetime import UTC, datetime
 from itertools import pairwise
 from pathlib import Path
@@ -216,10 +217,8 @@ def test_libraries_read_the_clock_of_the_program():
         mail = email.utils.parsedate_to_datetime(email.utils.format_datetime(email.utils.localtime()))
         years = [mail.year, dates.date.today().year, datetime.utcnow().year, int(time.strftime("%Y"))]  # noqa: DTZ003
         in_sql = "select unixepoch(), strftime('%s', current_timestamp), strftime('%s', 'now', '+0 days')"
-        seconds = [
-            *sqlite3.connect(":memory:").execute(in_sql).fetchone(),
-            time.clock_gettime(time.CLOCK_REALTIME),
-        ]
+        with closing(sqlite3.connect(":memory:")) as db:
+            seconds = [*db.execute(in_sql).fetchone(), time.clock_gettime(time.CLOCK_REALTIME)]
         return {*years}, {round(float(each) - time.time()) for each in seconds}, type(datetime.now(UTC))
 
     years, differences, kind = value_of(call)

@@ -43,6 +43,7 @@ THREE = replace(ALONE, voters=3, jobs=JobsKnobs(clients=2, slots=8, work_ms=5), 
 
 @pytest.mark.slow
 def test_run_is_replayed_from_its_token_without_a_real_connection_thread_or_file(monkeypatch, tmp_path):
+    run_case(ALONE)  # The first run of a process checks its assumption about trio in a thread.
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(socket.socket, "connect", None)
     monkeypatch.setattr(socket.socket, "bind", None)

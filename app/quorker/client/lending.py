@@ -7,7 +7,8 @@ lender's side of the bargain:
   with `lend=True`.
 * A wait does not end while the place is lent, however it would end: with a result, a timeout or a
   cancellation. An idle job can continue only through the end of one of its waits, so the job cannot
-  work beside its borrower.
+  work beside its borrower. Only a lost lease lets a cancellation through sooner, because the job
+  must stop before another worker gets it.
 
 A helper looks for a borrower beside the wait. It is a task for async callers, and a thread for sync
 callers. If there is a borrower but the job is not idle, the helper logs a warning, and leaves a
@@ -40,7 +41,7 @@ from quorker.client.job_threads import why_threads_are_busy
 from quorker.context import current_job
 from quorker.errors import NotConnected
 from quorker.runtime.late_imports import asyncio, trio
-from quorker.runtime.shielding import finish_despite_cancellation
+from quorker.runtime.shielding import POLL_SECONDS, finish_despite_cancellation
 from quorker.values.aliases import CoroutineOf
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import LendPlace, SetJobParameter
@@ -92,7 +93,8 @@ class _Wait:
         self._request, self._send, self._sleep = request, send, sleep
         self._lease = current_job.id, current_job.fence
         self._noted: list[str] = []
-        self._key = id(current_job.get())
+        self._job = current_job.get()
+        self._key = id(self._job)
         self._place = _places.setdefault(self._key, _Place())
         self._place.waits.append(self)
 
@@ -169,6 +171,9 @@ class _Wait:
     @property
     def has_to_clean_up(self) -> bool:
         return bool(self._place.lending or self._place.borrower or self._noted)
+
+    def has_lost_lease(self) -> bool:
+        return self._job is None or self._job.stopping.has_lost_lease
 
     async def end(self) -> None:
         """Return when the job has its place again, or has lost its lease."""
@@ -261,7 +266,8 @@ async def wait_in_task(send: Callable[[Request], Awaitable[Decoded]], request: W
         return await send(request)
     finally:
         try:
-            await (_finish_on_asyncio if is_asyncio else _finish_on_trio)(wait)
+            finish = _finish_on_asyncio if is_asyncio else _finish_on_trio
+            await (finish(wait) if wait.has_to_clean_up else wait.end())
         finally:
             stop_helper()
 
@@ -287,13 +293,22 @@ def _start_on_trio(wait: _Wait) -> Callable[[], object]:
 
 
 async def _finish_on_trio(wait: _Wait) -> None:
-    with trio.CancelScope(shield=True):
-        await wait.end()
+    """End the wait, and hold a cancellation back meanwhile, unless the lease is lost."""
+
+    async def shield_while_leased() -> None:
+        while scope.shield and not wait.has_lost_lease():
+            await trio.sleep(POLL_SECONDS)
+        scope.shield = False
+
+    with trio.CancelScope(shield=True) as scope:
+        trio.lowlevel.spawn_system_task(shield_while_leased)
+        try:
+            await wait.end()
+        finally:
+            scope.shield = False
 
 
 async def _finish_on_asyncio(wait: _Wait) -> None:
-    """End the wait, and raise a cancellation only afterwards."""
-    if not wait.has_to_clean_up:
-        return await wait.end()
+    """Like `_finish_on_trio`."""
     wait.is_over = True
-    return await finish_despite_cancellation(wait.end())
+    await finish_despite_cancellation(wait.end(), wait.has_lost_lease)

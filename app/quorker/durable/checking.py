@@ -139,7 +139,7 @@ def unpack_jobs(data: bytes) -> list[SavedJob]:
 
 
 class _NeverStopped:
-    is_cancelled = is_shutting_down = False
+    is_cancelled = has_lost_lease = is_shutting_down = False
 
     def on_time_up(self) -> None:
         """Do nothing, because a job that is only being checked has no timeout."""

@@ -46,6 +46,7 @@ class GrantedJob:
     ended: float | None = None  # Set if the outcome has waited in the pipe of a worker process.
     scope: ReusedScope | None = None  # Set while the attempt runs.
     stop_reason: str = ""
+    has_lost_lease: bool = False
     postpone_ms: int = 0
     knows_time_is_up: bool = False
     _context: JobContext | None = None

@@ -280,7 +280,7 @@ class WorkerShutdown:
     It never reports a cancelled job: the worker kills this process then.
     """
 
-    is_cancelled = False
+    is_cancelled = has_lost_lease = False
 
     def __init__(self, gateway: PipeGateway) -> None:
         self.knows_time_is_up = False

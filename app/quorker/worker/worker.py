@@ -201,6 +201,7 @@ class Worker:
         job = self._jobs.get(token)
         if job is None:
             return
+        job.has_lost_lease = True
         if job in self._backlog.held:
             job.stop(reason or "no longer ours")
             self._release_held()

@@ -1,9 +1,11 @@
 """Users set the length of a lease, and a job whose lease keeps lapsing does not repeat for ever."""
 
+import anyio
 import pytest
 import trio
 
-from quorker import NO_RETRY, JobFailed
+from quorker import NO_RETRY, JobFailed, Limit
+from quorker.client import gateway
 from quorker.worker.attempts import LAPSES_MAX
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.catalogue import KeepAlive
@@ -42,3 +44,43 @@ async def test_job_fails_if_its_lease_lapses_in_every_run(app, tmp_path):
         with pytest.raises(JobFailed, match=r"LeaseLapsed: .* a longer --lease"):
             await (await block.aenqueue()).aresult(timeout=60)
     assert len(runs) == LAPSES_MAX
+
+
+@pytest.mark.parametrize("runs_in", ["trio", "asyncio"])
+@pytest.mark.parametrize("is_cancelled_before", [False, pytest.param(True, marks=pytest.mark.slow)])
+async def test_job_that_has_lent_its_place_stops_with_its_lease(
+    app, tmp_path, monkeypatch, runs_in, is_cancelled_before
+):
+    """The worker is cut off, so the job cannot find out whether its place is back."""
+    events, perform = [], gateway.perform
+    has_borrowed, is_asking = trio.Event(), trio.Event()
+    options = {"concurrency": Limit(1, group="ledger"), "retry": NO_RETRY}
+
+    async def never_answer_the_lender(connection, request):
+        if isinstance(request, gateway.QueryRequest) and request.consistency == "linearizable":
+            is_asking.set()
+            await trio.sleep_forever()
+        return await perform(connection, request)
+
+    @app.task(runs_in="trio", **options)
+    async def child():
+        has_borrowed.set()
+        await trio.sleep_forever()
+
+    @app.task(runs_in=runs_in, timeout=1 if is_cancelled_before else None, **options)
+    async def parent():
+        try:
+            await (await child.aenqueue()).aresult()
+        except anyio.get_cancelled_exc_class():
+            events.append("cancelled")
+            raise
+
+    monkeypatch.setattr(gateway, "perform", never_answer_the_lender)
+    async with app.node(tmp_path, workers=2, shutdown_timeout=0) as member:
+        await parent.aenqueue()
+        with trio.fail_after(20):
+            await (is_asking if is_cancelled_before else has_borrowed).wait()
+            assert "cancelled" not in events
+            member.connection.own.worker.on_lost(NOT_RENEWED)
+            while "cancelled" not in events:  # noqa: ASYNC110
+                await trio.sleep(0.01)

@@ -20,7 +20,7 @@ from quorker_sim.cases.case import (
     OpKind,
     by_time,
 )
-from quorker_sim.cases.expansion import PRODUCT, expand, expand_plain
+from quorker_sim.cases.expansion import HISTORY, PRODUCT, expand, expand_plain
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.mutants.catalogue import MUTANTS
@@ -235,6 +235,11 @@ def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records
     monkeypatch.setattr(Workflow, "on_outcome", remember)
     assert run_case(using("workflow", seed=44719)).violation is None
     assert outcomes == {"0.0": "a branch gave up"}
+
+
+@pytest.mark.sim_self_test
+def test_debounced_job_need_not_have_the_mutex_of_a_later_call():
+    assert run_case(expand(20016, HISTORY)).violation is None
 
 
 def test_recovery_deletes_only_the_surplus_jobs_of_a_schedule():

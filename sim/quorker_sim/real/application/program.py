@@ -111,6 +111,7 @@ class Attempt:
         self.program, self.call = program, call
         self.job_id, self.token = current_job.id, current_job.fence
         self._era = program.ledger.era
+        self._limit = program.timeline.limit_of(self.job_id, call)
         self._began = trio.current_time()
         self.began_seconds = program.ledger.site.seconds()  # in true time
 
@@ -194,7 +195,7 @@ class Attempt:
 
     def check_limit(self) -> None:
         """Check that no more jobs work than their limit allows. A job that waits does not work."""
-        ledger, timeline, limit = self.program.ledger, self.program.timeline, self.call.limit
+        ledger, timeline, limit = self.program.ledger, self.program.timeline, self._limit
         working = {
             job_id
             for era, token, job_id, its_limit in ledger.at_work
@@ -204,7 +205,7 @@ class Attempt:
         require(is_within, WITHIN_LIMIT, f"{sorted(working)} work at once under the limit {limit}")
 
     async def work(self, ms: int) -> None:
-        at_work, piece = self.program.ledger.at_work, (self._era, self.token, self.job_id, self.call.limit)
+        at_work, piece = self.program.ledger.at_work, (self._era, self.token, self.job_id, self._limit)
         at_work.append(piece)
         try:
             with self.program.process.judging():

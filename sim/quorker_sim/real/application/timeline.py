@@ -96,6 +96,7 @@ class JobTimeline:
         self.results: dict[tuple[str, int], object] = {}  # what tasks returned, by job id and token
         self.workflows: dict[str, Workflow] = {}
         self.revived: set[str] = set()  # jobs that had ended, and were requeued or restored
+        self._unlimited: set[str] = set()  # debounced jobs that were created without a limit
         self._intents = intents
         # This maps each call to the log index and the time at which it began.
         self._asked: dict[str, tuple[int, int]] = {}
@@ -246,6 +247,8 @@ class JobTimeline:
         require(call.name not in self._refused, "honest refusal [C3]", f"{call.name} became {job.id}")
         if old is None and not call.name.startswith("schedule"):
             self._check_options(job, call)
+        if old is None and "debounce" in call.options and not (job.spec.start and job.spec.start.limit):
+            self._unlimited.add(job.id)
         if old is None and len(self._ids[call.name]) > 1:
             self._check_repetition(call)
         if old is not None and not call.is_durable:  # A durable job gets its failure after its undos.
@@ -301,16 +304,18 @@ class JobTimeline:
     def _others(self, job: Job) -> Iterator[tuple[Job, TaskCall]]:
         return ((self.jobs[job_id], call) for job_id, call in self._unfinished.items() if job_id != job.id)
 
+    def limit_of(self, job_id: str, call: TaskCall) -> tuple[str, int] | None:
+        """Return the limit under which a job runs a call. A merged call adds none to its job."""
+        return None if job_id in self._unlimited and "ordered" not in call.options else call.limit
+
     def _check_limit(self, job: Job, call: TaskCall) -> None:
-        if call.limit is not None:
+        if limit := self.limit_of(job.id, call):
             running = [
                 other.id
                 for other, its in self._others(job)
                 if other.state == PROCESSING and its.limit == call.limit and not its.waits_for_child
             ]
-            require(
-                len(running) < call.limit[1], "within its limit [J21]", f"{job.id} starts beside {running}"
-            )
+            require(len(running) < limit[1], "within its limit [J21]", f"{job.id} starts beside {running}")
 
     def _keeps_its_place(self, job_id: str) -> bool:
         job = self.jobs[job_id]

@@ -3,7 +3,7 @@
     python bench/compare.py --rounds 1 --systems quorker-3 celery --workloads enqueue drain
 
 docs/benchmarks.md describes the workloads. `store` and `trio` measure only quorker, whatever
-`--systems` says. It needs Linux. Exit code 1 means a missed goal, or a round that stayed disturbed.
+`--systems` says. It needs Linux. Exit code 1 means a regression against the last release.
 """
 
 from __future__ import annotations
@@ -22,10 +22,11 @@ import option_costs
 from deployments import SYSTEMS, WORKLOADS, Deployment, Figures, programs_of
 from disturbance import ForeignLoad, disturbed
 from member_protocol import Member
+from regressions import DEPLOYED, EMBEDDED, find_regressions
 from report import report
 from rounds import Round, in_turns, measure_rounds, parser_of
 from run import cpu_seconds, find_leader, quorker_cluster
-from servers import INSTALLED, CannotInstall, python_of
+from servers import INSTALLED, LAST_RELEASE, CannotInstall, python_of
 
 
 def run_trio_jobs(members: list[Member], jobs: int) -> Figures:
@@ -37,7 +38,7 @@ def run_trio_jobs(members: list[Member], jobs: int) -> Figures:
 
 def compare_trio(folder: Path, scale: float) -> Round:
     """Let a cluster of each version take short turns, so that both see the same machine."""
-    pythons = {"this version": sys.executable, "0.2.0": str(python_of("0.2.0"))}
+    pythons = dict(zip(EMBEDDED, (sys.executable, str(python_of(LAST_RELEASE))), strict=True))
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(quorker_cluster(folder / name, python)) for name, python in pythons.items()
@@ -61,28 +62,34 @@ def measure_system(given: argparse.Namespace, name: str, folder: Path) -> Round:
     return found | {"machine": {"foreign_cores": others.cores()}}
 
 
-def repeat_disturbed(given: argparse.Namespace, rounds: list[Round]) -> bool:
-    """Measure a system again where its round was disturbed. Return whether all rounds are clean."""
+def repeat_disturbed(given: argparse.Namespace, rounds: list[Round]) -> None:
+    """Measure a system again where its round was disturbed, and warn of rounds that stay so."""
     for _ in range(given.repeats):
         for index, name, reason in list(disturbed(rounds, SYSTEMS)):
             print(f"repeating {name} of round {index + 1}: {reason}", flush=True)
             with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
                 rounds[index][name] = measure_system(given, name, Path(folder))
-    left = list(disturbed(rounds, SYSTEMS))
-    for index, name, reason in left:
+    for index, name, reason in disturbed(rounds, SYSTEMS):
         print(f"Do not publish these figures. {name} was disturbed in round {index + 1}: {reason}")
-    return not left
 
 
-def measure_round(given: argparse.Namespace, _: int, folder: Path) -> Round:
-    systems = dict.fromkeys(given.systems) if WORKLOADS.keys() & given.workloads else ()
-    found: Round = {name: measure_system(given, name, folder) for name in systems}
+def measure_round(given: argparse.Namespace, number: int, folder: Path) -> Round:
+    systems = [*dict.fromkeys(given.systems)] if WORKLOADS.keys() & given.workloads else []
+    step = -1 if number % 2 else 1  # so that a machine that slows down favours no system
+    found: Round = {name: measure_system(given, name, folder) for name in systems[::step]}
     if "store" in given.workloads:
         count = int(20_000 * given.scale)
         found |= {
             name: {"store": option_costs.measure(job, count)} for name, job in option_costs.JOBS.items()
         }
     return found | (compare_trio(folder, given.scale) if "trio" in given.workloads else {})
+
+
+def measure_suspects(given: argparse.Namespace, number: int, workloads: list[str]) -> Round:
+    """Measure another round with only this version and the last release."""
+    narrowed = argparse.Namespace(**vars(given) | {"systems": DEPLOYED, "workloads": workloads})
+    with tempfile.TemporaryDirectory(prefix="quorker-bench-", dir=given.folder) as folder:
+        return measure_round(narrowed, number, Path(folder))
 
 
 def main() -> int | str:
@@ -98,10 +105,12 @@ def main() -> int | str:
         parser.error("--rounds and --scale must be greater than 0")
     try:
         rounds = measure_rounds(given, partial(measure_round, given))
-        is_clean = repeat_disturbed(given, rounds)
-        return int(not (report(rounds) and is_clean))
+        repeat_disturbed(given, rounds)
+        report(rounds)
+        worse = find_regressions(rounds, partial(measure_suspects, given))
     except CannotInstall as reason:
         return f"{reason}; or choose other --systems"
+    return f"Worse than {LAST_RELEASE}: {', '.join(worse)}" if worse else 0
 
 
 if __name__ == "__main__":

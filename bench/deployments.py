@@ -21,6 +21,7 @@ from typing import Any, Final, NamedTuple
 import psutil
 from servers import (
     ENVIRONMENT,
+    LAST_RELEASE,
     Server,
     install_packages,
     members,
@@ -52,17 +53,19 @@ class System(NamedTuple):
 
 
 _WORKER: Final = "quorker worker on_quorker:app --log-level warning --queues"
-_QUORKER: Final = {"sync": [f"{_WORKER} sync --workers 2"], "sleep": [f"{_WORKER} sleep --workers 500"]}
-_TEN: Final = {
+_QUORKER: Final = {
+    "sync": [f"{_WORKER} sync --workers 2"],
+    "order": [f"{_WORKER} order --workers 2"],
+    "sleep": [f"{_WORKER} sleep --workers 500"],
     "hold": [f"{_WORKER} hold --workers 10 --preload"],
     "hold-fresh": [f"{_WORKER} hold-fresh --workers 10"],
 }
 _CELERY: Final = "celery -A on_celery worker -l WARNING --without-gossip --without-mingle --without-heartbeat"
 SYSTEMS: Final = {
-    "quorker-1": System("on_quorker", partial(members, count=1), _QUORKER | _TEN, ""),
+    "quorker-1": System("on_quorker", partial(members, count=1), _QUORKER, ""),
     "quorker-3": System("on_quorker", partial(members, count=3), _QUORKER, ""),
-    "quorker-3-0.4.0": System(
-        "on_quorker", partial(members, count=3, release="0.4.0"), _QUORKER, "", release="0.4.0"
+    f"quorker-3-{LAST_RELEASE}": System(
+        "on_quorker", partial(members, count=3, release=LAST_RELEASE), _QUORKER, "", release=LAST_RELEASE
     ),
     "quorker-3-tls": System("on_quorker", partial(members, count=3, tls=True), _QUORKER, ""),
     "bullmq": System(
@@ -188,6 +191,25 @@ class Deployment:
             rates = _rates(done, seconds, cpu_seconds(pids) - before)
             return rates | {"server_mib": _memory_mib(self._server.pids)}
 
+    def run_whole(self, kind: str) -> Figures:
+        """Enqueue by 64 callers while sync workers run, and measure until the last job has run."""
+        self._warm_up()
+        self._server.clear()
+        # quorker is never cleared, so its orders have a queue in which no drain has left jobs.
+        with self._workers("order" if "order" in self._system.workers else "sync") as workers:
+            pids = [self._client.pid, *self._server.pids, *(each.pid for each in workers)]
+
+            def run(seconds: float) -> Figures:
+                self._finished[:] = bytes(self._jobs)
+                before, began = cpu_seconds(pids), time.perf_counter()
+                jobs = int(self._send("concurrently", kind, self._jobs, seconds * self._scale)["jobs"])
+                self._require(jobs, workers)
+                return _rates(jobs, time.perf_counter() - began, cpu_seconds(pids) - before)
+
+            run(0.1)  # waits for the first worker process
+            run(0.5)  # lets the second one start
+            return run(1)
+
     def _warm_up(self) -> None:
         """Run jobs until members move a job to the history for each one that finishes, as they do
         in production. Otherwise a slow round would end before that work begins."""
@@ -268,6 +290,8 @@ WORKLOADS: Final[Mapping[str, Callable[[Deployment], Figures]]] = {
     "callers": partial(Deployment.enqueue, how="concurrently"),
     "drain": partial(Deployment.drain, kind="sync"),
     "asyncio": partial(Deployment.drain, kind="sleep"),
+    "model-5": partial(Deployment.run_whole, kind="order-5"),
+    "model-200": partial(Deployment.run_whole, kind="order-200"),
     "bulk": partial(Deployment.enqueue, how="in_bulk"),
     "start": partial(Deployment.start_ten, kind="hold"),
     "start-fresh": partial(Deployment.start_ten, kind="hold-fresh"),

@@ -26,6 +26,9 @@ from quorker_jepsen_like.waiting import until
 
 INSTALLED: Final = Path(sys.prefix) / "peers"
 RELEASED: Final = Path(__file__).absolute().parents[1] / "tests/released"
+LAST_RELEASE: Final = max(
+    (wheel.parent.name for wheel in RELEASED.glob("*/*.whl")), key=lambda name: [*map(int, name.split("."))]
+)
 ENVIRONMENT: Final = {
     name: value for name, value in os.environ.items() if not name.startswith(("QUORKER_", "PYTHONDONTWRITE"))
 }

@@ -14,20 +14,23 @@ queue = bullmq.Queue("bench", {"connection": redis})
 
 
 async def asend(kind, number):
-    await queue.add(kind, [number, work.TEXT], {"removeOnComplete": True})
+    await queue.add(kind, [number, work.text_of(kind)], {"removeOnComplete": True})
 
 
 async def send_many(kind, numbers):
     await queue.addBulk(
         [
-            {"name": kind, "data": [number, work.TEXT], "opts": {"removeOnComplete": True}}
+            {"name": kind, "data": [number, work.text_of(kind)], "opts": {"removeOnComplete": True}}
             for number in numbers
         ]
     )
 
 
 async def run(job, token):
-    await (work.sleep(*job.data) if job.name == "sleep" else asyncio.to_thread(work.finish, *job.data))
+    if job.name == "sleep":
+        await work.sleep(*job.data)
+    else:
+        await asyncio.to_thread(work.receive if job.name in work.ORDERS else work.finish, *job.data)
 
 
 async def serve(slots):

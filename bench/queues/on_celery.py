@@ -5,8 +5,9 @@ import work
 
 app = celery.Celery("bench", broker=work.URL)
 app.conf.update(task_ignore_result=True, task_acks_late=True, broker_pool_limit=64)
-finish, hold = app.task(work.finish), app.task(work.hold)
+finish = app.task(work.finish)
+TASKS = {"hold": app.task(work.hold)} | dict.fromkeys(work.ORDERS, app.task(work.receive))
 
 
 def send(kind, number):
-    (hold if kind == "hold" else finish).delay(number, work.TEXT)
+    TASKS.get(kind, finish).delay(number, work.text_of(kind))

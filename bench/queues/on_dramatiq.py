@@ -8,8 +8,9 @@ from dramatiq.middleware import AsyncIO
 broker = RedisBroker(url=work.URL)
 broker.add_middleware(AsyncIO())
 dramatiq.set_broker(broker)
-finish, sleep = dramatiq.actor(work.finish), dramatiq.actor(work.sleep)
+finish = dramatiq.actor(work.finish)
+TASKS = {"sleep": dramatiq.actor(work.sleep)} | dict.fromkeys(work.ORDERS, dramatiq.actor(work.receive))
 
 
 def send(kind, number):
-    (sleep if kind == "sleep" else finish).send(number, work.TEXT)
+    TASKS.get(kind, finish).send(number, work.text_of(kind))

@@ -4,8 +4,8 @@ import work
 from huey import RedisHuey
 
 app = RedisHuey("bench", url=work.URL, results=False)
-finish = app.task()(work.finish)
+finish, receive = app.task()(work.finish), app.task()(work.receive)
 
 
 def send(kind, number):
-    finish(number, work.TEXT)
+    (receive if kind in work.ORDERS else finish)(number, work.text_of(kind))

@@ -23,7 +23,7 @@ async def asend(kind, number):
 
 
 async def send_many(kind, numbers):
-    payloads = [json.dumps([number, work.TEXT]).encode() for number in numbers]
+    payloads = [json.dumps([number, work.text_of(kind)]).encode() for number in numbers]
     await queries.enqueue([kind] * len(numbers), payloads, [0] * len(numbers))
 
 
@@ -37,6 +37,12 @@ async def serve(slots):
     @queuer.entrypoint("sleep")
     async def sleep(job):
         await work.sleep(*json.loads(job.payload))
+
+    async def receive(job):
+        await asyncio.to_thread(work.receive, *json.loads(job.payload))
+
+    for kind in work.ORDERS:
+        queuer.entrypoint(kind)(receive)
 
     await queuer.run(batch_size=slots // 10, max_concurrent_tasks=slots)
 

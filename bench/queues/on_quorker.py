@@ -23,8 +23,14 @@ def hold(number: int, text: str) -> None:
     work.hold(number, text)
 
 
+@app.task(queue="order", **OPTIONS)
+def receive(number: int, order: work.Order) -> None:
+    work.finish(number, order)
+
+
 TASKS = {"parked": finish.using(queue="parked"), "sync": finish, "sleep": sleep, "hold": hold}
 TASKS["hold-fresh"] = hold.using(queue="hold-fresh")
+TASKS |= dict.fromkeys(work.ORDERS, receive)
 
 
 async def connect(stack):
@@ -34,12 +40,14 @@ async def connect(stack):
 
 
 def send(kind, number):
-    TASKS[kind].enqueue(number, work.TEXT)
+    TASKS[kind].enqueue(number, work.ORDERS.get(kind, work.TEXT))
 
 
 async def asend(kind, number):
-    await TASKS[kind].aenqueue(number, work.TEXT)
+    await TASKS[kind].aenqueue(number, work.ORDERS.get(kind, work.TEXT))
 
 
 async def send_many(kind, numbers):
-    await app.aenqueue_many([TASKS[kind].call(number, work.TEXT) for number in numbers])
+    await app.aenqueue_many(
+        [TASKS[kind].call(number, work.ORDERS.get(kind, work.TEXT)) for number in numbers]
+    )

@@ -4,7 +4,8 @@ import work
 from streaq import Worker
 
 app, sleepers = Worker(redis_url=work.URL), Worker(redis_url=work.URL, concurrency=500)
-finish, sleep = (app.task(ttl=0, silent=True)(function) for function in (work.finish, work.sleep))
+finish, sleep, receive = map(app.task(ttl=0, silent=True), (work.finish, work.sleep, work.receive))
+TASKS = {"sleep": sleep} | dict.fromkeys(work.ORDERS, receive)
 sleepers.task(ttl=0, silent=True)(work.sleep)
 
 
@@ -13,7 +14,7 @@ async def connect(stack):
 
 
 def asend(kind, number):
-    return (sleep if kind == "sleep" else finish).enqueue(number, work.TEXT)
+    return TASKS.get(kind, finish).enqueue(number, work.text_of(kind))
 
 
 async def send_many(kind, numbers):

@@ -1,13 +1,20 @@
 """Defines what the jobs of every queue do. Each job sets its own byte in memory that the benchmark
 reads.
 
-The kinds of jobs are "parked" (never runs), "sync" (`finish`), "sleep" (`sleep`) and "hold".
+The kinds of jobs are "parked" (never runs), "sync" (`finish`), "sleep" (`sleep`), "hold", and the
+keys of `ORDERS`. quorker is given an order as a model. The other queues are given its JSON, which
+`receive` validates.
 """
 
 import importlib
 import mmap
 import os
 import time
+from datetime import UTC, datetime
+from decimal import Decimal
+from uuid import UUID, uuid4
+
+from pydantic import BaseModel
 
 URL = os.environ["BENCH_URL"]
 TEXT = "x" * 200
@@ -22,7 +29,36 @@ with open(os.environ["BENCH_STARTED"], "r+b") as file:
     started = memoryview(mmap.mmap(file.fileno(), 0)).cast("d")  # when the newest job started
 
 
-def finish(number: int, text: str) -> None:
+class Line(BaseModel):
+    sku: str
+    count: int
+    price: Decimal
+
+
+class Order(BaseModel):
+    id: UUID
+    at: datetime
+    lines: list[Line]
+
+
+def new_order(size: int) -> Order:
+    lines = [Line(sku=f"sku-{number}", count=number, price=Decimal("9.99")) for number in range(size)]
+    return Order(id=uuid4(), at=datetime.now(UTC), lines=lines)
+
+
+ORDERS = {f"order-{size}": new_order(size) for size in (5, 200)}
+
+
+def text_of(kind: str) -> str:
+    """Return the argument of a job. An order is converted for each job, as a new order would be."""
+    return ORDERS[kind].model_dump_json() if kind in ORDERS else TEXT
+
+
+def receive(number: int, text: str) -> None:
+    finish(number, Order.model_validate_json(text))
+
+
+def finish(number: int, argument: object) -> None:
     started[0] = time.monotonic()
     finished[number] = 1
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import importlib
+import random
 import subprocess
 import sys
 from argparse import Namespace
@@ -110,16 +111,76 @@ def test_error_for_a_missing_redis_says_how_to_install_it(load, monkeypatch, tmp
         servers.install_program("redis-server", "redis-server")
 
 
-def test_benchmark_goals_are_judged_against_the_best_other_system_of_the_same_round(load, capsys):
-    def figures(per_second, p50_ms):
-        return {"drain": {"per_second": per_second}, "enqueue": {"p50_ms": p50_ms}}
+def test_benchmark_is_compared_with_the_best_other_system_of_the_same_round(load, capsys):
+    rates = {"celery": 100, "huey": 200, "quorker-1": 900, "quorker-3": 280}
+    load("report").report([{name: {"drain": {"per_second": rate}} for name, rate in rates.items()}])
+    assert "| sync jobs /s against the fastest peer | 1.40 |" in capsys.readouterr().out
 
-    report = load("report").report
-    others = {"celery": figures(100, 2), "huey": figures(200, 1), "quorker-3-0.4.0": figures(900, 1.6)}
-    assert report([others | {"quorker-3": figures(320, 1.7)}])
-    assert not report([others | {"quorker-3": figures(320, 1.9)}])
-    assert not report([others | {"quorker-3": figures(280, 1.5)}])
-    assert "fastest peer | 1.40 | at least 1.6 | no |" in capsys.readouterr().out
+
+class NoisyMachine:
+    """Draws rounds in which both versions are equal, except for `factors` by figure. A measurement
+    varies by about 7 %, and one in twenty is one and a half times as bad. The speed of the machine
+    varies between rounds by a factor of two."""
+
+    def __init__(self, load, seed, factors):
+        self.regressions, self.report = load("regressions"), load("report")
+        self.random, self.factors = random.Random(seed), factors
+        self.figures = [name for columns in self.report.TABLES.values() for name in columns.values()]
+
+    def measure(self, _, workloads):
+        found, base = {}, self.random.uniform(100, 200)
+        for name in self.figures:
+            workload, figure = name.split()
+            pair = self.regressions.EMBEDDED if workload == "trio" else self.regressions.DEPLOYED
+            for system, factor in zip(pair, (self.factors.get(name, 1), 1), strict=True):
+                noise = self.random.lognormvariate(0, 0.07) * (1.5 if self.random.random() < 0.05 else 1)
+                cost = base * factor * noise
+                if workload in workloads:
+                    own = found.setdefault(system, {}).setdefault(workload, {})
+                    own[figure] = 1 / cost if figure == "per_second" else cost
+        return found
+
+    def verdict(self):
+        workloads = [name.split()[0] for name in self.figures]
+        return self.regressions.find_regressions([self.measure(n, workloads) for n in range(3)], self.measure)
+
+
+def test_noise_is_no_regression(load):
+    assert [NoisyMachine(load, seed, {}).verdict() for seed in range(50)] == [[]] * 50
+
+
+@pytest.mark.parametrize("figure", ["drain per_second", "model-200 cpu_us", "trio per_second"])
+def test_planted_slowdown_is_a_regression_and_a_speed_up_is_not(load, figure):
+    factors = {figure: 1.5, "bulk per_second": 0.5}
+    verdicts = [NoisyMachine(load, seed, factors).verdict() for seed in range(50)]
+    assert all(each in ([], [figure]) for each in verdicts)
+    assert verdicts.count([figure]) >= 45  # two outliers of the release can hide it
+
+
+@pytest.mark.parametrize(
+    ("costs", "further_rounds", "code"),
+    [
+        ([1.1, 1.1, 3.0], 0, 0),
+        ([1.5, 1.5, 1.0, 1.0, 1.0], 2, 0),
+        ([1.5] * 7 + [0.9] * 2, 6, 0),
+        ([1.25] * 8 + [0.9], 6, "Worse than {}: drain cpu_us"),
+    ],
+)
+def test_benchmark_fails_only_if_further_rounds_confirm_a_regression(
+    load, monkeypatch, costs, further_rounds, code
+):
+    compare, left, asked = load("compare"), iter(costs), []
+
+    def measure_system(given, name, _):
+        asked.append((name, given.workloads))
+        cost = next(left) if name == "quorker-3" else 0.01 if name == "huey" else 1
+        return {"drain": {"cpu_us": cost}, "machine": {"foreign_cores": 1}}
+
+    monkeypatch.setattr(compare, "measure_system", measure_system)
+    monkeypatch.setattr(sys, "argv", ["compare.py", "--repeats", "0", "--workloads", "drain", "bulk"])
+    assert compare.main() == (code and code.format(compare.LAST_RELEASE))
+    further = asked[3 * len(compare.SYSTEMS) :]
+    assert sorted(further) == sorted([(name, ["drain"]) for name in compare.DEPLOYED] * further_rounds)
 
 
 def test_benchmark_of_a_system_is_repeated_if_it_was_unusually_slow_or_disturbed(load, monkeypatch, capsys):
@@ -133,7 +194,7 @@ def test_benchmark_of_a_system_is_repeated_if_it_was_unusually_slow_or_disturbed
     ]
     again = {"pgqueuer": figures(3100), "celery": figures(350, cores=0.9)}
     monkeypatch.setattr(compare, "measure_system", lambda _, name, folder: again[name])
-    assert not compare.repeat_disturbed(Namespace(repeats=2, folder=None), rounds)
+    compare.repeat_disturbed(Namespace(repeats=2, folder=None), rounds)
     assert rounds[1]["pgqueuer"] == figures(3100)
     assert capsys.readouterr().out.splitlines() == [
         "repeating celery of round 1: other processes used 0.80 cores",

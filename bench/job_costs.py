@@ -25,16 +25,21 @@ from unittest.mock import patch
 import trio
 from calls import CALLS, AddTask, counted, run_jobs
 from trio.testing import MockClock
+from value_costs import Order, order_of
 
 from quorker import App
 from quorker.members.loopback_addresses import free_addresses
+from quorker.values.job_arguments import job_arguments
+from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result
+from quorker.values.typed_values import packed_result, typed_result
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 from quorker_transport.connection import Connection
 from quorker_transport.machine import REAL, running_on
 
 Counts = dict[str, float]
 Key = tuple[int, str]
-"""Identifies a measurement by the number of concurrent jobs and the role of the member."""
+"""Identifies a measurement by the number of concurrent jobs and the role of the member. The role
+"model" stands for converting the argument and the result of a job, each a model of 200 lines."""
 
 BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
     (1, "leader"): {
@@ -60,6 +65,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "bytes written": (24, 28),
     },
     (300, "follower"): {"calls": (43, 55)},
+    (1, "model"): {"calls": (0, 1)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""
@@ -193,6 +199,21 @@ async def count(
     }
 
 
+def count_typed_job() -> Counts:
+    """Count what the client and the worker do with the values of a job that takes and returns a
+    model."""
+
+    def echo(order: Order) -> Order:
+        return order
+
+    task, order, work = App("costs").task(echo), order_of(200), Work()
+    for counter in (Work(), work):  # The first job also analyses the annotations.
+        with counted(counter):
+            args, _ = job_arguments(echo, task.new_job(order).args)
+            typed_result(echo, decode_result(packed_result(echo, args[0], PAYLOAD_BYTES_MAX)))
+    return {"calls": work.total()}
+
+
 def print_functions(calls: Counter[tuple[str, str]], jobs: int, together: int) -> None:
     print(f"\n{together} at a time: calls on the leader for each job, c_call: of C functions")
     for (event, name), count in calls.most_common():
@@ -232,7 +253,7 @@ def main() -> int:
         patch("trio._core._run._r", SimpleNamespace(random=lambda: 1.0)),  # otherwise trio shuffles its tasks
     ):
         found = trio.run(measure, clock, Path(directory), "--functions" in sys.argv, clock=clock)
-    return report(found)
+    return report(found | {(1, "model"): count_typed_job()})
 
 
 def each_job(counts: Counter[str], jobs: int) -> Counts:

@@ -20,7 +20,7 @@ from quorker.options import ELSEWHERE, JobSettings
 from quorker.task_options import UsingOptions
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.checks import checked_option
-from quorker.values.differences import SCALARS
+from quorker.values.differences import SCALARS, warn_once
 from quorker.values.hidden import header_words
 from quorker.values.payload import encode_call
 from quorker.values.typed_values import packed_arguments, require_storable_result, takes_objects
@@ -30,6 +30,7 @@ from quorker_core.jobs.commands.new_job import NewJob, options_of
 # An encoder remembers at most this many valid shapes of calls (number of positional arguments and
 # keywords). The limit is needed because a task with `**kwargs` has any number of shapes.
 SHAPES_MAX: Final = 256
+_MASK: Final = "*" * 10  # what the serializers of pydantic make of a secret
 _limits_of: Final = attrgetter("concurrency", "rate", "ordered", "expires_ms", "expires_wt")
 
 
@@ -131,6 +132,11 @@ class JobMaker:
         if self._unique is not None:
             key = checked_option("unique", self._unique.key_of(args, kwargs), bounds.KEY)
             job = job._replace(unique_key=key)
+            if _MASK in key:
+                warn_once(
+                    f"a unique key of {template.task} has the mask of a secret, so jobs that differ only in the secret "
+                    f"are merged: make the key of str(argument), or of fields that are not secret"
+                )
         elif template.unique_ms and not template.unique_key and not self._options.is_key_removed:
             warn_about_missing_key(template.task)
         if self._options.debouncing is not None and not job.unique_ms:  # `unique_for` turns debouncing off.

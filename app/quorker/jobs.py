@@ -26,6 +26,7 @@ from weakref import WeakValueDictionary
 from quorker.body_scope import DefaultTimeout, current_body
 from quorker.client.audit import audited_by_app
 from quorker.client.blockers import describe_unfinished, read_blockers
+from quorker.client.conversions import reading
 from quorker.client.enqueueing import make_jobs, require_whole_chain
 from quorker.client.gateway import Gateway, QueryRequest, SubmitEach, SubmitOne, WaitFinished, refuse_blocking
 from quorker.client.large_values import load, load_patiently
@@ -62,7 +63,6 @@ from quorker.values.checks import (
     start_instant,
     timeout_in_seconds,
 )
-from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands.catalogue import (
@@ -534,7 +534,8 @@ def result_of(
     """Return the result of a finished job. Raises `JobFailed` or `JobCancelled`."""
     job_id = found["id"]
     if found["state"] == "Succeeded":
-        return read(found["task"], decode_result((yield from load_result(found["result"]))))
+        packed = yield from load_result(found["result"])
+        return (yield from reading(packed, partial(read, found["task"])))
     state = yield QueryRequest("state", {"job_id": job_id})
     if state is None:
         raise JobNotFound(f"job {job_id} expired while its result was read")

@@ -9,12 +9,14 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
 from copy import copy
 from dataclasses import dataclass
+from functools import lru_cache, partial
 from string import Formatter
 from typing import Final, Literal, TypeAlias
 
 from quorker.values.aliases import Annotation, Args, Kwargs
 from quorker.values.checks import SPELLINGS_MS, UNIT_PATTERN, Duration, checked_option, milliseconds
 from quorker.values.hints import fields_of, is_record, positional, with_fields
+from quorker.values.objects import secret_class
 from quorker_core.errors import InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.commands import bounds
@@ -276,6 +278,8 @@ class KeyMaker:
 
     def __init__(self, what: str, task: str, key: ArgumentKey, signature: inspect.Signature) -> None:
         self.what, self.task, self.key, self.signature = what, task, key, signature
+        # Equal unique keys drop a job, whereas equal limit keys only make it wait.
+        self._for_key = partial(in_fixed_order, salt=task) if what == "unique key" else in_fixed_order
         parameters = signature.parameters.values()
         self._positional = [each.name for each in positional(signature)]
         self._defaults = {each.name: each.default for each in parameters if each.default is not each.empty}
@@ -296,11 +300,11 @@ class KeyMaker:
             if isinstance(self.key, str):
                 values = self._by_name(args, kwargs)
                 for name in self._names & values.keys():
-                    values[name] = in_fixed_order(values[name])
+                    values[name] = self._for_key(values[name])
                 return self.key.format_map(values)
             omitted = (self._names & self._defaults.keys()) - {*self._positional[: len(args)]}
             keywords = {name: self._defaults[name] for name in omitted} | dict(kwargs)
-            made = self.key(*map(in_fixed_order, args), **in_fixed_order(keywords))
+            made = self.key(*map(self._for_key, args), **self._for_key(keywords))
         except Exception as error:
             raise InvalidInput(
                 f"the {self.what} of this call cannot be made: {type(error).__name__}: {error}"
@@ -396,6 +400,7 @@ def literal_key(text: str) -> str:
 
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _SEQUENCES: Final[tuple[Annotation, ...]] = (list, tuple)
+_SECRET_CLASSES_MAX: Final = 256
 _UNORDERED_DICTS: Final = (dict, defaultdict, Counter)  # An OrderedDict keeps its order.
 
 
@@ -409,25 +414,41 @@ class _SortedSet(frozenset[object]):
         return "{" + ", ".join(map(repr, self)) + "}" if self else "set()"
 
 
-def in_fixed_order(value: UserValue) -> UserValue:
-    """Return an equal value in which all dicts and sets are sorted. The original is unchanged."""
+def in_fixed_order(value: UserValue, salt: str = "") -> UserValue:
+    """Return an equal value in which all dicts and sets are sorted. The original is unchanged. With
+    a `salt`, secrets are formatted as digests, so that different secrets give different keys."""
     kind = value.__class__
     if kind in _SCALARS:
         return value
+    fixed = partial(in_fixed_order, salt=salt)
     if kind in _SEQUENCES:
-        return kind(map(in_fixed_order, value))
+        return kind(map(fixed, value))
     if kind in (set, frozenset):
-        return _SortedSet(map(in_fixed_order, value))
+        return _SortedSet(map(fixed, value))
     if kind in _UNORDERED_DICTS:
         ordered = copy(value)
         ordered.clear()
-        ordered.update({key: in_fixed_order(value[key]) for key in sorted(value, key=_rank)})
+        ordered.update({key: fixed(value[key]) for key in sorted(value, key=_rank)})
         return ordered
     if not is_record(kind):
-        return value
+        return _with_digest(kind, salt)(value.get_secret_value()) if salt and secret_class(value) else value
     given = {each.name: getattr(value, each.name, None) for each in fields_of(kind)}
-    changed = {name: new for name, old in given.items() if (new := in_fixed_order(old)) is not old}
+    changed = {name: new for name, old in given.items() if (new := fixed(old)) is not old}
     return with_fields(copy(value), changed) if changed else value
+
+
+@lru_cache(_SECRET_CLASSES_MAX)
+def _with_digest(kind: type, salt: str) -> type:
+    """Return a subclass of a pydantic secret whose text is a digest instead of a mask. Keys are
+    displayed, so the digest is slow to compute. Processes compare it, so it must never change."""
+
+    def digest(secret: UserValue) -> str:
+        import hashlib  # Imported here: it loads OpenSSL, which most processes do not need.
+
+        text = repr(in_fixed_order(secret.get_secret_value(), salt))
+        return f"<secret {hashlib.pbkdf2_hmac('sha256', text.encode(), salt.encode(), 10_000, 12).hex()}>"
+
+    return type(kind.__name__, (kind,), {"__str__": digest, "__repr__": digest})
 
 
 def _rank(value: object) -> tuple[int, UserValue]:

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final, TypeAlias
 
 from quorker.body_scope import current_body
+from quorker.client.conversions import reading
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
 from quorker.errors import JobCancelled, JobFailed, JobNotFound, JobPending
 from quorker.jobs import JobHandle, ReadResult, error_of, no_such_job, read_after_timeout, wait_finished
 from quorker.values.checks import checked_option
-from quorker.values.payload import decode_result
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.rows import Fields
@@ -60,7 +61,7 @@ def read_results(
         row = rows[job_id]
         if row is not None and row["state"] == SUCCEEDED:
             packed = yield from load(row["result"], seconds=seconds_until(deadline))
-            results.append(read(row["task"], decode_result(packed)))
+            results.append((yield from reading(packed, partial(read, row["task"]))))
             continue
         error = no_such_job(job_id) if row is None else error_of(job_id, row["state"], row)
         if not return_exceptions:

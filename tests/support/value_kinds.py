@@ -420,15 +420,12 @@ REFUSED = {
 }
 WARNED = {
     "tuple without an annotation": ((1, 2), Any),
-    "tuple for a Sequence": ((1, 2), Sequence[int]),
     "named tuple without an annotation": (Width(1), Any),
-    "StrEnum for a str": (Plan.FREE, str),
     "IntEnum without an annotation": ([Level.HIGH], Any),
-    "subclass of str": (Markup("a"), str),
     "bytearray": own(bytearray(b"a")),
     "OrderedDict": own(OrderedDict(a=1)),
-    "defaultdict": (defaultdict(list), dict[str, list[int]]),
     "Counter": (Counter("aa"), Counter[str]),
+    "tuple inside a Sequence of anything": (((1,),), Sequence[Any]),
     "UUID or text": (ID, UUID | str),
     "set or list": ({1}, list[int] | set[int]),
     "first enum of a union with equal values": (Color.RED, Color | Size),
@@ -447,6 +444,13 @@ WARNED = {
 CONVERTED = {
     "dict for a dataclass": ({"order": 1}, Charge, Charge(1)),
     "text for a UUID": (str(ID), UUID, ID),
+    "tuple for a Sequence": ((1, 2), Sequence[int], [1, 2]),
+    "tuple for a Sequence of objects": ((Charge(1),), Sequence[Charge] | None, [Charge(1)]),
+    "StrEnum for a str": (Plan.FREE, str, Plan.FREE.value),
+    "IntEnum in a list of ints": ([Level.HIGH], list[int], [Level.HIGH.value]),
+    "subclass of str": (Markup("a"), str, "a"),
+    "defaultdict": (defaultdict(list), dict[str, list[int]], {}),
+    "Counter for a Mapping": (Counter("aa"), Mapping[str, int], {"a": 2}),
     "list for a tuple": ([1], tuple[int], (1,)),
 }
 """Plain data becomes the annotated type without a warning, as the command line needs it to."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from datetime import datetime
+from functools import partial
 from typing import Final, NamedTuple
 
 from quorker.body_scope import tell_body
+from quorker.client.conversions import reading
 from quorker.client.gateway import QueryRequest
 from quorker.client.large_values import load
 from quorker.client.operations import Operation
@@ -131,7 +133,8 @@ def read_published(records: list[StepRecord], name: str, kind: Annotation) -> Op
     wanted = published_name(name)
     for step in reversed(records):
         if has_name(step.place, wanted):
-            return checked_value(decode_result((yield from load(step.value))), kind, f"published({name!r})")
+            convert = partial(checked_value, wanted=kind, where=f"published({name!r})")
+            return (yield from reading((yield from load(step.value)), convert))
     return None
 
 

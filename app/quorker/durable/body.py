@@ -194,7 +194,9 @@ class Body:
 
     async def publish(self, name: str, value: object) -> None:
         # Encode the value in a replay too, so that it raises the same errors as the first run.
-        packed = packed_value(value, f"publish({name!r})", self._run.code.value_bytes_max)
+        packed = await self._run.packed(
+            value, partial(packed_value, value, f"publish({name!r})", self._run.code.value_bytes_max)
+        )
         await self._once(published_name(name), lambda: packed, packed)
 
     async def read_once(self, name: str, operation: Operation[object]) -> Decoded:
@@ -247,7 +249,7 @@ class Body:
         while record is not None:
             try:
                 convert = partial(checked_value, decode_result(record.value), kind, "its value")
-                return self._run.readings.value(record.place, convert)
+                return await self._run.value(record.place, record.value, convert)
             except BadPayload as error:
                 current_job.log(f"signal {name} was skipped: {error}")
             # Record the next wait under a different name, so that a replay notices if new code
@@ -313,7 +315,7 @@ class Body:
         with self.branch.uninterrupted(place):
             packed = await self._run.read_file(end.result)
         try:
-            return self._run.readings.value(place, lambda: read(end.task, decode_result(packed)))
+            return await self._run.value(place, packed, lambda: read(end.task, decode_result(packed)))
         except BadPayload as error:
             self._run.wrong_result(place, error)
 

@@ -12,6 +12,7 @@ from types import MappingProxyType
 from typing import Final, NamedTuple, NoReturn, TypeVar, cast
 
 from quorker.body_scope import StepObserver, Suspended, current_body
+from quorker.client import conversions
 from quorker.client.gateway import Gateway, QueryRequest, SubmitOne, async_library, wait_for
 from quorker.client.large_values import load, store
 from quorker.client.operations import Operation, run_operation, run_operation_sync
@@ -199,9 +200,20 @@ class BodyRun:
 
     async def arguments(self) -> tuple[Args, Kwargs]:
         packed = await self.read_file(self.grant.args)
-        return self.readings.value(
-            ARGUMENTS, lambda: typed_arguments(self.code.function, *decode_call(packed))
+        return await self.value(
+            ARGUMENTS, packed, lambda: typed_arguments(self.code.function, *decode_call(packed))
         )
+
+    async def value(self, place: str, packed: bytes, convert: Callable[[], T]) -> T:
+        """Return what `convert` makes of `packed`, the bytes of the record `place`."""
+        read = partial(self.readings.value, place, convert)
+        is_slow = self.code.is_async and conversions.is_slow_to_read(packed)
+        return await conversions.in_thread(read) if is_slow else read()
+
+    async def packed(self, value: object, write: Callable[[], bytes]) -> bytes:
+        """Return the bytes that `write` makes of a value."""
+        is_slow = self.code.is_async and conversions.is_slow_to_write([value])
+        return await conversions.in_thread(write) if is_slow else write()
 
     async def releases_that_differ(self) -> list[Release]:
         """Return the earlier releases that would have given this replay other values."""

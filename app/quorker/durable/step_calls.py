@@ -138,8 +138,8 @@ async def result_of(branch: Branch, call: StepCall, record: StepRecord) -> objec
         raise recorded(error)
     value = await branch.run.read_file(record.value) if record.value[:1] == MARK else record.value
     try:
-        return branch.run.readings.value(
-            call.place, lambda: typed_result(call.step.function, decode_result(value))
+        return await branch.run.value(
+            call.place, value, lambda: typed_result(call.step.function, decode_result(value))
         )
     except BadPayload as error:
         branch.run.wrong_result(call.place, error)
@@ -180,7 +180,9 @@ async def _outcome(run: BodyRun, call: StepCall, tries: int) -> bytes | Failure:
         return b""
     try:
         value = await _perform(run, _copied(call), tries)
-        return packed_result(call.step.function, value, run.code.value_bytes_max, "step")
+        return await run.packed(
+            value, partial(packed_result, call.step.function, value, run.code.value_bytes_max, "step")
+        )
     except Abandoned:
         run.end("park")
     except BaseException as error:

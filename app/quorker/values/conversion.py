@@ -2,28 +2,44 @@
 
 The libraries do the work (`objects.py`). This module adds what they leave open: the choice among
 the members of a union that are stored alike, and what the marks in the data say (`marks.py`).
+Marks are applied by columns (`columns.py`).
 """
 
 from __future__ import annotations
 
 import inspect
-from collections.abc import Mapping, MutableSet, Sequence
+from collections.abc import Hashable, Mapping, MutableSet, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import nullcontext, suppress
 from datetime import datetime
+from functools import partial
+from types import GenericAlias
 from typing import Annotated, Any, Final, get_args, get_origin
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation, UserFunction
 from quorker.values.annotations import resolved
-from quorker.values.differences import difference, warn_once, without_warnings
+from quorker.values.columns import (
+    Column,
+    attribute_of,
+    classes_of,
+    flat,
+    in_runs,
+    map_by_hint,
+    map_groups,
+    shapes_of,
+)
+from quorker.values.differences import SCALARS, difference, warn_once, without_warnings
 from quorker.values.hints import (
+    accepted_keys,
     content_types,
     field_data,
+    field_places,
     fields_of,
     is_model,
     is_object,
     is_record,
+    is_root_model,
     is_text_class,
     leaves,
     members,
@@ -37,13 +53,13 @@ from quorker.values.hints import (
 from quorker.values.marks import (
     Marked,
     Zoned,
+    class_name,
     has_extras,
     loaded_class,
     marks_in,
     named_class,
-    without_extras,
 )
-from quorker.values.objects import assembled, from_data, from_field_data, in_zone, is_secret
+from quorker.values.objects import assembled, from_data, from_field_data, in_zone, is_secret, with_secrets
 from quorker_core.packing import Decoded, UserValue
 
 _COLLECTIONS: Final[dict[Annotation, UserFunction]] = {
@@ -70,7 +86,7 @@ def to_type(data: Decoded, wanted: Annotation, where: str) -> UserValue:
         return _by_fields(data, rows[0], where)
     if data.__class__ is Zoned and datetime in object_classes(wanted):
         wanted = object_classes(wanted)[datetime]
-    return _settled(_converted(data, wanted, where), data, wanted, where)
+    return _settled([_converted(data, wanted, where)], [data], wanted, where)[0]
 
 
 def _converted(data: Decoded, wanted: Annotation, where: str) -> UserValue:
@@ -99,7 +115,7 @@ def to_field(data: Decoded, hint: Annotation, where: str) -> UserValue:
             return to_type(data, hint, where)
         with suppress(Exception):  # Validators may raise anything.
             return from_field_data(data, hint)
-    return with_tuples(without_extras(data), hint)
+    return with_tuples(with_secrets(data), hint)
 
 
 def to_type_where_it_fits(data: Decoded, wanted: Annotation, where: str) -> UserValue:
@@ -115,7 +131,9 @@ def to_type_where_it_fits(data: Decoded, wanted: Annotation, where: str) -> User
         return {key: to_type_where_it_fits(each, hint, f"{where}[{key!r}]") for (key, each), hint in hints}
     if data.__class__ is list and len(choices) == 1 and split(choices[0])[0] not in _COLLECTIONS:
         hint = split(choices[0])[1][-1]
-        return [to_type_where_it_fits(each, hint, f"{where}[{index}]") for index, each in enumerate(data)]
+        return _of_one_class(data, hint, where) or [
+            to_type_where_it_fits(each, hint, f"{where}[{index}]") for index, each in enumerate(data)
+        ]
     return to_field(data, wanted, where)
 
 
@@ -192,11 +210,24 @@ def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception 
                 to_type(key, key_type, where): to_type(each, hint, f"{where}[{key!r}]")
                 for (key, each), hint in zip(data.items(), types, strict=True)
             }
-        items = [to_type(each, types[index], f"{where}[{index}]") for index, each in enumerate(data)]
+        items = (kind is list and _of_one_class(data, parts[-1], where)) or [
+            to_type(each, types[index], f"{where}[{index}]") for index, each in enumerate(data)
+        ]
         return _COLLECTIONS.get(kind, list)(items)
     if data.__class__ in (list, dict) and is_object(kind) and is_record(kind) and not is_model(kind):
         return _by_fields(data, wanted, where)
     raise BadPayload(f"{where} cannot be made a {type_name(wanted)}: {refusal}") from refusal
+
+
+def _of_one_class(data: Column, kind: Annotation, where: str) -> Column:
+    """Convert a list with one call of the library, if its marks name exactly this class. Otherwise
+    return an empty list. Also do so after an error, whose place only a single conversion names."""
+    if not (inspect.isclass(kind) and is_record(kind) and set(classes_of(data)) == {Marked}):
+        return []
+    if {isinstance(key, tuple) and key[0][0] for key in _likenesses(data)} == {class_name(kind)}:
+        with suppress(TypeError, NameError, ValueError):
+            return _settled(from_data(data, GenericAlias(list, kind), where), data, kind, where)
+    return []
 
 
 def _check_length(data: Decoded, wanted: Any, where: str) -> None:
@@ -239,7 +270,7 @@ def _to_marked_class(marked: Marked, wanted: Annotation, where: str) -> UserValu
             f"a {sent} arrives as its base class {kind.__qualname__}: import its module in this process "
             f"too, and if the class was renamed, keep its old name as an alias"
         )
-    return _with_mark_applied(value, marked, wanted, where)
+    return _with_marks_applied([value], [marked], wanted, where)[0]
 
 
 def _to_unnamed_class(marked: Marked, wanted: Annotation, where: str) -> UserValue:
@@ -274,7 +305,7 @@ def _assembled(marked: Marked, wanted: Annotation, where: str) -> UserValue:
     stored = {field.name: part for field, part in parts} | dict(marked.mark.fields)
     extra = {key: marked[key] for key in marked if key not in [field.key for field, _ in parts]}
     try:
-        return assembled(wanted, _field_values(stored, wanted, where), without_extras(extra))
+        return assembled(wanted, _field_values(stored, wanted, where), with_secrets(extra))
     except TypeError as error:
         raise BadPayload(f"{where} is no {type_name(wanted)}: {error}") from error
 
@@ -284,62 +315,126 @@ def _field_values(stored: Mapping[str, Decoded], wanted: Annotation, where: str)
     return {each.name: to_field(stored[each.name], each.hint, f"{where}.{each.name}") for each in fields}
 
 
-def _with_mark_applied(value: UserValue, marked: Marked, wanted: Annotation, where: str) -> UserValue:
-    kind, mark = value.__class__, marked.mark
+def _likenesses(data: list[Marked]) -> list[Hashable]:
+    """Return a key that is equal for data of one class with the same fields. Data that has
+    corrections of its own, or is no map, gets its position instead."""
+    return [
+        position
+        if (mark := each.mark).fields or mark.private or mark.is_assembled or each.data.__class__ is not dict
+        else (tuple(mark.classes), tuple(each))
+        for position, each in enumerate(data)
+    ]
+
+
+def _with_marks_applied(values: Column, data: list[Marked], wanted: Annotation, where: str) -> Column:
+    """Apply marks that have the same one of `_likenesses`."""
+    kind, mark = values[0].__class__, data[0].mark
     if not is_record(kind):
-        return value
+        return values
     own = object_classes(wanted).get(kind, kind)
-    if not mark.is_assembled and has_extras(marked.data):
-        value = _with_settled_fields(value, marked.data, own, where, mark.fields)
+    _warn_of_unknown_fields(kind, data)
+    if not mark.is_assembled:
+        values = _with_settled_fields(own, where, mark.fields, values, attribute_of(data, "data"))
     corrections = (
         _field_values({**mark.fields, **mark.private}, own, where) if mark.fields or mark.private else {}
     )
-    if is_model(kind):
-        value.model_fields_set.update(corrections)
-        value.model_fields_set.difference_update(mark.unset)
-    return with_fields(value, corrections) if corrections else value
+    for value, each in zip(values, data, strict=True) if is_model(kind) else ():
+        if corrections or each.mark.unset:
+            value.model_fields_set.update(corrections)
+            value.model_fields_set.difference_update(each.mark.unset)
+    return [with_fields(values[0], corrections)] if corrections else values
 
 
-def _settled(value: UserValue, data: Decoded, wanted: Annotation, where: str) -> UserValue:
-    """Apply the marks and zones of the data to the value that a library made of it. Objects are
+def _warn_of_unknown_fields(kind: type, data: list[Marked]) -> None:
+    """The sender may be newer and have added the field, or older and still have it. The data does
+    not say which, and a waiting job must survive the removal of a field."""
+    first, accepted = data[0], accepted_keys(kind)
+    is_same_class = first.mark.classes[0].endswith(f":{kind.__qualname__}")
+    if accepted is None or first.data.__class__ is not dict or not is_same_class:
+        return
+    for key in first.data:
+        if key not in accepted and any(key not in each.mark.unset for each in data):
+            warn_once(
+                f"a {kind.__qualname__} arrives without its field {key!r:.100}, which this process does not know: if "
+                f"the field is new, deploy the workers before the code that sets it"
+            )
+
+
+def _settled(values: Column, data: Column, wanted: Annotation, where: str) -> Column:
+    """Apply the marks and zones of the data to the values that a library made of it. Objects are
     changed in place where possible, because the constructor of their owner has seen them."""
-    kind = value.__class__
-    if not has_extras(data) or is_secret(data):
-        return value
-    if data.__class__ is Zoned:
-        return _in_zone(value, data.zone) if kind is datetime else value
-    if data.__class__ is Marked:
-        if not (declared := object_classes(wanted)):
-            return value
-        is_right = named_class(data.mark, list(declared)) is kind
-        return _with_mark_applied(value, data, wanted, where) if is_right else to_type(data, wanted, where)
+    if SCALARS.issuperset(stored := classes_of(data)):
+        return values
+    keys = [*zip(classes_of(values), stored, strict=True)]
+    return map_groups(partial(_settled_group, wanted, where), keys, values, data)
+
+
+def _settled_group(wanted: Annotation, where: str, values: Column, data: Column) -> Column:
+    kind, stored = values[0].__class__, data[0].__class__
+    if stored is Zoned:
+        return [*map(_in_zone, values, attribute_of(data, "zone"))] if kind is datetime else values
+    if stored is Marked:
+        return map_groups(partial(_settled_objects, wanted, where), _likenesses(data), values, data)
+    if not has_extras(data):
+        return values
     if is_record(kind):
-        return _with_settled_fields(value, data, object_classes(wanted).get(kind, kind), where, {})
-    choices = [each for each in members(wanted) if _is_container_for(data, each)]
-    if not choices or kind not in (list, dict, *_COLLECTIONS) or len(value) != len(data):
-        return value
+        settle = partial(_with_settled_fields, object_classes(wanted).get(kind, kind), where, {})
+        return map_groups(settle, shapes_of(data), values, data)
+    if kind not in (list, dict, *_COLLECTIONS) or stored not in (list, dict):
+        return values
+    is_whole = [len(one) == len(other) for one, other in zip(values, data, strict=True)]
+    return map_groups(partial(_settled_containers, wanted, where), is_whole, values, data)
+
+
+def _settled_objects(wanted: Annotation, where: str, values: Column, data: list[Marked]) -> Column:
+    if is_secret(data[0]) or not (declared := object_classes(wanted)):
+        return values
+    if named_class(data[0].mark, list(declared)) is values[0].__class__:
+        return _with_marks_applied(values, data, wanted, where)
+    return [to_type(each, wanted, where) for each in data]
+
+
+def _settled_containers(wanted: Annotation, where: str, values: Column, data: Column) -> Column:
+    kind, choices = (
+        values[0].__class__,
+        [each for each in members(wanted) if _is_container_for(data[0], each)],
+    )
+    if not choices or len(values[0]) != len(data[0]):
+        return values
     if choices[1:] or kind in (set, frozenset):
-        return to_type(data, wanted, where)
-    hints = content_types(choices[0], data) or []
-    if kind is dict:
-        items = zip([*value], data.values(), hints, strict=True)
-        value.update({key: _settled(value[key], each, hint, where) for key, each, hint in items})
-        return value
-    settled = [_settled(*each, where) for each in zip(value, data, hints, strict=True)]
-    if kind is list:
-        value[:] = settled
-    return value if kind is list else tuple(settled)
+        pairs = zip(values, data, strict=True)
+        return [to_type(each, wanted, where) if has_extras(each) else value for value, each in pairs]
+    hints = flat([content_types(choices[0], each) or () for each in data])
+    items, parts = [flat(map(dict.values, each) if kind is dict else each) for each in (values, data)]
+    runs = in_runs(map_by_hint(partial(_settled, where=where), hints, items, parts), map(len, data))
+    if kind is tuple:
+        return [*map(tuple, runs)]
+    for value, run in zip(values, runs, strict=True):
+        if kind is dict:
+            value.update(zip([*value], run, strict=True))
+        else:
+            value[:] = run
+    return values
 
 
 def _with_settled_fields(
-    record: UserValue, data: Decoded, wanted: Annotation, where: str, corrected: Mapping[str, object]
-) -> UserValue:
-    settled = {
-        field.name: _settled(getattr(record, field.name, None), part, field.hint, f"{where}.{field.name}")
-        for field, part in field_data(wanted, data)
-        if field.name not in corrected and has_extras(part)
-    }
-    return with_fields(record, settled)
+    wanted: Annotation, where: str, corrected: Mapping[str, object], records: Column, data: Column
+) -> Column:
+    """Settle the fields of records whose data has the same shape."""
+    if is_root_model(records[0].__class__):
+        columns = [(fields_of(wanted)[0], data)]
+    else:
+        columns = [(field, [each[place] for each in data]) for field, place in field_places(wanted, data[0])]
+    for field, parts in columns:
+        if field.name in corrected or SCALARS.issuperset(map(type, parts)):
+            continue
+        before = attribute_of(records, field.name)
+        after = _settled(before, parts, field.hint, f"{where}.{field.name}")
+        records = [
+            record if new is old else with_fields(record, {field.name: new})
+            for record, old, new in zip(records, before, after, strict=True)
+        ]
+    return records
 
 
 def _in_zone(moment: datetime, zone: str) -> datetime:

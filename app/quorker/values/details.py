@@ -3,22 +3,35 @@ object, the unset fields of a model, private fields and time zones.
 
 The class is stored even where the sender's annotation allows no other, because the receiver's
 annotation may differ after a deploy. No detail changes what earlier releases read (`marks.py`).
+The value and its data are walked together by columns (`columns.py`).
 """
 
 from __future__ import annotations
 
-from collections.abc import MutableSet
+from collections.abc import Container, MutableSet
 from collections.abc import Set as AbstractSet
 from contextlib import suppress
 from datetime import datetime
+from functools import lru_cache, partial
 from types import GenericAlias
 from typing import Any, Final, Union
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
+from quorker.values.columns import (
+    Column,
+    attribute_of,
+    classes_of,
+    flat,
+    in_runs,
+    map_by_hint,
+    map_groups,
+    shapes_of,
+)
 from quorker.values.conversion import to_field
 from quorker.values.differences import SCALARS, difference, without_warnings
 from quorker.values.hints import (
+    FIELDS_SET,
     UNIONS,
     field_places,
     fields_of,
@@ -33,37 +46,152 @@ from quorker.values.hints import (
     split,
 )
 from quorker.values.marking import class_names, marked_data
-from quorker.values.marks import Mark, Marked, has_room_for_mark, with_mark, with_zone
+from quorker.values.marks import Mark, Marked, Zoned, has_room_for_mark, with_marks, with_zone
 from quorker.values.objects import to_data
 from quorker.values.payload import as_decoded
 from quorker_core.packing import Decoded, UserValue
 
+_CLASSES_MAX: Final = 4096
 _SEQUENCES: Final = (list, tuple)
 _CONTAINERS: Final[tuple[Annotation, ...]] = (dict, list, tuple, set, frozenset)
 
 
-def with_details(value: UserValue, data: Decoded, wanted: Annotation) -> Decoded:
+def with_details(value: UserValue, data: Decoded, wanted: Annotation) -> tuple[Decoded, int]:
     """Return `data`, which `marked_data` has made of the value, with its details. Parts that a
-    serializer has given another shape get none."""
-    kind = value.__class__
-    if kind in SCALARS:
-        return data
-    if kind is datetime:
-        zone = getattr(value.tzinfo, "key", None)
-        is_own_text = zone and datetime in object_classes(wanted) and data == to_data(value, kind, "")
-        return with_zone(data, zone) if is_own_text else data
-    if is_record(kind):
-        return _record_with_details(value, data, wanted)
-    if issubclass(kind, dict) and data.__class__ is dict:
-        keys = [to_data(key, Any, "") for key in value]
-        entries = zip(keys, value.values(), item_hints(wanted, value), strict=True)
-        return data | {key: with_details(item, data[key], hint) for key, item, hint in entries if key in data}
-    if data.__class__ not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
-        return data
-    if any(split(each)[0] in (AbstractSet, MutableSet) for each in members(wanted)):
-        return data  # Release 0.4.0 makes a list of such a set if its items have marks.
-    items = value if issubclass(kind, _SEQUENCES) else _in_order_of(data, value)
-    return [*map(with_details, items, data, item_hints(wanted, value))] if len(items) == len(data) else data
+    serializer has given another shape get none. Also return how many zones and models with unset
+    fields it has."""
+    walk = _Walk()
+    return walk.detailed([value], [data], wanted)[0], walk.count
+
+
+class _Walk:
+    count = 0
+
+    def detailed(self, values: Column, data: Column, wanted: Annotation) -> Column:
+        """Return the data with details. It is the same list if none is added."""
+        kinds = classes_of(values)
+        if not any(map(_may_have_details, set(kinds))):
+            return data
+        keys = [*zip(kinds, classes_of(data), strict=True)]
+        return map_groups(partial(self._of_group, wanted), keys, values, data)
+
+    def _of_group(self, wanted: Annotation, values: Column, data: Column) -> Column:
+        kind, stored = values[0].__class__, data[0].__class__
+        if kind is datetime:
+            return self._of_datetimes(values, data) if datetime in object_classes(wanted) else data
+        if is_record(kind):
+            if not issubclass(kind, tuple(object_classes(wanted))):
+                return data  # The receiver converts the value to the annotated type.
+            has_own_mark = stored is Marked or is_root_model(kind) or private_fields_of(kind)
+            keys = range(len(data)) if has_own_mark else shapes_of(data)
+            return map_groups(partial(self._of_records, wanted), keys, values, data)
+        if issubclass(kind, dict) and stored is dict:
+            return self._of_dicts(values, data, wanted)
+        if stored not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
+            return data
+        if any(split(each)[0] in (AbstractSet, MutableSet) for each in members(wanted)):
+            return data  # Release 0.4.0 makes a list of such a set if its items have marks.
+        items = values if issubclass(kind, _SEQUENCES) else [*map(_in_order_of, data, values)]
+        is_whole = [len(one) == len(other) for one, other in zip(items, data, strict=True)]
+        return map_groups(partial(self._of_lists, wanted), is_whole, items, data)
+
+    def _of_datetimes(self, values: Column, data: Column) -> Column:
+        zones = attribute_of(attribute_of(values, "tzinfo"), "key")
+        if not any(zones):
+            return data
+        texts = zip(data, to_data(values, datetime, ""), zones, strict=True)
+        zoned = [with_zone(text, zone) if text == own else text for text, own, zone in texts]
+        self.count += classes_of(zoned).count(Zoned)
+        return zoned
+
+    def _of_lists(self, wanted: Annotation, values: Column, data: Column) -> Column:
+        if len(values[0]) != len(data[0]):
+            return data
+        hints, parts = flat([item_hints(wanted, each) for each in values]), flat(data)
+        detailed = map_by_hint(self.detailed, hints, flat(values), parts)
+        return data if detailed is parts else in_runs(detailed, map(len, data))
+
+    def _of_dicts(self, values: Column, data: Column, wanted: Annotation) -> Column:
+        items = flat([each.values() for each in values])
+        if SCALARS.issuperset(classes_of(items)):
+            return data
+        copies = [*map(dict, data)]
+        owners = flat([[copy] * len(each) for copy, each in zip(copies, values, strict=True)])
+        keys, hints = to_data(flat(values), Any, ""), flat([item_hints(wanted, each) for each in values])
+        parts = map_by_hint(self.detailed, hints, items, [*map(dict.get, owners, keys)])
+        for owner, key, part in zip(owners, keys, parts, strict=True):
+            if key in owner:
+                owner[key] = part
+        return copies
+
+    def _of_records(self, wanted: Annotation, values: Column, given: Column) -> Column:
+        """Add details to records whose data has the same fields. A record with a correction or
+        private fields, and a root model, come alone."""
+        kind, declared = values[0].__class__, object_classes(wanted)
+        own, is_marked = declared.get(kind, kind), given[0].__class__ is Marked
+        usual = _usual_mark(kind, *declared)
+        mark = given[0].mark._replace(others=usual.others) if is_marked else usual
+        data, hints = (
+            [given[0].data] if is_marked else given,
+            {each.name: each.hint for each in fields_of(own)},
+        )
+        fields = {
+            name: self.detailed(attribute_of(values, name), [each], hints[name])[0]
+            for name, each in mark.fields.items()
+        }
+        if not is_root_model(kind):
+            data = self._with_fields(values, data, own, fields)
+        elif not fields:
+            root = self.detailed(attribute_of(values, "root"), data, hints["root"])
+            if root[0].__class__ is Marked:
+                fields["root"] = root[0]  # The data has room for only one mark.
+            else:
+                data = root
+        may_wrap = is_marked or (data[0] == {} and mark.others and _ignores_other_keys(kind))
+        if not (may_wrap or has_room_for_mark(data[0])):
+            return data
+        if (private := _private(values[0], own)) or fields:
+            mark = mark._replace(fields=fields, private=private, is_shared=mark.is_shared and not fields)
+        return with_marks(data, self._marks(values, mark))
+
+    def _with_fields(
+        self, values: Column, data: Column, own: Annotation, corrected: Container[str]
+    ) -> Column:
+        rows = data
+        for field, place in field_places(own, data[0]):
+            parts, sent = [each[place] for each in data], attribute_of(values, field.name)
+            if field.name in corrected or (detailed := self.detailed(sent, parts, field.hint)) is parts:
+                continue
+            if rows is data:
+                rows = [*map(dict if data[0].__class__ is dict else list, data)]
+            for row, part in zip(rows, detailed, strict=True):
+                row[place] = part
+        return rows
+
+    def _marks(self, values: Column, mark: Mark) -> list[Mark]:
+        """Return the mark for each record, with the fields that are unset in it."""
+        if not is_model(kind := values[0].__class__):
+            return [mark] * len(values)
+        given, names = attribute_of(values, FIELDS_SET), [*kind.model_fields]
+        if all(map({*names}.issubset, given)):
+            return [mark] * len(values)
+        given = [*map(frozenset, given)]
+        marks = {
+            each: mark._replace(unset=[name for name in names if name not in each]) for each in set(given)
+        }
+        self.count += sum([bool(marks[each].unset) for each in given])
+        return [marks[each] for each in given]
+
+
+@lru_cache(_CLASSES_MAX)
+def _may_have_details(kind: type) -> bool:
+    return kind is datetime or is_record(kind) or issubclass(kind, _CONTAINERS)
+
+
+@lru_cache(_CLASSES_MAX)
+def _usual_mark(kind: type, *declared: type) -> Mark:
+    others = [each.__qualname__ for each in declared if not issubclass(kind, each)]
+    return Mark(class_names(kind, declared), others=others, is_shared=True)
 
 
 def _in_order_of(data: Decoded, items: UserValue) -> list[UserValue]:
@@ -78,40 +206,6 @@ def _sorted_text(data: Decoded) -> str:
     return repr(to_data(as_decoded(data), Any, "", "deterministic"))
 
 
-def _record_with_details(value: UserValue, given: Decoded, wanted: Annotation) -> Decoded:
-    kind, declared = value.__class__, object_classes(wanted)
-    if not issubclass(kind, tuple(declared)):
-        return given  # The receiver converts the value to the annotated type.
-    own, is_marked = declared.get(kind, kind), given.__class__ is Marked
-    mark, data = (
-        (given.mark, given.data) if is_marked else (Mark(class_names(kind, declared), is_shared=True), given)
-    )
-    hints = {each.name: each.hint for each in fields_of(own)}
-    fields = {
-        name: with_details(getattr(value, name), each, hints[name]) for name, each in mark.fields.items()
-    }
-    if is_root_model(kind):
-        root = data if fields else with_details(value.root, data, hints["root"])
-        if root.__class__ is Marked and not fields:
-            fields["root"] = root  # The data has room for only one mark.
-        else:
-            data = root
-    elif places := [each for each in field_places(own, data) if each[0].name not in fields]:
-        data = dict(data) if data.__class__ is dict else list(data)
-        for field, place in places:
-            data[place] = with_details(getattr(value, field.name, None), data[place], field.hint)
-    mark = mark._replace(is_shared=mark.is_shared and not fields)
-    others = [each.__qualname__ for each in declared if not issubclass(kind, each)]
-    if not (is_marked or has_room_for_mark(data) or (data == {} and others and _ignores_other_keys(kind))):
-        return data
-    unset = (
-        [name for name in kind.model_fields if name not in value.model_fields_set] if is_model(kind) else []
-    )
-    return with_mark(
-        data, mark._replace(fields=fields, others=others, unset=unset, private=_private(value, own))
-    )
-
-
 def _ignores_other_keys(kind: type) -> bool:
     """Return whether earlier releases can certainly make this class of the wrapper of a mark."""
     return not is_model(kind) and not hasattr(kind, "__struct_fields__")
@@ -123,7 +217,7 @@ def _private(value: UserValue, wanted: Annotation) -> dict[str, Decoded]:
     for field in private_fields_of(wanted):
         with suppress(BadPayload, AttributeError), without_warnings():
             sent = getattr(value, field.name)
-            data = with_details(sent, marked_data(sent, field.hint, ""), field.hint)
+            data, _ = with_details(sent, marked_data(sent, field.hint, ""), field.hint)
             if not difference(sent, to_field(as_decoded(data), field.hint, ""), ""):
                 found[field.name] = data
     return found

@@ -2,6 +2,7 @@
 
 `==` cannot tell that: it ignores time zones, the unset fields of a model, and that a `StrEnum` has
 become a string. A description names places and classes but never values, which may be secret.
+The comparison walks both values by columns (`columns.py`).
 """
 
 from __future__ import annotations
@@ -12,20 +13,38 @@ from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from datetime import datetime, time
 from functools import lru_cache
-from itertools import chain
-from typing import Final
+from itertools import chain, compress
+from typing import Any, Final
 
-from quorker.values.hints import fields_of, is_model, is_object, is_record, private_fields_of
+from quorker.values.aliases import Annotation
+from quorker.values.columns import Column, attribute_of, classes_of, flat, groups
+from quorker.values.hints import (
+    FIELDS_SET,
+    fields_of,
+    is_model,
+    is_object,
+    is_record,
+    item_hints,
+    members,
+    object_classes,
+    private_fields_of,
+    split,
+)
 from quorker_core.packing import UserValue
 
 logger = logging.getLogger("quorker.tasks")
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _PLAIN: Final = SCALARS | {list, dict}
+_FAMILIES: Final = ((dict,), (list, tuple), (set, frozenset), (str,), (int,), (float,), (bytes, bytearray))
+_CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 _is_quiet: Final = ContextVar("is_quiet", default=False)
 
 
 class _Missing:
     """Stands for an attribute that an object does not have."""
+
+
+_MISSING: Final = _Missing()
 
 
 def warn_once(message: str) -> None:
@@ -59,92 +78,197 @@ def is_plain(value: UserValue) -> bool:
     return True
 
 
-def difference(sent: UserValue, got: UserValue, where: str, *, converts: bool = False) -> str:
-    """Describe the first difference between two values, or return "". With `converts`, it is no
-    difference that plain data has become the type of its annotation."""
-    return next(_Comparison(converts).differences(sent, got, where), "")
+def difference(sent: UserValue, got: UserValue, where: str) -> str:
+    """Describe the first difference between two values, or return ""."""
+    return next(_Comparison().differences([sent], [got], Any, where), "")
 
 
-def difference_in_objects(sent: UserValue, got: UserValue, where: str) -> str:
-    """Like `difference`, but outside of objects with fields, a value may have any class. Only the
+def surprise(sent: UserValue, got: UserValue, wanted: Annotation, where: str) -> str:
+    """Like `difference`, without the changes that the annotation asks for. Plain data may become
+    the annotated type, and a tuple may become a list if it is annotated as a `Sequence`."""
+    return next(_Comparison(converts=True).differences([sent], [got], wanted, where), "")
+
+
+def surprise_in_objects(sent: UserValue, got: UserValue, wanted: Annotation, where: str) -> str:
+    """Like `surprise`, but outside of objects with fields, a value may have any class. Only the
     receiver of a signal decides on those classes."""
-    return next(_Comparison(converts=True, is_typed=False).differences(sent, got, where), "")
+    return next(_Comparison(converts=True, is_typed=False).differences([sent], [got], wanted, where), "")
+
+
+def details_needed(sent: UserValue, got: UserValue) -> int | None:
+    """Compare a value with what the libraries make of its plain data. Return how many named zones
+    and models with unset fields it has, or None if the two differ in anything else."""
+    comparison = _WithoutDetails()
+    return None if any(comparison.differences([sent], [got], Any, "")) else comparison.details
 
 
 class _Comparison:
-    def __init__(self, converts: bool, is_typed: bool = True) -> None:
+    def __init__(self, *, converts: bool = False, is_typed: bool = True) -> None:
         self._converts, self._is_typed = converts, is_typed
         self._seen: set[tuple[int, int]] = set()  # An object may refer to its owner.
 
-    def differences(self, sent: UserValue, got: UserValue, where: str) -> Iterator[str]:
-        kind = sent.__class__
-        if _origin(kind) is not _origin(got.__class__):
-            if self._is_typed or is_record(kind):
+    def differences(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
+        own, other = classes_of(sent), classes_of(got)
+        if own == other and SCALARS.issuperset(own) and sent == got:
+            return
+        for group in groups(own if own == other else [*zip(own, other, strict=True)], sent, got):
+            yield from self._of_group(group[0], group[1], wanted, where)
+
+    def _of_group(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
+        kind, other = sent[0].__class__, got[0].__class__
+        if kind is not other and not self._may_become(kind, other, wanted):
+            if kind is not _Missing and (self._is_typed or is_record(kind)):
                 yield from self._of_classes(sent, got, where)
-        elif kind in SCALARS:
-            if sent != got:
-                yield f"{where} arrives with another value"
         elif is_record(kind):
-            if (pair := (id(sent), id(got))) not in self._seen:
-                self._seen.add(pair)
-                was_typed, self._is_typed = self._is_typed, True
-                yield from self._of_records(sent, got, where)
-                self._is_typed = was_typed
-        elif isinstance(sent, (dict, list, tuple, set, frozenset)):
-            yield from self._of_containers(sent, got, where)
-        elif isinstance(sent, (datetime, time)):
-            if _reading(sent) != _reading(got):
+            yield from self._of_records(sent, got, wanted, where)
+        elif issubclass(kind, _CONTAINERS):
+            yield from self._of_containers(sent, got, wanted, where)
+        elif issubclass(kind, (datetime, time)):
+            if not self._have_same_times(sent, got):
                 yield f"{where} arrives without its time zone, or with another time"
-        elif not _is_equal(sent, got):
+        elif not self._have_same_values(sent, got):
             yield f"{where} arrives with another value"
 
-    def _of_classes(self, sent: UserValue, got: UserValue, where: str) -> Iterator[str]:
-        kind, other = sent.__class__, got.__class__
+    def _may_become(self, kind: type, other: type, wanted: Annotation) -> bool:
+        """Return whether a change of class is no difference, so that only the contents count."""
+        return _origin(kind) is _origin(other) or (self._converts and _is_as_annotated(kind, other, wanted))
+
+    def _have_same_times(self, sent: Column, got: Column) -> bool:
+        return [*map(_reading, sent)] == [*map(_reading, got)]
+
+    def _have_same_unset(self, sent: Column, got: Column) -> bool:
+        return attribute_of(sent, FIELDS_SET) == attribute_of(got, FIELDS_SET)
+
+    def _have_same_values(self, sent: Column, got: Column) -> bool:
+        with suppress(Exception):
+            if sent == got:
+                return True
+        return all(map(_is_equal, sent, got))
+
+    def _of_classes(self, sent: Column, got: Column, where: str) -> Iterator[str]:
+        kind, other = sent[0].__class__, got[0].__class__
         if other is _Missing:
             yield f"{where} does not arrive"
-        elif not (
-            self._converts and kind in _PLAIN and (is_object(other) or other not in _PLAIN or sent == got)
-        ):
+        elif not (self._converts and kind in _PLAIN and (other not in _PLAIN or sent == got)):
             yield f"{where} is a {kind.__qualname__}, and arrives as {other.__qualname__}"
         elif kind is dict and is_record(other) and not is_model(other):
             fields = {each.key for each in fields_of(other)}
-            if len(sent.keys() - fields) > bool(
-                getattr(getattr(other, "__struct_config__", None), "tag", None)
-            ):
+            has_tag = bool(getattr(getattr(other, "__struct_config__", None), "tag", None))
+            if any(len(each.keys() - fields) > has_tag for each in sent):
                 yield f"{where} arrives without the keys that are no fields of {other.__qualname__}"
 
-    def _of_records(self, sent: UserValue, got: UserValue, where: str) -> Iterator[str]:
-        own, other = attributes_of(sent), attributes_of(got)
-        for name, value in own.items():
-            # A cached property is computed again.
-            if name in other or not hasattr(getattr(sent.__class__, name, None), "__get__"):
-                yield from self.differences(value, other.get(name, _Missing()), f"{where}.{name}")
-        if is_model(sent.__class__) and sent.model_fields_set != got.model_fields_set:
+    def _of_records(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
+        kind, pairs = sent[0].__class__, [*zip(map(id, sent), map(id, got), strict=True)]
+        if not self._seen.isdisjoint(pairs):
+            sent, got = _only([each not in self._seen for each in pairs], sent, got)
+        if not sent:
+            return
+        self._seen.update(pairs)
+        hints = {each.name: each.hint for each in fields_of(object_classes(wanted).get(kind, kind))}
+        was_typed, self._is_typed = self._is_typed, True
+        arrived = attributes_of(got)
+        for name, own in attributes_of(sent).items():
+            other = arrived.get(name) or [_MISSING] * len(own)
+            if name not in hints and hasattr(getattr(kind, name, None), "__get__"):
+                # A cached property is computed again.
+                own, other = _only([each is not _MISSING for each in other], own, other)
+            yield from self.differences(own, other, hints.get(name, Any), f"{where}.{name}")
+        self._is_typed = was_typed
+        if is_model(kind) and not self._have_same_unset(sent, got):
             yield f"{where} arrives with other unset fields"
 
-    def _of_containers(self, sent: UserValue, got: UserValue, where: str) -> Iterator[str]:
-        if len(sent) != len(got):
+    def _of_containers(self, sent: Column, got: Column, wanted: Annotation, where: str) -> Iterator[str]:
+        kind = sent[0].__class__
+        if [*map(len, sent)] != [*map(len, got)]:
             yield f"{where} arrives with other items"
-        elif issubclass(sent.__class__, (list, tuple)):
-            for one, other in zip(sent, got, strict=True):
-                yield from self.differences(one, other, f"{where}[...]")
+        elif issubclass(kind, (list, tuple)):
+            yield from self._of_items(flat(sent), flat(got), self._hints(wanted, sent), f"{where}[...]")
+        elif not issubclass(kind, dict):
+            twins = flat(map(_twins, sent, got))
+            yield from self._of_items(flat(sent), twins, self._hints(wanted, sent), f"an item of {where}")
         else:
-            is_dict, twins = issubclass(sent.__class__, dict), {each: each for each in got}
-            for one, in_order in zip(sent, got, strict=True):
-                other = twins.get(one, in_order)
-                yield from self.differences(one, other, f"{'a key' if is_dict else 'an item'} of {where}")
-                if is_dict:
-                    yield from self.differences(sent[one], got[other], f"{where}[...]")
+            keys, parts = [*map(_twins, sent, got)], [split(each)[1] for each in members(wanted)]
+            key_type = next((each[0] for each in parts if len(each) == 2), Any)
+            yield from self.differences(flat(sent), flat(keys), key_type, f"a key of {where}")
+            values = [each[key] for each, own in zip(got, keys, strict=True) for key in own]
+            own = flat([each.values() for each in sent])
+            yield from self._of_items(own, values, self._hints(wanted, sent), f"{where}[...]")
+
+    def _hints(self, wanted: Annotation, containers: Column) -> list[Annotation]:
+        """Return the annotation of each item, or nothing if annotations do not matter."""
+        return flat([item_hints(wanted, each) for each in containers]) if self._converts else []
+
+    def _of_items(self, sent: Column, got: Column, hints: list[Annotation], where: str) -> Iterator[str]:
+        for own, other, alike in groups([*map(id, hints)], sent, got, hints) or [(sent, got, [Any])]:
+            yield from self.differences(own, other, alike[0], where)
 
 
-def attributes_of(record: UserValue) -> dict[str, object]:
-    """Return the fields of a record, and its other attributes."""
-    kind = record.__class__
-    found = {name: each for name, each in getattr(record, "__dict__", {}).items() if name[:2] != "__"}
-    for field in (*fields_of(kind), *private_fields_of(kind)):
-        found[field.name] = getattr(record, field.name, _Missing())
-    if is_model(kind):
-        found |= (record.model_extra or {}) | (record.__pydantic_private__ or {})
+class _WithoutDetails(_Comparison):
+    """Counts what `details.py` can restore, instead of reporting it."""
+
+    details = 0
+
+    def _may_become(self, kind: type, other: type, wanted: Annotation) -> bool:
+        return False
+
+    def _have_same_values(self, sent: Column, got: Column) -> bool:
+        """Equal values may still have other data, as `Decimal("1.0")` and `Decimal("1")` do."""
+        with suppress(Exception):
+            return sent == got and [*map(str, sent)] == [*map(str, got)]
+        return False
+
+    def _have_same_times(self, sent: Column, got: Column) -> bool:
+        for own, other in zip(map(_reading, sent), map(_reading, got), strict=True):
+            is_named = own[2].__class__ is str
+            self.details += is_named
+            if own != other and not (is_named and own[:2] == other[:2] and not other[2]):
+                return False
+        return True
+
+    def _have_same_unset(self, sent: Column, got: Column) -> bool:
+        fields = {*sent[0].__class__.model_fields}
+        own, other = attribute_of(sent, FIELDS_SET), attribute_of(got, FIELDS_SET)
+        self.details += len(own) - sum(map(fields.issubset, own))
+        return own == other or all(
+            one <= two and two - one <= fields for one, two in zip(own, other, strict=True)
+        )
+
+
+def _only(selected: list[bool], sent: Column, got: Column) -> tuple[Column, Column]:
+    return [*compress(sent, selected)], [*compress(got, selected)]
+
+
+def _twins(sent: UserValue, got: UserValue) -> Column:
+    """Return the keys of the dict or set `got`, in the order of the equal keys of `sent`."""
+    equal = dict(zip(got, got, strict=True))
+    return [*map(equal.get, sent, got)]
+
+
+def _is_as_annotated(kind: type, other: type, wanted: Annotation) -> bool:
+    """Return whether a built-in class fits the annotation as well as the class that was sent."""
+    if is_record(kind) or not any(other in each and issubclass(kind, each) for each in _FAMILIES):
+        return False
+    named = [split(each)[0] for each in members(wanted)]
+    fits = [(_is_subclass(kind, each), _is_subclass(other, each)) for each in named if each is not object]
+    return any(arrived for _, arrived in fits) and (True, False) not in fits
+
+
+def _is_subclass(kind: type, named: Annotation) -> bool:
+    with suppress(TypeError):  # `issubclass` refuses most protocols, and whatever is no class.
+        return issubclass(kind, named)
+    return False
+
+
+def attributes_of(records: Column) -> dict[str, Column]:
+    """Return a column for each field of some records of one class, and for each other attribute."""
+    kind = records[0].__class__
+    names = [each.name for each in (*fields_of(kind), *private_fields_of(kind))]
+    found = {name: attribute_of(records, name, _MISSING) for name in names}
+    for holder in ("__dict__", *(("__pydantic_extra__", "__pydantic_private__") if is_model(kind) else ())):
+        held = attribute_of(records, holder)
+        for name in dict.fromkeys(chain.from_iterable(filter(None, held))):
+            if name not in found and (name[:2] != "__" or holder != "__dict__"):
+                found[name] = [each.get(name, _MISSING) if each else _MISSING for each in held]
     return found
 
 
@@ -155,7 +279,7 @@ def _origin(kind: UserValue) -> object:
     )
 
 
-def _reading(moment: datetime | time) -> object:
+def _reading(moment: datetime | time) -> tuple[object, object, object]:
     zone = moment.tzinfo
     has_rules = zone is not None and zone.utcoffset(None) is None
     name = getattr(zone, "key", None) or (has_rules and type(zone))

@@ -5,18 +5,20 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import sys
-from collections.abc import Generator, Mapping
+from collections.abc import Callable, Mapping
 from datetime import date, time, timedelta
 from enum import Enum
-from functools import lru_cache
+from functools import lru_cache, wraps
 from types import NoneType, UnionType
-from typing import Annotated, Any, Final, NamedTuple, Union, get_args, get_origin
+from typing import Annotated, Any, Final, NamedTuple, TypeVar, Union, get_args, get_origin
 
 from quorker.values.aliases import Annotation
 from quorker.values.annotations import annotations_of, filled, resolved
 from quorker_core.packing import Decoded, UserValue
 
+T = TypeVar("T")
 UNIONS: Final = (Union, UnionType)
+FIELDS_SET: Final = "__pydantic_fields_set__"  # This is faster than the property `model_fields_set`.
 URL_MARK: Final = "unicode_string"  # Only the URL classes of pydantic have this method.
 _VALUES: Final = (date, time, timedelta, Enum, set, frozenset)  # `date` includes its subclass `datetime`.
 # These types are looked up only if their modules are already imported.
@@ -27,6 +29,22 @@ _RECORD_ATTRIBUTES: Final = (
 )
 _CLASSES_MAX: Final = 4096
 _LEAVES_MAX: Final = 1000  # A generic alias can grow without end.
+
+
+def _once(analyse: Callable[[Annotation], T]) -> Callable[[Annotation], T]:
+    """Remember what a function says about each annotation. Callers must not change the answer.
+    `lru_cache` would confuse `A | B` with `B | A`, and refuse an annotation without a hash."""
+    known: dict[int, tuple[Annotation, T]] = {}  # An entry keeps its annotation, and so its id, alive.
+
+    @wraps(analyse)
+    def remembered(hint: Annotation) -> T:
+        if (found := known.get(id(hint))) is None:
+            if len(known) >= _CLASSES_MAX:
+                known.clear()
+            found = known[id(hint)] = hint, analyse(hint)
+        return found[1]
+
+    return remembered
 
 
 def is_object(leaf: Annotation) -> bool:
@@ -49,11 +67,13 @@ def _is_record(kind: Annotation) -> bool:
     return dataclasses.is_dataclass(kind) or any(hasattr(kind, name) for name in _RECORD_ATTRIBUTES)
 
 
+@_once
 def is_model(kind: Annotation) -> bool:
     """Return whether this is the class of a pydantic model."""
     return hasattr(kind, "model_validate") and hasattr(kind, "model_fields_set")
 
 
+@_once
 def is_root_model(kind: Annotation) -> bool:
     return is_model(kind) and issubclass(kind, sys.modules["pydantic"].RootModel)
 
@@ -63,17 +83,19 @@ def is_text_class(kind: Annotation) -> bool:
     return inspect.isclass(kind) and kind.__module__.partition(".")[0] in ("pathlib", "ipaddress")
 
 
-def leaves(hint: Annotation) -> Generator[Annotation]:
-    """Yield the types that an annotation consists of, also those inside aliases and TypedDicts."""
+@_once
+def leaves(hint: Annotation) -> list[Annotation]:
+    """Return the types that an annotation consists of, also those inside aliases and TypedDicts."""
     waiting = [hint]
     for each in waiting:
         kind, parts = split(each)
-        yield kind
         if hasattr(kind, "__required_keys__"):
             parts = (*parts, *annotations_of(kind).hints.values())
         waiting += [part for part in parts if part not in waiting][: _LEAVES_MAX - len(waiting)]
+    return [split(each)[0] for each in waiting]
 
 
+@_once
 def split(wanted: Any) -> tuple[Annotation, tuple[Annotation, ...]]:
     """Split an annotation into its class and type arguments: `list[int]` gives `list, (int,)`.
     Aliases are resolved."""
@@ -84,6 +106,7 @@ def split(wanted: Any) -> tuple[Annotation, tuple[Annotation, ...]]:
     return split(get_args(wanted)[0]) if origin is Annotated else (origin or wanted, get_args(wanted))
 
 
+@_once
 def members(wanted: Any) -> list[Annotation]:
     """Return the members of a union, or else the annotation itself. Aliases are resolved."""
     kind, parts = split(wanted)
@@ -98,6 +121,7 @@ def members(wanted: Any) -> list[Annotation]:
     return [wanted]
 
 
+@_once
 def object_classes(wanted: Annotation) -> dict[type, Annotation]:
     """Return the types of a union that need conversion, such as dataclasses, as a dict from class
     to annotation. Sets are left out."""
@@ -178,6 +202,7 @@ class StoredField(NamedTuple):
     is_argument: bool = True  # whether the constructor takes the field
 
 
+@_once
 def fields_of(wanted: Annotation) -> list[StoredField]:
     """Return the fields of a record class, with the type arguments of `Box[int]` filled in."""
     kind, parts = split(wanted)
@@ -186,11 +211,34 @@ def fields_of(wanted: Annotation) -> list[StoredField]:
     return [each._replace(hint=filled(each.hint, given)) for each in fields] if given else fields
 
 
+@_once
 def private_fields_of(wanted: Annotation) -> list[StoredField]:
     """Return the attrs fields that begin with an underscore, which msgspec leaves out."""
     kind = split(wanted)[0]
     names = [each.name for each in getattr(kind, "__attrs_attrs__", ()) if each.name[0] == "_"]
     return [StoredField(name, name, annotations_of(kind).hints.get(name, Any)) for name in names]
+
+
+@_once
+def accepted_keys(kind: Annotation) -> frozenset[str] | None:
+    """Return the keys that a record class takes from its data, or None if it may take any key."""
+    keys = {name for each in fields_of(kind) for name in (each.name, each.key)}
+    if tag := getattr(getattr(kind, "__struct_config__", None), "tag_field", None):
+        keys.add(tag)
+    if not is_model(kind):
+        return frozenset(keys)
+    decorators = kind.__pydantic_decorators__
+    reads_any = any(each.info.mode != "after" for each in decorators.model_validators.values())
+    if reads_any or decorators.model_serializers or kind.model_config.get("extra") == "allow":
+        return None
+    for name, field in kind.model_fields.items():
+        aliases = getattr(field.validation_alias, "choices", [field.validation_alias])
+        keys |= {
+            name,
+            field.serialization_alias or name,
+            *[getattr(each, "path", [each or name])[0] for each in aliases],
+        }
+    return None if is_root_model(kind) else frozenset(keys)
 
 
 def field_places(wanted: Annotation, data: Decoded) -> list[tuple[StoredField, Decoded]]:

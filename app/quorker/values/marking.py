@@ -5,7 +5,8 @@ The sender converts its data back, as the receiver will, and compares the outcom
 Usually they agree. An object gets a `Mark` if it would arrive as another member of a union or as
 its base class, if a validator would change a field again, or if its class refuses its own data.
 Release 0.4.0 reads the marks of outermost objects only, so these also correct the objects inside.
-`details.py` adds the marks that a value can do without if it is near its size limit.
+Unlike the comparison, these corrections go object by object, because they must find out which of
+them the receiver gets wrong. `details.py` adds the marks that every value gets.
 """
 
 from __future__ import annotations
@@ -16,8 +17,9 @@ from typing import Any, Final, NamedTuple
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
+from quorker.values.constraints import broken_constraint, fails_a_validator
 from quorker.values.conversion import to_field, to_type
-from quorker.values.differences import SCALARS, attributes_of, without_warnings
+from quorker.values.differences import SCALARS, attributes_of, details_needed, warn_once, without_warnings
 from quorker.values.hints import (
     content_types,
     field_data,
@@ -47,10 +49,18 @@ class _Rules(NamedTuple):
 def marked_data(value: UserValue, wanted: Annotation, where: str, *, is_result: bool = False) -> Decoded:
     """Return the primitive data of a value that has this annotation. Objects that the receiver
     would rebuild wrongly get a `Mark` with their class. Raises `BadPayload`."""
+    return checked_data(value, wanted, where, is_result=is_result)[0]
+
+
+def checked_data(
+    value: UserValue, wanted: Annotation, where: str, *, is_result: bool
+) -> tuple[Decoded, int | None]:
+    """Return `marked_data`, and the `details_needed` for the value to arrive unchanged."""
     data = to_data(value, wanted, where)
-    if _is_same(value, _arrival(data, wanted), data):
-        return data
-    return _marked(value, data, wanted, where, _Rules(is_result=is_result))
+    arrived = _arrival(data, wanted)
+    if (needed := details_needed(value, arrived)) is not None or _is_same(value, arrived, data):
+        return data, needed
+    return _marked(value, data, wanted, where, _Rules(is_result=is_result)), None
 
 
 def marked_for_any_type(value: UserValue, data: Decoded, where: str) -> Decoded:
@@ -135,10 +145,32 @@ def _marked_object(value: UserValue, data: Decoded, wanted: Annotation, where: s
     # An argument with a field of the wrong type is refused. But a valid model may refuse its own
     # data, and so may whatever contains it.
     if field_data(own_type, data) and (rules.is_result or _has_model(classes_in(value))):
+        if is_model(kind):
+            _require_valid(value, where, rules)
         mark = mark._replace(
             fields=_unreadable_fields(value, data, own_type, where, rules), is_assembled=True
         )
     return with_mark(data, mark)
+
+
+def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
+    """Check a model whose receiver will set its fields without validation."""
+    name = model.__class__.__qualname__
+    for field in fields_of(model.__class__):
+        if broken := broken_constraint(model, field.name, getattr(model, field.name, None)):
+            _refuse(f"{where}: {name}.{field.name} is invalid ({broken}): correct the value", rules)
+            return
+    if fails_a_validator(model):
+        warn_once(
+            f"{where}: a validator of {name} refuses its fields, which arrive without validation: if you "
+            f"change fields after you create the model, set validate_assignment=True"
+        )
+
+
+def _refuse(problem: str, rules: _Rules) -> None:
+    if not rules.is_result:
+        raise BadPayload(problem)
+    warn_once(problem)
 
 
 def _has_model(classes: UserValue) -> bool:
@@ -161,6 +193,16 @@ def _unreadable_fields(
         if sent.__class__ is not got.__class__ or has_objects:
             found[field.name] = marked_data(
                 sent, field.hint, f"{where}.{field.name}", is_result=rules.is_result
+            )
+        elif (
+            is_model(value.__class__)
+            and not _is_equal(sent, got)
+            and broken_constraint(value, field.name, got)
+        ):
+            _refuse(
+                f"{where}: the serializer of {value.__class__.__qualname__}.{field.name} returns a value that the "
+                f'field refuses, such as a mask: use SecretStr, or give the serializer when_used="json"',
+                rules,
             )
     return found
 
@@ -200,7 +242,9 @@ def _require_same_state(value: UserValue, arrived: UserValue, wanted: Annotation
     """Raise `BadPayload` if the receiver's copy of the object would differ in an attribute that is
     not a field. That happens if the constructor changes a field each time it runs, and computes the
     attribute from that field."""
-    sent, got = attributes_of(value), attributes_of(arrived)
+    sent, got = [
+        {name: column[0] for name, column in attributes_of([each]).items()} for each in (value, arrived)
+    ]
     stored = (*fields_of(wanted), *private_fields_of(wanted))
     fields = {*[each.name for each in stored], *getattr(value.__class__, "model_fields", ())}
     for name in (sent.keys() & got.keys()) - fields:

@@ -19,16 +19,19 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from itertools import groupby
+from itertools import compress, groupby
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
+from quorker.values.columns import Column, attribute_of, flat
 from quorker_core.packing import Decoded
 
 _LABEL: Final = "quorker:class"
 _WRAPPED: Final = "quorker:value"
 _ZONE_LABEL: Final = "0009100910"
 LABEL_BYTES: Final = _LABEL.encode()
+WRAPPED_BYTES: Final = _WRAPPED.encode()
+TABLE_BYTES: Final = b"\xa5table"  # the key of a table, as msgpack stores it
 ZONE_LABEL_BYTES: Final = _ZONE_LABEL.encode()
 _DATETIME: Final = re.compile(r"(.{19})(?:\.(\d{6}))?(Z|[+-]\d\d:\d\d)")
 _ZONED: Final = re.compile(rf"(.{{19}})\.(\d{{6}}){_ZONE_LABEL}((?:\d\d)+)(Z|[+-]\d\d:\d\d)")
@@ -58,6 +61,8 @@ class Mark(NamedTuple):
     """Whether the receiver may make an object of an unrelated class of the data."""
     is_shared: bool = False
     """Whether 0.4.0 needs no mark here, so that the same mark on an earlier list item will do."""
+    table: bytes = b""
+    """The marks and zones of the data that follows, in the brief form of `tables.py`."""
 
 
 _DETAILS: Final[Mapping[str, Callable[[Decoded], Decoded]]] = {
@@ -65,21 +70,26 @@ _DETAILS: Final[Mapping[str, Callable[[Decoded], Decoded]]] = {
     "unset": list,
     "private": dict,
     "is_assembled": bool,
+    "table": bytes,
 }
 
 
 class Marked(dict[Decoded, Decoded]):
     """A msgpack map that has a `Mark`. `data` is the object's data without the mark."""
 
+    __slots__ = ("data", "mark", "repeats")
     mark: Mark
     data: Decoded
-    repeats = 0  # how many of the following list items have the same mark, as it was stored
+    repeats: int  # If this is set, that many of the following list items have the same mark.
 
 
 class Zoned(str):
     """The text of a datetime, together with the name of its time zone."""
 
     zone: str
+
+
+_NESTING: Final = frozenset({dict, list, tuple, Marked, Zoned})
 
 
 class _SecondKey(str):
@@ -95,6 +105,16 @@ class _SecondKey(str):
 def with_mark(data: Decoded, mark: Mark) -> Marked:
     marked = Marked(data if has_room_for_mark(data) or data == {} else {_WRAPPED: data})
     marked.mark, marked.data = mark, data
+    return marked
+
+
+def with_marks(data: Column, marks: Iterable[Mark]) -> list[Marked]:
+    """Like `with_mark` for each item. All items must have the same keys."""
+    if not has_room_for_mark(data[0]):
+        return [*map(with_mark, data, marks)]
+    marked = [*map(Marked, data)]
+    for each, own, mark in zip(marked, data, marks, strict=True):
+        each.mark, each.data = mark, own
     return marked
 
 
@@ -127,12 +147,28 @@ def extras_in(data: Decoded) -> Iterator[Marked | Zoned]:
 
 
 def has_extras(data: Decoded) -> bool:
-    return next(extras_in(data), None) is not None
+    level: Column = [data]
+    while not _NESTING.isdisjoint(kinds := set(map(type, level))):
+        if Marked in kinds or Zoned in kinds:
+            return True
+        if kinds == {dict}:
+            level = flat(map(dict.values, level))
+        else:
+            level = flat(
+                [each.values() if type(each) is dict else each for each in level if type(each) in _NESTING]
+            )
+    return False
 
 
 def marks_in(data: Decoded) -> Iterator[Mark]:
     """Yield the outermost marks in the data."""
     return (each.mark for each in extras_in(data) if isinstance(each, Marked))
+
+
+def has_unset_fields(data: Decoded) -> bool:
+    """Return whether a mark at any depth names an unset field."""
+    marked = [each for each in extras_in(data) if isinstance(each, Marked)]
+    return any(each.mark.unset or has_unset_fields([each.data, dict(each.mark.fields)]) for each in marked)
 
 
 def replaced(data: Decoded, replace: Callable[[Decoded], Decoded]) -> Decoded:
@@ -159,37 +195,50 @@ def storable(data: Decoded) -> Decoded:
     if kind is Marked or kind is Zoned:
         return _stored_map(data) if kind is Marked else _stored_text(data)
     if kind is dict:
-        return {key: storable(each) for key, each in data.items()}
-    return _stored_list(data) if kind is list or kind is tuple else data
+        return {key: storable(each) if type(each) in _NESTING else each for key, each in data.items()}
+    return _stored_list(data) if (kind is list or kind is tuple) and has_extras(data) else data
 
 
-def _stored_list(items: Sequence[Decoded]) -> list[Decoded]:
+def _stored_list(items: Column) -> Column:
     """Of several objects in a row that have the same mark, only the first stores it."""
-    stored: list[Decoded] = []
-    for mark, group in groupby(items, _shared_mark):
-        first, *rest = group
+    stored: Column = []
+    for mark, group in groupby(_shared_marks(items)):
+        first, *rest = items[len(stored) : len(stored) + len([*group])]
         if mark is None:
             stored += map(storable, (first, *rest))
         else:
-            stored += [_stored_map(first, len(rest)), *[storable(each.data) for each in rest]]
+            data = attribute_of(rest, "data")
+            stored += [_stored_map(first, len(rest)), *(map(storable, data) if has_extras(data) else data)]
     return stored
 
 
-def _shared_mark(item: Decoded) -> Mark | None:
-    is_shared = item.__class__ is Marked and item.mark.is_shared and has_room_for_mark(item.data)
-    return item.mark if is_shared and Zoned not in map(type, item.values()) else None
+def _shared_marks(items: Column) -> list[Mark | None]:
+    """Return the mark of each item that can share it with its neighbours, or else None."""
+    marks = [each.mark if type(each) is Marked and each.mark.is_shared else None for each in items]
+    inside = flat(map(dict.values, compress(items, marks)))
+    if (
+        Zoned in map(type, inside)
+        or _WRAPPED in flat(compress(items, marks))
+        or not all(compress(items, marks))
+    ):
+        return [mark if mark and _can_share(each) else None for each, mark in zip(items, marks, strict=True)]
+    return marks
+
+
+def _can_share(item: Marked) -> bool:
+    return has_room_for_mark(item.data) and Zoned not in map(type, item.values())
 
 
 def _stored_map(marked: Marked, repeats: int = 0) -> dict[Decoded, Decoded]:
     mark, given = marked.mark, dict(marked) or {_WRAPPED: marked.data}
     zones = {key: each.zone for key, each in given.items() if each.__class__ is Zoned}
-    entries = storable(given | {key: str(given[key]) for key in zones})
+    entries = storable(given | {key: str(given[key]) for key in zones} if zones else given)
     details: dict[str, Decoded] = {
-        name: kind(value) for name, kind in _DETAILS.items() if (value := getattr(mark, name))
+        name: storable(kind(value)) for name, kind in _DETAILS.items() if (value := getattr(mark, name))
     }
     details |= {name: each for name, each in (("zones", zones), ("repeats", repeats)) if each}
-    stored = [_LABEL, list(mark.classes), dict(mark.fields), *([details] if details else [])]
-    return {_SecondKey(next(iter(entries))): storable(stored), **entries}
+    stored = [_LABEL, list(mark.classes), storable(dict(mark.fields)), *([details] if details else [])]
+    return {_SecondKey(next(iter(entries))): stored, **entries}
 
 
 def _stored_text(zoned: Zoned) -> str:
@@ -208,10 +257,13 @@ def decoded_item(item: Decoded) -> Decoded:
     return zoned if zoned.__class__ is Zoned else item
 
 
-def decoded_list(items: Sequence[Decoded]) -> list[Decoded]:
-    decoded = [*map(decoded_item, items)]
+def decoded_list(items: list[Decoded]) -> list[Decoded]:
+    """Return the items of a msgpack array, each with its own mark."""
+    if Marked not in map(type, items):
+        return items
+    decoded = [*items]
     for position, first in enumerate(items, 1):
-        if first.__class__ is Marked and first.repeats:
+        if first.__class__ is Marked and getattr(first, "repeats", 0):
             first.mark, end = first.mark._replace(is_shared=True), position + first.repeats
             rest = decoded[position:end]
             decoded[position:end] = [
@@ -223,20 +275,31 @@ def decoded_list(items: Sequence[Decoded]) -> list[Decoded]:
 def decoded_map(given: Iterable[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
     """Return the dict for the entries of a msgpack map: a `Marked` if it has a mark."""
     pairs = [*given]  # Older versions of msgpack pass a generator if they lack their C extension.
-    entries = {key: decoded_item(each) for key, each in pairs}
+    if len(entries := dict(pairs)) == len(pairs):
+        return entries
     first: Decoded = pairs[0][1] if len(pairs) > 1 and pairs[0][0] == pairs[1][0] else None
     if first.__class__ is not list or [*map(type, first[:3])] != [str, list, dict] or first[0] != _LABEL:
         return entries
     stored: dict[str, Decoded] = first[3] if len(first) > 3 and first[3].__class__ is dict else {}
     if stored.get("zones").__class__ is dict:
-        entries = {key: with_zone(each, stored["zones"].get(key)) for key, each in entries.items()}
-    details = {name: stored[name] for name, kind in _DETAILS.items() if stored.get(name).__class__ is kind}
+        entries |= {
+            key: with_zone(entries[key], zone) for key, zone in stored["zones"].items() if key in entries
+        }
+    details = {name: each for name, each in stored.items() if each.__class__ is _DETAILS.get(name)}
     marked = with_mark(
         entries.get(_WRAPPED, entries), Mark([*map(str, first[1])] or [""], first[2], **details)
     )
     if stored.get("repeats").__class__ is int:
         marked.repeats = max(0, stored["repeats"])
     return marked
+
+
+def decoded_list_with_zones(items: list[Decoded]) -> list[Decoded]:
+    return decoded_list([*map(decoded_item, items)])
+
+
+def decoded_map_with_zones(pairs: Iterable[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
+    return decoded_map([(key, decoded_item(each)) for key, each in pairs])
 
 
 # ---------------------------------------- classes

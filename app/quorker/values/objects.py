@@ -15,9 +15,9 @@ from typing import Any, Final, Literal, TypeAlias
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
 from quorker.values.hints import URL_MARK, fields_of, is_model, is_text_class, split, type_name, with_fields
-from quorker.values.marks import Mark, Marked, Zoned, class_name, replaced, with_mark
+from quorker.values.marks import WRAPPED_BYTES, Mark, Marked, Zoned, class_name, replaced, with_mark
 from quorker_core.errors import ConfigurationError
-from quorker_core.packing import Decoded, UserValue
+from quorker_core.packing import ERRORS, Decoded, UserValue, packb, unpackb
 
 Order: TypeAlias = Literal["deterministic"] | None
 _BINARY: Final = (bytes, bytearray, memoryview)
@@ -36,7 +36,7 @@ def to_data(value: UserValue, wanted: Annotation, where: str, order: Order = Non
             return convert(fields, enc_hook=partial(dumped, is_in_model=True))
         if hasattr(part, URL_MARK) or is_text_class(part.__class__):
             return str(part)
-        if kind := _secret_class(part):
+        if kind := secret_class(part):
             hidden = {_SECRET: to_data(part.get_secret_value(), wanted, where, order)}
             secrets.append(with_mark("<hidden>", Mark([class_name(kind)], private=hidden)))
             return {_SECRET: len(secrets) - 1}
@@ -68,8 +68,9 @@ def _validated(wanted: Annotation, value: UserValue) -> UserValue:
         return _validated_model(wanted, value)
     if hasattr(wanted, URL_MARK) or is_text_class(wanted):
         return wanted(value)
-    if _secret_class(value):
-        return value
+    if kind := secret_class(value):
+        is_subclass = inspect.isclass(wanted) and issubclass(wanted, kind) and wanted is not kind
+        return wanted(value.get_secret_value()) if is_subclass else value
     raise TypeError(f"nothing makes a {type_name(wanted)} of plain data")
 
 
@@ -132,7 +133,7 @@ def is_secret(data: Decoded) -> bool:
     return data.__class__ is Marked and _SECRET in data.mark.private
 
 
-def _secret_class(value: object) -> type | None:
+def secret_class(value: object) -> type | None:
     kinds = [getattr(sys.modules.get("pydantic.types"), name, None) for name in _SECRET_CLASSES]
     return next((kind for kind in kinds if inspect.isclass(kind) and isinstance(value, kind)), None)
 
@@ -145,15 +146,35 @@ def _with_secrets(data: Decoded, secrets: list[Marked]) -> Decoded:
     return [_with_secrets(each, secrets) for each in data] if data.__class__ in (list, tuple) else data
 
 
+def with_secrets(data: Decoded) -> UserValue:
+    """Like `without_extras`, but a secret stays a secret instead of becoming its mask."""
+
+    def plain(extra: Decoded) -> UserValue:
+        if is_secret(extra):
+            return _secret_of(extra)
+        return with_secrets(dict(extra)) if extra.__class__ is Marked else str(extra)
+
+    return replaced(data, plain)
+
+
+def _secret_of(marked: Marked) -> UserValue:
+    name = marked.mark.classes[0].rpartition(":")[2]
+    if name not in _SECRET_CLASSES or "pydantic" not in sys.modules:
+        raise BadPayload(f"a {name} cannot be read here: import pydantic in this process")
+    return getattr(sys.modules["pydantic"], name)(marked.mark.private[_SECRET])
+
+
 def _for_libraries(data: Decoded) -> UserValue:
+    """Return a plain copy of the data, which validators may change."""
+
     def plain(extra: Decoded) -> UserValue:
         if extra.__class__ is Zoned:
             return str(extra)
-        name = extra.mark.classes[0].rpartition(":")[2]
-        if is_secret(extra) and name in _SECRET_CLASSES and "pydantic" in sys.modules:
-            return getattr(sys.modules["pydantic"], name)(extra.mark.private[_SECRET])
-        return replaced(extra.data, plain)
+        return _secret_of(extra) if is_secret(extra) else replaced(extra.data, plain)
 
+    with suppress(*ERRORS):  # msgpack makes the same copy faster, unless a mark wraps its data.
+        if WRAPPED_BYTES not in (packed := packb(data)):
+            return unpackb(packed, strict_map_key=False)
     return replaced(data, plain)
 
 

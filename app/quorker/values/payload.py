@@ -5,24 +5,30 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Collection, Mapping, Sequence, Sized
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import fields, is_dataclass
-from itertools import chain
+from operator import length_hint
 from typing import Final, NoReturn, cast
 
 from quorker.errors import BadPayload
+from quorker.values.columns import Column, attribute_of, classes_of, flat, groups
 from quorker.values.folders import LARGE_BYTES_MAX
+from quorker.values.hints import fields_of, is_record
 from quorker.values.marks import (
     LABEL_BYTES,
+    TABLE_BYTES,
     ZONE_LABEL_BYTES,
     Marked,
     decoded_item,
     decoded_list,
+    decoded_list_with_zones,
     decoded_map,
+    decoded_map_with_zones,
     storable,
     without_extras,
 )
 from quorker.values.references import LargeValue, reference_in
+from quorker.values.tables import without_tables
 from quorker_core.jobs.commands.bounds import WIDE_PAYLOAD_MAX
 from quorker_core.jobs.queries.rows import Fields
 from quorker_core.packing import (
@@ -39,6 +45,7 @@ PAYLOAD_BYTES_MAX: Final = 64 * 1024
 DEPTH_MAX: Final = 100
 _LEVELS_MAX: Final = DEPTH_MAX + 3  # An encoded call wraps its arguments in more containers.
 EXPANDED_BYTES_MAX: Final = 2 * WIDE_PAYLOAD_MAX
+FEW_PARTS_MAX: Final = 1000
 NO_RESULT: Final = packb(None)
 _packer: Final = new_packer()  # Threads may share this packer, because it packs only scalars.
 _SCALARS: Final = frozenset({bytes, str, int, bool, type(None)})
@@ -46,8 +53,9 @@ PRIMITIVE_TYPES: Final = (
     *(type(None), bool, int, float, str, bytes, bytearray, memoryview, list, tuple, dict),
     *EXTENSION_TYPES,
 )
-_NUMBERS: Final = frozenset({int, float, bool, type(None)})
 _TEXT: Final = frozenset({str})
+_TEXTS: Final = (str, bytes, bytearray, memoryview)
+_LEAVES: Final = _SCALARS | {float}
 _NESTING: Final = frozenset({list, dict, Marked})
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**64 - 1
@@ -129,7 +137,7 @@ def _has_other_keys(keywords: Decoded) -> bool:
 
 def encode_result(value: object, *, bytes_max: int) -> bytes:
     """Return the bytes of a result. Raises `BadPayload`."""
-    packed = NO_RESULT if value is None else _pack(value, "result", bytes_max)
+    packed = _packed(_packer.pack, value) if type(value) in _SCALARS else _pack(value, "result", bytes_max)
     if packed is None:
         _refuse(_first_fault(value, "result", 0), "result")
     if len(packed) > bytes_max:
@@ -162,15 +170,18 @@ def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
     Every item takes a byte at least, so this walk ends after `EXPANDED_BYTES_MAX` items, or after
     `bytes_max` items if that is more.
     """
-    level: list[UserValue] = [value]
+    level: Column = [value]
     size = 0
     for depth in range(_LEVELS_MAX):
         inside: list[Collection[object]] = []
-        for each in level:
-            if isinstance(each, (str, bytes, bytearray, memoryview)):
-                size += len(cast("Sized", each))
-            elif type(each) not in _NUMBERS:
-                inside += _contents(each)
+        if _LEAVES.issuperset(kinds := [*map(type, level)]):
+            size += sum(map(length_hint, level))  # That is 0 for a number.
+        else:
+            for (alike,) in groups(kinds, level):
+                if isinstance(alike[0], _TEXTS):
+                    size += sum(map(len, alike))
+                else:
+                    inside += _contents(alike)
         size += sum(map(len, inside))
         if size > EXPANDED_BYTES_MAX and size > bytes_max:
             raise BadPayload(
@@ -179,20 +190,36 @@ def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
             )
         if not inside:
             return depth
-        level = [*chain.from_iterable(inside)]
+        level = flat(inside)
     return _LEVELS_MAX
 
 
-def _contents(value: UserValue) -> tuple[Collection[object], ...]:
-    """Return the collections of values that are directly inside a value."""
-    kind = value.__class__
+def _contents(alike: Column) -> list[Collection[object]]:
+    """Return the collections of values that are directly inside some values of one class."""
+    kind = alike[0].__class__
     if issubclass(kind, dict):
-        return value.keys(), value.values()
+        return [*alike, *map(dict.values, alike)]
     if issubclass(kind, (list, tuple, set, frozenset)):
-        return (value,)
+        return alike
     if is_dataclass(kind):
-        return ([getattr(value, each.name, None) for each in fields(kind)],)
-    return ()
+        return [attribute_of(alike, each.name) for each in fields(kind)] or [()]
+    return []
+
+
+def is_large(value: object) -> bool:
+    """Return whether a value has so many parts that its conversion may take milliseconds."""
+    level: Column = [value]
+    count = 0
+    while not _LEAVES.issuperset(kinds := classes_of(level)):
+        inside: list[Collection[object]] = []
+        for (alike,) in groups(kinds, level):
+            kind = alike[0].__class__
+            names = [each.name for each in fields_of(kind)] if is_record(kind) else []
+            inside += [attribute_of(alike, name) for name in names] or _contents(alike)
+        if (count := count + sum(map(len, inside))) > FEW_PARTS_MAX:
+            return True
+        level = flat(inside)
+    return False
 
 
 def _pack(value: object, where: str, bytes_max: int) -> bytes | None:
@@ -240,11 +267,17 @@ def _is_too_deep(value: object) -> bool:
 def _unpack(data: bytes, what: str) -> Decoded:
     packed = data.data if type(data) is LargeValue else data
     try:
-        if LABEL_BYTES in packed or ZONE_LABEL_BYTES in packed:
-            hooks = {"object_pairs_hook": decoded_map, "list_hook": decoded_list}
-            return decoded_item(unpackb(packed, strict_map_key=False, **hooks))
-        return unpackb(packed, strict_map_key=False)
-    except (ValueError, TypeError, UnpackException) as error:
+        if ZONE_LABEL_BYTES in packed:
+            hooks = {"object_pairs_hook": decoded_map_with_zones, "list_hook": decoded_list_with_zones}
+            value = decoded_item(unpackb(packed, strict_map_key=False, **hooks))
+        elif LABEL_BYTES in packed:
+            value = unpackb(
+                packed, strict_map_key=False, object_pairs_hook=decoded_map, list_hook=decoded_list
+            )
+        else:
+            return unpackb(packed, strict_map_key=False)
+        return without_tables(value) if TABLE_BYTES in packed else value
+    except (ValueError, TypeError, RecursionError, UnpackException) as error:
         if reference := reference_in(data):
             raise BadPayload(f"{what}: the large value {reference} is not available here") from None
         raise BadPayload(f"{what} cannot be decoded: {str(error) or type(error).__name__}") from error

@@ -5,10 +5,17 @@ They are stored as primitive data, which every program can read. The annotations
 to convert them back. The sender does that too, so it knows whether a value will arrive unchanged.
 It refuses a value that cannot arrive, and warns about one that changes.
 
+For most values, the libraries write the data and read it back once, and one comparison shows that
+nothing but zones and unset fields is missing. Only a value that differs gets corrections, and is
+then read back again.
+
     annotations       evaluates annotations, and `hints` takes them apart
     objects           calls msgspec and pydantic
+    columns           walks the fields of many objects at once
     marks             stores classes and time zones where earlier releases do not read them
+    tables            stores them briefly if a value is near its size limit
     marking, details  decide what the sender stores there
+    constraints       checks a model that its receiver cannot validate
     conversion        rebuilds a value
     differences       compares it with the value that was sent
     earlier_releases  rebuilds it as 0.3.0 or 0.4.0 did, for their sleeping jobs
@@ -18,7 +25,7 @@ from __future__ import annotations
 
 import inspect
 import sys
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache, partial
 from types import NoneType
@@ -31,17 +38,18 @@ from quorker.values.conversion import to_type_where_it_fits
 from quorker.values.details import own_annotation, with_details
 from quorker.values.differences import (
     SCALARS,
-    difference,
-    difference_in_objects,
     is_plain,
+    surprise,
+    surprise_in_objects,
     warn_once,
     without_warnings,
 )
 from quorker.values.earlier_releases import release_in_use, to_type_as, was_converted
 from quorker.values.failure import qualified_name
+from quorker.values.folders import LARGE_BYTES_MAX
 from quorker.values.hints import UNIONS, is_object, leaves, members, positional, split, type_name, with_tuples
-from quorker.values.marking import classes_in, marked_data, marked_for_any_type
-from quorker.values.marks import has_extras, storable, without_extras
+from quorker.values.marking import checked_data, classes_in, marked_for_any_type
+from quorker.values.marks import has_extras, has_unset_fields, storable, without_extras
 from quorker.values.objects import to_data
 from quorker.values.payload import (
     PAYLOAD_BYTES_MAX,
@@ -52,19 +60,19 @@ from quorker.values.payload import (
     encode_result,
     measure_depth,
 )
+from quorker.values.tables import with_table
 from quorker_core.errors import ConfigurationError, QuorkerError
 from quorker_core.packing import Decoded, UserValue
 from quorker_core.signatures import signature_of
 
 Arguments: TypeAlias = tuple[Args, Kwargs]
-Compare: TypeAlias = Callable[[object, object, str], str]
-_CHANGE: Final = partial(difference, converts=True)
 _UNITS: Final[dict[type, str]] = {
     str: "characters",
     bytes: "bytes",
     **dict.fromkeys((list, tuple, dict, set), "items"),
 }
 _FUNCTIONS_MAX: Final = 4096
+_LARGE_ADVICE: Final = "set App(large_values=...), or pass less data"
 _ADVICE: Final = "annotate the exact type of the value, or pass plain data"
 
 
@@ -79,6 +87,40 @@ class _Wanted(NamedTuple):
 
     hint: Annotation
     how: Literal["objects", "lenient", "tuples"]
+
+
+class _Data(NamedTuple):
+    """Holds the data of an object, before and after `details.py` has added to it."""
+
+    bare: Decoded
+    detailed: Decoded
+    is_exact: bool  # whether `detailed` is known to arrive as the value that was sent
+
+
+class _Sent(NamedTuple):
+    """An argument or a result. `data` is None if the value is stored as it is."""
+
+    where: str
+    value: object
+    wanted: _Wanted | None
+    data: _Data | None = None
+
+    @property
+    def is_exact(self) -> bool:
+        if self.data is not None:
+            return self.data.is_exact
+        return self.value is None or (self.wanted is None and is_plain(self.value))
+
+
+class _Codec(NamedTuple):
+    """Says how a call, a result or a signal is written and read. Each has a list of values."""
+
+    name: str
+    encode: Callable[[list[object]], bytes]
+    read: Callable[[bytes], Sequence[object]]
+    hints: Callable[[], Sequence[Annotation]]
+    may_refuse: bool = False
+    compare: Callable[[object, object, Annotation, str], str] = surprise
 
 
 class _Types(NamedTuple):
@@ -105,19 +147,19 @@ def packed_arguments(function: UserFunction, args: Args, kwargs: Kwargs, bytes_m
     """Return the bytes of a call. Raises `BadPayload`, also if the worker could not convert the
     arguments back, because an error that appeared only there would be retried for hours."""
 
-    def pack(*, has_details: bool) -> bytes:
-        convert = partial(_to_primitive, bytes_max=bytes_max, has_details=has_details, is_result=False)
-        return encode_call(*_converted(_types_of(function), args, kwargs, convert), bytes_max=bytes_max)
+    def encode(values: list[object]) -> bytes:
+        keywords = dict(zip(kwargs, values[len(args) :], strict=True))
+        return encode_call(values[: len(args)], keywords, bytes_max=bytes_max)
 
-    def read(packed: bytes) -> dict[str, object]:
-        return _by_place(*typed_arguments(function, *decode_call(packed)))
+    def read(packed: bytes) -> list[object]:
+        return _in_one_list(typed_arguments(function, *decode_call(packed)))
 
-    if not takes_objects(function):
-        packed = encode_call(args, kwargs, bytes_max=bytes_max)
-        if not is_plain([*args, *kwargs.values()]):
-            _warn_of_changes(_name_of(function), _by_place(args, kwargs), read(packed))
-        return packed
-    return _best_form(_name_of(function), _by_place(args, kwargs), pack, read)
+    def hints() -> list[Annotation]:
+        return _in_one_list(_converted(_types_of(function, all_hints=True), args, kwargs, _hint_of))
+
+    prepare = partial(_prepared, bytes_max=bytes_max, is_result=False)
+    sent = _in_one_list(_converted(_types_of(function), args, kwargs, prepare))
+    return _best_form(sent, _Codec(_name_of(function), encode, read, hints, may_refuse=True))
 
 
 def typed_arguments(function: UserFunction, args: Args, kwargs: Kwargs) -> Arguments:
@@ -143,69 +185,83 @@ def packed_result(function: UserFunction, value: object, bytes_max: int, of: str
 
 
 def _packed_result(function: UserFunction, value: object, bytes_max: int) -> bytes:
-    wanted, name = _types_of(function).result, _name_of(function)
-
-    def pack(*, has_details: bool) -> bytes:
-        data = _to_primitive(value, wanted, "result", bytes_max, has_details=has_details, is_result=True)
-        return encode_result(data, bytes_max=bytes_max)
-
-    def read(packed: bytes) -> dict[str, object]:
-        return {"result": typed_result(function, decode_result(packed))}
-
-    if _has_objects(wanted):
-        return _best_form(name, {"result": value}, pack, read, may_refuse=False)
-    packed = encode_result(value, bytes_max=bytes_max)
-    if not is_plain(value):
-        _warn_of_changes(name, {"result": value}, read(packed))
-    return packed
+    codec = _Codec(
+        _name_of(function),
+        encode=lambda values: encode_result(values[0], bytes_max=bytes_max),
+        read=lambda packed: [typed_result(function, decode_result(packed))],
+        hints=lambda: [annotations_of(function).hints.get("return", Any)],
+    )
+    return _best_form(
+        [_prepared(value, _types_of(function).result, "result", bytes_max, is_result=True)], codec
+    )
 
 
-def _best_form(
-    name: str,
-    sent: dict[str, object],
-    pack: Callable[..., bytes],
-    read: Callable[[bytes], dict[str, object]],
-    *,
-    may_refuse: bool = True,
-    compare: Compare = _CHANGE,
-) -> bytes:
-    """Return the bytes of the values `sent`: with their details, unless they arrive better without
-    or do not fit the size limit. Warn if a value changes. Raises `BadPayload`."""
+def _best_form(sent: list[_Sent], codec: _Codec) -> bytes:
+    """Return the bytes of the values: with their details, unless they arrive better without or do
+    not fit the size limit. Warn if a value changes. Raises `BadPayload`."""
     detailed = arrived = None
-    with suppress(Exception):  # The second try reports the error.
-        arrived = read(detailed := pack(has_details=True))
-    if detailed and arrived is not None and classes_in(arrived) == classes_in(sent):
-        _warn_of_changes(name, sent, arrived, compare)
+    with suppress(Exception):  # The try without details reports the error.
+        detailed = _with_details(sent, codec)
+        if all(each.is_exact for each in sent):
+            return detailed
+        arrived = codec.read(detailed)
+    if detailed and arrived is not None and classes_in(arrived) == classes_in([each.value for each in sent]):
+        _warn_of_changes(sent, arrived, codec)
         return detailed
-    packed = pack(has_details=False)
+    packed = codec.encode([storable(each.data.bare) if each.data else each.value for each in sent])
     try:
         with without_warnings():
-            without = read(packed)
+            without = codec.read(packed)
     except Exception as error:  # Validators may raise anything.
-        if may_refuse:
+        if codec.may_refuse:
             raise
         warn_once(
-            f"{name}: a value is stored, but its annotated type refuses it ({type(error).__name__}): {_ADVICE}"
+            f"{codec.name}: a value is stored, but its annotated type refuses it ({type(error).__name__}): {_ADVICE}"
         )
         return packed
     if detailed and arrived is not None and classes_in(arrived) == classes_in(without):
         packed, without = detailed, arrived
     elif detailed is None:
-        warn_once(f"{name}: a value is too large to store the classes of all its objects: pass less data")
-    _warn_of_changes(name, sent, without, compare)
+        _report_lost_details(sent, codec)
+    _warn_of_changes(sent, without, codec)
     return packed
 
 
-def _warn_of_changes(
-    name: str, sent: dict[str, object], arrived: dict[str, object], compare: Compare = _CHANGE
-) -> None:
-    for where, value in sent.items():
-        if change := compare(value, arrived[where], where):
-            warn_once(f"{name}: {change}: {_ADVICE}")
+def _with_details(sent: list[_Sent], codec: _Codec) -> bytes:
+    """Earlier releases ignore a table, so it is used only if the marks do not fit."""
+    with suppress(BadPayload):
+        return codec.encode([storable(each.data.detailed) if each.data else each.value for each in sent])
+    return codec.encode(
+        [storable(with_table(each.data.detailed)) if each.data else each.value for each in sent]
+    )
 
 
-def _by_place(args: Args, kwargs: Kwargs) -> dict[str, object]:
-    return {**{f"args[{position}]": each for position, each in enumerate(args)}, **kwargs}
+def _report_lost_details(sent: list[_Sent], codec: _Codec) -> None:
+    """Refuse arguments that would lose their unset fields, because a task takes those for data to
+    overwrite. Without its zone, a datetime is still the same instant."""
+    for each in sent:
+        if codec.may_refuse and each.data and has_unset_fields(each.data.detailed):
+            raise BadPayload(
+                f"{each.where} is too close to the size limit (App(payload_bytes_max=...)) to store which fields of "
+                f"its models are unset: {_LARGE_ADVICE}"
+            )
+    warn_once(
+        f"{codec.name}: a value is too large to store the classes and zones of all its objects: {_LARGE_ADVICE}"
+    )
+
+
+def _warn_of_changes(sent: list[_Sent], arrived: Sequence[object], codec: _Codec) -> None:
+    for each, got, hint in zip(sent, arrived, codec.hints(), strict=True):
+        if change := codec.compare(each.value, got, hint, each.where):
+            warn_once(f"{codec.name}: {change}: {_ADVICE}")
+
+
+def _in_one_list(call: Arguments) -> list[UserValue]:
+    return [*call[0], *call[1].values()]
+
+
+def _hint_of(_value: object, wanted: _Wanted | None, _where: str) -> Annotation:
+    return wanted.hint if wanted else Any
 
 
 def _name_of(function: UserFunction) -> str:
@@ -272,22 +328,24 @@ def packed_value(value: object, where: str, bytes_max: int) -> bytes:
     measure_depth(value, where)
     data, wanted = to_data(value, value.__class__, where, "deterministic"), own_annotation(value)
     marked = marked_for_any_type(value, data, where)
-    if not _fits(storable(marked), PAYLOAD_BYTES_MAX) and _fits(storable(data), PAYLOAD_BYTES_MAX):
+    room = PAYLOAD_BYTES_MAX if bytes_max > LARGE_BYTES_MAX else bytes_max  # A signal checks its own size.
+    if not _fits(storable(marked), room) and _fits(storable(data), room):
         marked = data
+    detailed, _ = with_details(value, marked, wanted)
+    if has_unset_fields(detailed) and not _fits(storable(detailed), room):
+        detailed = with_table(detailed, moves_all=True)
 
-    def pack(*, has_details: bool) -> bytes:
-        if not has_details:
-            return encode_result(storable(marked), bytes_max=bytes_max)
-        detailed = storable(with_details(value, marked, wanted))
-        return encode_result(detailed, bytes_max=min(bytes_max, PAYLOAD_BYTES_MAX))
+    def encode(values: list[object]) -> bytes:
+        return encode_result(values[0], bytes_max=room)
 
-    def read(packed: bytes) -> dict[str, object]:
+    def read(packed: bytes) -> list[object]:
         with without_warnings():
-            return {"the value": checked_value(decode_result(packed), wanted, where)}
+            return [checked_value(decode_result(packed), wanted, where)]
 
-    return _best_form(
-        where, {"the value": value}, pack, read, may_refuse=False, compare=difference_in_objects
-    )
+    if not _fits(storable(marked), room):
+        return encode_result(storable(marked), bytes_max=bytes_max)
+    sent = _Sent("the value", value, None, _Data(marked, detailed, is_exact=False))
+    return _best_form([sent], _Codec(where, encode, read, lambda: [Any], compare=surprise_in_objects))
 
 
 def _fits(data: object, bytes_max: int) -> bool:
@@ -331,10 +389,13 @@ def _converted(
 
 
 @lru_cache(_FUNCTIONS_MAX)
-def _types_of(function: UserFunction) -> _Types:
-    """Return the types to convert, or `_NO_OBJECTS` itself if there are none."""
+def _types_of(function: UserFunction, *, all_hints: bool = False) -> _Types:
+    """Return the types to convert, or `_NO_OBJECTS` itself if there are none. With `all_hints`,
+    return the other annotations too."""
     hints, is_complete = annotations_of(function)
     wanted = {name: found for name, hint in hints.items() if (found := _wanted(hint, is_complete))}
+    if all_hints:
+        wanted = {name: _Wanted(hint, "tuples") for name, hint in hints.items()}
     if not wanted:
         return _NO_OBJECTS
     signature = signature_of(function)
@@ -347,7 +408,7 @@ def _types_of(function: UserFunction) -> _Types:
 
 
 def _wanted(hint: Annotation, is_complete: bool) -> _Wanted | None:
-    found = list(leaves(hint))
+    found = leaves(hint)
     if any(map(is_object, found)):
         return _Wanted(hint, "objects" if is_complete and was_converted(hint) else "lenient")
     return _Wanted(hint, "tuples") if tuple in found else None
@@ -357,18 +418,17 @@ def _has_objects(wanted: _Wanted | None) -> bool:
     return wanted is not None and wanted.how != "tuples"
 
 
-def _to_primitive(
-    value: object, wanted: _Wanted | None, where: str, bytes_max: int, *, has_details: bool, is_result: bool
-) -> object:
+def _prepared(value: object, wanted: _Wanted | None, where: str, bytes_max: int, *, is_result: bool) -> _Sent:
     if wanted is None or value is None or wanted.how == "tuples":
-        return value
+        return _Sent(where, value, wanted)
     # Check the size first, because the conversion copies a shared part of the value each time that
     # the part occurs.
     measure_depth(value, where, bytes_max)
     if wanted.how == "lenient" and _fits(value, sys.maxsize):
-        return value
-    data = marked_data(value, wanted.hint, where, is_result=is_result)
-    return storable(with_details(value, data, wanted.hint) if has_details else data)
+        return _Sent(where, value, wanted)
+    bare, needed = checked_data(value, wanted.hint, where, is_result=is_result)
+    detailed, added = with_details(value, bare, wanted.hint)
+    return _Sent(where, value, wanted, _Data(bare, detailed, needed == added and wanted.how == "objects"))
 
 
 def _to_type(data: Decoded, wanted: _Wanted | None, where: str) -> UserValue:

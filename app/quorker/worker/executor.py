@@ -11,6 +11,7 @@ from typing import Final, Protocol
 
 import trio
 
+from quorker.client.conversions import in_thread, is_slow_to_read, is_slow_to_write
 from quorker.client.gateway import Gateway, wait_for
 from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
 from quorker.context import Notes, StopState, enter_job, own_task, timeout_seconds
@@ -26,9 +27,9 @@ from quorker.runtime.django_connections import (
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure, qualified_name
 from quorker.values.job_arguments import job_arguments
-from quorker.values.payload import NO_RESULT, decode_call
+from quorker.values.payload import NO_RESULT
 from quorker.values.references import MARK
-from quorker.values.typed_values import packed_result, typed_arguments
+from quorker.values.typed_values import packed_result
 from quorker.worker.app_loading import locate_task
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
@@ -95,7 +96,8 @@ class Executor:
             return ended
         enter_job(job.context)
         packed = await load_arguments(job.grant) if job.grant.args[:1] == MARK else job.grant.args
-        args, kwargs = job_arguments(task.function, packed)
+        read = partial(job_arguments, task.function, packed)
+        args, kwargs = await in_thread(read) if is_slow_to_read(packed) else read()
         function = (
             durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
         )
@@ -109,11 +111,10 @@ class Executor:
             result = await run_watched(partial(self._body_in_thread, task, job.grant, packed), job)
         else:
             result = await self._run_in_thread(partial(function, *args, **kwargs))
-        return (
-            _NO_RESULT
-            if result is None
-            else Done(packed_result(task.function, result, self._result_bytes_max))
-        )
+        if result is None:
+            return _NO_RESULT
+        write = partial(packed_result, task.function, result, self._result_bytes_max)
+        return Done(await in_thread(write) if is_slow_to_write([result]) else write())
 
     async def _body_in_process(
         self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, watch: StepWatch, lost: Lost
@@ -131,7 +132,8 @@ class Executor:
     ) -> object:
         code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
         function = body_function(task.host, code, grant, self._gateway)
-        args, kwargs = typed_arguments(task.function, *decode_call(packed))  # Each run gets fresh arguments.
+        read = partial(job_arguments, task.function, packed)  # Each run gets fresh arguments.
+        args, kwargs = await in_thread(read) if is_slow_to_read(packed) else read()
         return await self._run_in_thread(partial(function, *args, **kwargs))
 
     async def _answer_child(self, stopping: StopState, request: object) -> object:

@@ -3,6 +3,7 @@
 import dataclasses
 import random
 from collections import namedtuple
+from contextlib import suppress
 from datetime import UTC, date, datetime, timedelta
 from decimal import Decimal
 from enum import Enum
@@ -17,9 +18,9 @@ import pytest
 from pydantic import AfterValidator, ConfigDict, Field, create_model
 from typing_extensions import TypeAliasType
 
-from quorker import NO_RETRY, App, current_job
-from quorker.values.payload import decode_result
-from quorker.values.typed_values import packed_result, typed_result
+from quorker import NO_RETRY, App, BadPayload, current_job
+from quorker.values.payload import decode_call, decode_result
+from quorker.values.typed_values import packed_arguments, packed_result, typed_arguments, typed_result
 from tests.support.value_kinds import portrait
 
 Kind = namedtuple("Kind", "hint make")  # noqa: PYI024
@@ -183,3 +184,23 @@ def test_generated_object_keeps_its_class_when_the_receiver_prefers_another(seed
     old.__annotations__["return"], new.__annotations__["return"] = list[own], list[other | own]
     value = [make(), make()]
     assert portrait(typed_result(new, decode_result(packed_result(old, value, 2**16)))) == portrait(value)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", range(0, 60, 30))
+def test_generated_list_means_the_same_at_every_size_up_to_the_limit(first):
+    limit, sizes = 4096, []
+    for seed in range(first, first + 30):
+        kinds = Kinds(seed)
+        hint, make = kinds.model(kinds.fields(1))
+
+        def task(items): ...
+
+        task.__annotations__["items"], items = list[hint], [make()]
+        with suppress(BadPayload):
+            while True:
+                packed = packed_arguments(task, [items], {}, limit)
+                assert portrait(typed_arguments(task, *decode_call(packed))[0][0]) == portrait(items), seed
+                sizes.append(len(packed))
+                items += [make() for _ in range(1 + kinds.random.randrange(len(items)))]
+    assert max(sizes) > 0.95 * limit

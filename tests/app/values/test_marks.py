@@ -313,7 +313,8 @@ def test_signal_of_another_class_with_the_same_fields_arrives_with_a_warning(cap
 
 def test_value_near_the_size_limit_is_stored_without_its_classes(caplog):
     orders = [Receipt(Paid(order)) for order in range(20)]
-    packed = packed_result(returning(list[Receipt]), orders, 1000)
+    size = len(msgspec.msgpack.encode(orders))
+    packed = packed_result(returning(list[Receipt]), orders, size)
     assert typed_result(returning(list[Receipt]), decode_result(packed)) == orders
     assert "too large to store the classes" in caplog.text
 

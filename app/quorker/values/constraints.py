@@ -1,0 +1,116 @@
+"""Tells an invalid pydantic model from a valid one that only refuses its own data.
+
+A valid model refuses its data if it has a one-way alias, or a validator that takes another type
+than it returns. Its receiver sets the fields without validation. So the sender must validate them.
+That is certain only for a field without a validator of its own, whose value must meet the declared
+type and constraints. A validator that raises may just be unable to take its own output.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import lru_cache
+from typing import Annotated, Any, Final, get_args, get_origin
+
+from quorker.values.aliases import Annotation
+from quorker.values.annotations import resolved
+from quorker.values.hints import is_model, leaves
+from quorker_core.packing import UserValue
+
+_CLASSES_MAX: Final = 4096
+_DEPTH_MAX: Final = 20  # An alias may contain itself.
+_INPUT_VALIDATORS: Final = frozenset({"BeforeValidator", "WrapValidator", "PlainValidator", "Json"})
+_CONSTRAINTS: Final = frozenset(
+    {
+        "FieldInfo",
+        "Strict",
+        "StringConstraints",
+        "_PydanticGeneralMetadata",
+        "PlainSerializer",
+        "WrapSerializer",
+        "WithJsonSchema",
+    }
+)
+
+
+def broken_constraint(model: UserValue, name: str, value: object) -> str:
+    """Return which constraint of a model's field a value breaks, or "". The text has no value,
+    because that may be secret."""
+    adapter = _adapters(model.__class__).get(name)
+    if adapter is None or (name not in model.model_fields_set and _is_default(model, name)):
+        return ""  # pydantic does not validate defaults either.
+    try:
+        adapter.validate_python(value)
+    except sys.modules["pydantic"].ValidationError as error:
+        return str(error.errors()[0]["msg"])
+    return ""
+
+
+def fails_a_validator(model: UserValue) -> bool:
+    """Return whether a model refuses the fields that were set, although none of its validators
+    expects another type of input."""
+    kind = model.__class__
+    decorators = kind.__pydantic_decorators__
+    validators = [*decorators.field_validators.values(), *decorators.model_validators.values()]
+    metadata = [each for field in kind.model_fields.values() for each in _metadata(_hint_of(field))]
+    if any(each.info.mode != "after" for each in validators) or any(
+        type(each).__name__ in _INPUT_VALIDATORS for each in metadata
+    ):
+        return False
+    given = {name: getattr(model, name) for name in model.model_fields_set}
+    with suppress(Exception):  # Validators may raise anything, and old versions lack `by_name`.
+        try:
+            kind.model_validate(given, strict=False, by_name=True, by_alias=False)
+        except sys.modules["pydantic"].ValidationError as error:
+            return any(each["type"] in ("value_error", "assertion_error") for each in error.errors())
+    return False
+
+
+def _is_default(model: UserValue, name: str) -> bool:
+    field = model.__class__.model_fields[name]
+    with suppress(Exception):  # A factory or a comparison may raise anything.
+        return bool(getattr(model, name) == field.get_default(call_default_factory=True))
+    return True
+
+
+@lru_cache(_CLASSES_MAX)
+def _adapters(kind: Annotation) -> dict[str, Any]:
+    """Return a `TypeAdapter` for each field that has no validator."""
+    decorators = kind.__pydantic_decorators__
+    validators = [*decorators.field_validators.values(), *decorators.validators.values()]
+    validated = {name for each in validators for name in each.info.fields}
+    changes_text = kind.model_config.get("str_to_upper") or kind.model_config.get("str_to_lower")
+    adapters: dict[str, Any] = {}
+    for name, field in kind.model_fields.items():
+        if not (changes_text or validated & {name, "*"}) and _has_only_constraints(hint := _hint_of(field)):
+            with suppress(Exception):  # The type may need the configuration of its model.
+                adapters[name] = sys.modules["pydantic"].TypeAdapter(hint)
+    return adapters
+
+
+def _hint_of(field: Any) -> Annotation:
+    return Annotated[field.annotation, *field.metadata] if field.metadata else field.annotation
+
+
+def _has_only_constraints(hint: Annotation) -> bool:
+    own_schemas = [each for each in leaves(hint) if hasattr(each, "__get_pydantic_core_schema__")]
+    return all(map(is_model, own_schemas)) and all(map(_is_constraint, _metadata(hint)))
+
+
+def _is_constraint(metadata: object) -> bool:
+    kind = type(metadata)
+    changes_text = getattr(metadata, "to_upper", None) or getattr(metadata, "to_lower", None)
+    is_known = kind.__module__ in ("annotated_types", "builtins") or kind.__name__ in _CONSTRAINTS
+    return is_known and not changes_text
+
+
+def _metadata(hint: Annotation, depth: int = 0) -> Iterator[object]:
+    """Yield what `Annotated` adds to the types in an annotation."""
+    parts = get_args(hint := resolved(hint))
+    origin: Any = get_origin(hint)
+    if origin is Annotated:
+        yield from parts[1:]
+    for part in parts[: 1 if origin is Annotated else None] if depth < _DEPTH_MAX else ():
+        yield from _metadata(part, depth + 1)

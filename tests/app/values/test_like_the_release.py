@@ -1,0 +1,27 @@
+"""Values give the same bytes, arrived values, errors and warnings as in the release 0.5.0."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from quorker_jepsen_like.released import python_with
+
+HERE = Path(__file__).parent
+WHEEL = HERE.parents[1] / "released/0.5.0/quorker-0.5.0-py3-none-any.whl"
+SEEDS = "150"
+
+
+def outcomes(python):
+    command, variables = [python, "-B", HERE / "outcomes.py", SEEDS], os.environ | {"PYTHONHASHSEED": "0"}
+    return json.loads(subprocess.check_output(command, env=variables))
+
+
+@pytest.mark.slow
+def test_values_have_the_same_outcome_as_in_0_5_0():
+    old, new = outcomes(python_with(WHEEL)), outcomes(sys.executable)
+    assert len(old) > 2 * int(SEEDS)
+    assert {name: (old[name], new[name]) for name in old if old[name] != new[name]} == {}

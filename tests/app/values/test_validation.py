@@ -1,0 +1,121 @@
+"""Validation is not skipped, no mask stands for a secret, and no field is dropped silently."""
+
+from dataclasses import make_dataclass
+from typing import Annotated, Any
+
+import pytest
+from pydantic import (
+    AfterValidator,
+    AliasChoices,
+    BaseModel,
+    Field,
+    PlainSerializer,
+    PositiveInt,
+    SecretStr,
+    create_model,
+    model_validator,
+)
+
+from quorker import App, BadPayload
+from quorker.values.payload import decode_result
+from quorker.values.typed_values import packed_result, typed_result
+from tests.app.values.test_kinds import annotated, as_argument, as_result
+
+
+class Charge(BaseModel):
+    cents: PositiveInt
+
+
+class Span(BaseModel):
+    start: int
+    end: int
+
+    @model_validator(mode="after")
+    def check(self):
+        if self.start > self.end:
+            raise ValueError("the span ends before it starts")
+        return self
+
+
+class Token(SecretStr): ...
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+@pytest.mark.parametrize("cents", [-1500, "many"])
+def test_model_that_breaks_its_constraint_is_refused_also_inside_another(cents, caplog):
+    basket = create_model("Basket", charges=(list[Charge], ...))(charges=[charge := Charge(cents=1)])
+    charge.cents = cents
+    for value in (charge, basket):
+        with pytest.raises(BadPayload, match=r"Charge\.cents is invalid"):
+            as_argument(value, type(value))
+    assert as_result(charge, Charge).cents == cents  # The work is done, so a result is kept.
+    assert "Charge.cents is invalid" in caplog.text
+
+
+def test_model_that_fails_its_validator_gives_a_warning(caplog):
+    span = Span(start=1, end=2)
+    span.end = 0
+    as_argument(span, Span)
+    assert "a validator of Span refuses its fields" in caplog.text
+
+
+def test_valid_model_whose_validator_leaves_its_constraint_arrives(caplog):
+    euros = Annotated[int, Field(le=10), AfterValidator(lambda euros: euros * 100)]
+    tip = create_model("Tip", amount=(euros, ...), note=(str, None))(amount=5)
+    assert as_argument(tip, type(tip)) == tip
+    assert not caplog.text
+
+
+def test_mask_that_the_field_refuses_is_not_sent():
+    digits = Annotated[str, Field(pattern=r"^\d+$"), PlainSerializer(lambda _: "****")]
+    card = create_model("Card", number=(digits, ...))(number="4242")
+    with pytest.raises(BadPayload, match=r"serializer of Card\.number"):
+        as_argument(card, type(card))
+
+
+@pytest.mark.parametrize(("hint", "kind"), [(Token, Token), (Token | None, Token), (Any, SecretStr)])
+def test_secret_arrives_in_a_model_that_refuses_its_own_data(hint, kind):
+    login = create_model("Login", token=(hint, Field(validation_alias="t")))(t=kind("hunter2"))
+    assert as_argument(login, type(login)).token == kind("hunter2")
+
+
+@pytest.mark.parametrize("key", ["{login}", "{login.token}", lambda login: str([login])])
+def test_different_secrets_give_different_unique_keys_that_do_not_show_them(key):
+    kind = create_model("Login", token=(SecretStr, ...))
+
+    def sign_in(login: kind): ...
+
+    task = App("shop").task(sign_in, unique=key, runs_in="thread")
+    keys = [task.new_job(kind(token=each)).unique_key for each in ("hunter2", "hunter3", "hunter2")]
+    assert keys[0] == keys[2] != keys[1]
+    assert "hunter" not in keys[0]
+
+
+def test_unique_key_with_a_serialized_mask_gives_a_warning(caplog):
+    kind = create_model("Login", token=(SecretStr, ...))
+
+    def sign_in(login: kind): ...
+
+    App("shop").task(sign_in, unique=kind.model_dump_json, runs_in="thread").new_job(kind(token="a"))
+    assert "has the mask of a secret" in caplog.text
+
+
+def after_deploy(value, receiver):
+    packed = packed_result(annotated(**{"return": type(value)}), value, 2**16)
+    return typed_result(annotated(**{"return": receiver}), decode_result(packed))
+
+
+def test_field_that_the_receiver_does_not_know_gives_a_warning(caplog):
+    old, new = (
+        make_dataclass("Refund", [("order", int)]),
+        make_dataclass("Refund", [("order", int), ("cents", int)]),
+    )
+    assert after_deploy(new(7, 100), old) == old(7)
+    assert "a Refund arrives without its field 'cents'" in caplog.text
+
+
+def test_unknown_field_that_is_unset_or_has_an_alias_gives_no_warning(caplog):
+    sender = create_model("Refund", order=(int, ...), cents=(int, 0))
+    receiver = create_model("Refund", number=(int, Field(validation_alias=AliasChoices("number", "order"))))
+    assert after_deploy(sender(order=7), receiver).number == 7
+    assert not caplog.text

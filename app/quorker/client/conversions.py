@@ -51,11 +51,12 @@ async def in_thread(convert: Callable[[], T]) -> T:
     if (limiter := _limiter_of_loop().get(None)) is None:
         _limiter_of_loop().set(limiter := trio.CapacityLimiter(THREADS_MAX))
     with trio.CancelScope(shield=True):
-        return await trio.to_thread.run_sync(convert, limiter=limiter)
+        value = await trio.to_thread.run_sync(convert, limiter=limiter)
+    return value
 
 
 @cache
-def _limiter_of_loop() -> RunVar[CapacityLimiter]:
+def _limiter_of_loop() -> RunVar[CapacityLimiter | None]:
     return trio.lowlevel.RunVar("conversions")
 
 

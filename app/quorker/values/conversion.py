@@ -219,7 +219,7 @@ def _by_parts(data: Decoded, wanted: Annotation, where: str, refusal: Exception 
     raise BadPayload(f"{where} cannot be made a {type_name(wanted)}: {refusal}") from refusal
 
 
-def _of_one_class(data: Column, kind: Annotation, where: str) -> Column:
+def _of_one_class(data: Decoded, kind: Annotation, where: str) -> Column:
     """Convert a list with one call of the library, if its marks name exactly this class. Otherwise
     return an empty list. Also do so after an error, whose place only a single conversion names."""
     if not (inspect.isclass(kind) and is_record(kind) and set(classes_of(data)) == {Marked}):

@@ -21,7 +21,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import compress, groupby
 from types import MappingProxyType
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorker.values.columns import Column, attribute_of, flat
 from quorker_core.packing import Decoded
@@ -65,7 +65,7 @@ class Mark(NamedTuple):
     """The marks and zones of the data that follows, in the brief form of `tables.py`."""
 
 
-_DETAILS: Final[Mapping[str, Callable[[Decoded], Decoded]]] = {
+_DETAILS: Final[Mapping[str, Any]] = {
     "others": list,
     "unset": list,
     "private": dict,
@@ -263,7 +263,7 @@ def decoded_list(items: list[Decoded]) -> list[Decoded]:
         return items
     decoded = [*items]
     for position, first in enumerate(items, 1):
-        if first.__class__ is Marked and getattr(first, "repeats", 0):
+        if first.__class__ is Marked and hasattr(first, "repeats"):
             first.mark, end = first.mark._replace(is_shared=True), position + first.repeats
             rest = decoded[position:end]
             decoded[position:end] = [

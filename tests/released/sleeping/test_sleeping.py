@@ -109,6 +109,7 @@ def test_release_reads_the_values_of_this_version_as_its_own_and_makes_the_same_
     assert {name for name, value in expected.items() if value and arrived[name] != value} == wrapped
     # Keys have had sorted dicts and sets since 0.4.0.
     unsorted = {"frozenset", "dict with a key that is no field"} if release == "0.3.0" else set()
-    assert {name for name in old if new[name]["keys"] != old[name]["keys"]} == unsorted
+    masked = {"secret text", "secret bytes"} & old.keys()  # Their keys were equal for all secrets.
+    assert {name for name in old if new[name]["keys"] != old[name]["keys"]} == unsorted | masked
     opened = flows(None, "read", given=old)
     assert {name for name, value in expected.items() if value and not opened[name]} == set()

@@ -51,8 +51,8 @@ async def in_thread(convert: Callable[[], T]) -> T:
     if (limiter := _limiter_of_loop().get(None)) is None:
         _limiter_of_loop().set(limiter := trio.CapacityLimiter(THREADS_MAX))
     with trio.CancelScope(shield=True):
-        value = await trio.to_thread.run_sync(convert, limiter=limiter)
-    return value
+        return await trio.to_thread.run_sync(convert, limiter=limiter)
+    raise AssertionError("nothing cancels this scope")
 
 
 @cache

@@ -31,6 +31,11 @@ def flat(containers: Iterable[Iterable[object]]) -> Column:
     return [*chain.from_iterable(containers)]
 
 
+def values_of(dicts: Iterable[Any]) -> Column:
+    """Return the values of several dicts as one column."""
+    return flat(map(dict[Any, Any].values, dicts))
+
+
 def in_runs(items: Column, sizes: Iterable[int]) -> list[Column]:
     """Undo `flat`: cut a column into lists of these sizes."""
     rest = iter(items)
@@ -59,7 +64,11 @@ def map_groups(function: Callable[..., Column], keys: Sequence[Hashable], *colum
 def map_by_hint(function: Callable[..., Column], hints: list[Annotation], *columns: Column) -> Column:
     """Call `function(*columns, hint)` for the values of each annotation. Annotations are grouped
     by identity, because `A | B` equals `B | A`."""
-    return map_groups(lambda own, *group: function(*group, own[0]), [*map(id, hints)], hints, *columns)
+
+    def for_group(alike: list[Annotation], *group: Column) -> Column:
+        return function(*group, alike[0])
+
+    return map_groups(for_group, [*map(id, hints)], hints, *columns)
 
 
 def shapes_of(data: Column) -> list[Hashable]:

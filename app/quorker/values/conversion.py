@@ -28,6 +28,7 @@ from quorker.values.columns import (
     map_by_hint,
     map_groups,
     shapes_of,
+    values_of,
 )
 from quorker.values.differences import SCALARS, difference, warn_once, without_warnings
 from quorker.values.hints import (
@@ -405,7 +406,7 @@ def _settled_containers(wanted: Annotation, where: str, values: Column, data: Co
         pairs = zip(values, data, strict=True)
         return [to_type(each, wanted, where) if has_extras(each) else value for value, each in pairs]
     hints = flat([content_types(choices[0], each) or () for each in data])
-    items, parts = [flat(map(dict.values, each) if kind is dict else each) for each in (values, data)]
+    items, parts = map(values_of if kind is dict else flat, (values, data))
     runs = in_runs(map_by_hint(partial(_settled, where=where), hints, items, parts), map(len, data))
     if kind is tuple:
         return [*map(tuple, runs)]

@@ -118,7 +118,7 @@ class _Walk:
         copies = [*map(dict, data)]
         owners = flat([[copy] * len(each) for copy, each in zip(copies, values, strict=True)])
         keys, hints = to_data(flat(values), Any, ""), flat([item_hints(wanted, each) for each in values])
-        parts = map_by_hint(self.detailed, hints, items, [*map(dict.get, owners, keys)])
+        parts = map_by_hint(self.detailed, hints, items, [*map(dict[Any, Any].get, owners, keys)])
         for owner, key, part in zip(owners, keys, parts, strict=True):
             if key in owner:
                 owner[key] = part

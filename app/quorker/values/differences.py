@@ -35,7 +35,15 @@ from quorker_core.packing import UserValue
 logger = logging.getLogger("quorker.tasks")
 SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
 _PLAIN: Final = SCALARS | {list, dict}
-_FAMILIES: Final = ((dict,), (list, tuple), (set, frozenset), (str,), (int,), (float,), (bytes, bytearray))
+_FAMILIES: Final[tuple[tuple[Annotation, ...], ...]] = (
+    (dict,),
+    (list, tuple),
+    (set, frozenset),
+    (str,),
+    (int,),
+    (float,),
+    (bytes, bytearray),
+)
 _CONTAINERS: Final = (dict, list, tuple, set, frozenset)
 _is_quiet: Final = ContextVar("is_quiet", default=False)
 
@@ -244,16 +252,16 @@ def _twins(sent: UserValue, got: UserValue) -> Column:
     return [*map(equal.get, sent, got)]
 
 
-def _is_as_annotated(kind: type, other: type, wanted: Annotation) -> bool:
+def _is_as_annotated(kind: Annotation, other: Annotation, wanted: Annotation) -> bool:
     """Return whether a built-in class fits the annotation as well as the class that was sent."""
-    if is_record(kind) or not any(other in each and issubclass(kind, each) for each in _FAMILIES):
+    if is_record(kind) or not any(other in each and _is_subclass(kind, each) for each in _FAMILIES):
         return False
     named = [split(each)[0] for each in members(wanted)]
     fits = [(_is_subclass(kind, each), _is_subclass(other, each)) for each in named if each is not object]
     return any(arrived for _, arrived in fits) and (True, False) not in fits
 
 
-def _is_subclass(kind: type, named: Annotation) -> bool:
+def _is_subclass(kind: Annotation, named: Annotation) -> bool:
     with suppress(TypeError):  # `issubclass` refuses most protocols, and whatever is no class.
         return issubclass(kind, named)
     return False
@@ -266,8 +274,8 @@ def attributes_of(records: Column) -> dict[str, Column]:
     found = {name: attribute_of(records, name, _MISSING) for name in names}
     for holder in ("__dict__", *(("__pydantic_extra__", "__pydantic_private__") if is_model(kind) else ())):
         held = attribute_of(records, holder)
-        for name in dict.fromkeys(chain.from_iterable(filter(None, held))):
-            if name not in found and (name[:2] != "__" or holder != "__dict__"):
+        for name in sorted(set[str]().union(*filter(None, held)) - found.keys()):
+            if name[:2] != "__" or holder != "__dict__":
                 found[name] = [each.get(name, _MISSING) if each else _MISSING for each in held]
     return found
 

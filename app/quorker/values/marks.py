@@ -23,7 +23,7 @@ from itertools import compress, groupby
 from types import MappingProxyType
 from typing import Any, Final, NamedTuple
 
-from quorker.values.columns import Column, attribute_of, flat
+from quorker.values.columns import Column, attribute_of, flat, values_of
 from quorker_core.packing import Decoded
 
 _LABEL: Final = "quorker:class"
@@ -152,10 +152,14 @@ def has_extras(data: Decoded) -> bool:
         if Marked in kinds or Zoned in kinds:
             return True
         if kinds == {dict}:
-            level = flat(map(dict.values, level))
+            level = values_of(level)
         else:
             level = flat(
-                [each.values() if type(each) is dict else each for each in level if type(each) in _NESTING]
+                [
+                    each.values() if each.__class__ is dict else each
+                    for each in level
+                    if type(each) in _NESTING
+                ]
             )
     return False
 
@@ -215,7 +219,7 @@ def _stored_list(items: Column) -> Column:
 def _shared_marks(items: Column) -> list[Mark | None]:
     """Return the mark of each item that can share it with its neighbours, or else None."""
     marks = [each.mark if type(each) is Marked and each.mark.is_shared else None for each in items]
-    inside = flat(map(dict.values, compress(items, marks)))
+    inside = values_of(compress(items, marks))
     if (
         Zoned in map(type, inside)
         or _WRAPPED in flat(compress(items, marks))

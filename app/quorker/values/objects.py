@@ -68,9 +68,8 @@ def _validated(wanted: Annotation, value: UserValue) -> UserValue:
         return _validated_model(wanted, value)
     if hasattr(wanted, URL_MARK) or is_text_class(wanted):
         return wanted(value)
-    if kind := secret_class(value):
-        is_subclass = inspect.isclass(wanted) and issubclass(wanted, kind) and wanted is not kind
-        return wanted(value.get_secret_value()) if is_subclass else value
+    if kind := secret_class(value):  # Only the annotation knows a subclass of a secret.
+        return wanted(value.get_secret_value()) if kind in getattr(wanted, "__mro__", ())[1:] else value
     raise TypeError(f"nothing makes a {type_name(wanted)} of plain data")
 
 

@@ -7,8 +7,7 @@ import math
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import fields, is_dataclass
-from operator import length_hint
-from typing import Final, NoReturn, cast
+from typing import Any, Final, NoReturn, cast
 
 from quorker.errors import BadPayload
 from quorker.values.columns import Column, attribute_of, classes_of, flat, groups
@@ -174,14 +173,14 @@ def measure_depth(value: object, where: str, bytes_max: int = 0) -> int:
     size = 0
     for depth in range(_LEVELS_MAX):
         inside: list[Collection[object]] = []
-        if _LEAVES.issuperset(kinds := [*map(type, level)]):
-            size += sum(map(length_hint, level))  # That is 0 for a number.
-        else:
-            for (alike,) in groups(kinds, level):
-                if isinstance(alike[0], _TEXTS):
-                    size += sum(map(len, alike))
-                else:
-                    inside += _contents(alike)
+        rest = [each for each in level if type(each) not in _LEAVES]
+        if len(rest) < len(level):
+            size += sum([len(each) for each in level if type(each) is str or type(each) is bytes])
+        for (alike,) in groups(classes_of(rest), rest) if rest else ():
+            if isinstance(alike[0], _TEXTS):
+                size += sum(map(len, alike))
+            else:
+                inside += _contents(alike)
         size += sum(map(len, inside))
         if size > EXPANDED_BYTES_MAX and size > bytes_max:
             raise BadPayload(
@@ -198,7 +197,7 @@ def _contents(alike: Column) -> list[Collection[object]]:
     """Return the collections of values that are directly inside some values of one class."""
     kind = alike[0].__class__
     if issubclass(kind, dict):
-        return [*alike, *map(dict.values, alike)]
+        return [*alike, *map(dict[Any, Any].values, alike)]
     if issubclass(kind, (list, tuple, set, frozenset)):
         return alike
     if is_dataclass(kind):

@@ -185,11 +185,14 @@ def packed_result(function: UserFunction, value: object, bytes_max: int, of: str
 
 
 def _packed_result(function: UserFunction, value: object, bytes_max: int) -> bytes:
+    def encode(values: list[object]) -> bytes:
+        return encode_result(values[0], bytes_max=bytes_max)
+
+    def read(packed: bytes) -> list[object]:
+        return [typed_result(function, decode_result(packed))]
+
     codec = _Codec(
-        _name_of(function),
-        encode=lambda values: encode_result(values[0], bytes_max=bytes_max),
-        read=lambda packed: [typed_result(function, decode_result(packed))],
-        hints=lambda: [annotations_of(function).hints.get("return", Any)],
+        _name_of(function), encode, read, lambda: [annotations_of(function).hints.get("return", Any)]
     )
     return _best_form(
         [_prepared(value, _types_of(function).result, "result", bytes_max, is_result=True)], codec

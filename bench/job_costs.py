@@ -65,7 +65,7 @@ BUDGETS: Final[dict[Key, dict[str, tuple[float, float]]]] = {
         "bytes written": (24, 28),
     },
     (300, "follower"): {"calls": (43, 55)},
-    (1, "model"): {"calls": (11_868, 13_000)},
+    (1, "model"): {"calls": (9112, 10_000)},
 }
 """For each job: the count when this was written, and the most that is allowed. With 300 jobs at a
 time, the number of batches differs a little from run to run. When jobs get cheaper, lower both."""

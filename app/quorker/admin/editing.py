@@ -20,10 +20,12 @@ from quorker.admin.changes import submit_audited
 from quorker.admin.declared_tasks import check_arguments
 from quorker.admin.text import jsonable
 from quorker.client.operations import Operation
+from quorker.errors import BadPayload
 from quorker.values.hidden import SHOWN, hidden_in, shown_values, without_hidden
 from quorker.values.marks import Marked, has_extras, marks_in, storable, with_mark
 from quorker.values.payload import PAYLOAD_BYTES_MAX, encode_call, readable_call
 from quorker.values.references import reference_in
+from quorker.values.tables import with_table
 from quorker_core.errors import InvalidInput, Rejected
 from quorker_core.jobs.commands.catalogue import EditJob
 from quorker_core.jobs.queries.rows import JobDetailRow
@@ -219,7 +221,11 @@ def edit_job(
     # This raises if the arguments are nested too deeply.
     encode_call(args or [], kwargs or {}, bytes_max=8 * PAYLOAD_BYTES_MAX)
     call = StoredArguments(job).edited(args, kwargs)
-    packed = encode_call(*map(storable, call), bytes_max=PAYLOAD_BYTES_MAX)
+    try:
+        packed = encode_call(*map(storable, call), bytes_max=PAYLOAD_BYTES_MAX)
+    except BadPayload:
+        brief = [storable(with_table(each, moves_all=True)) for each in call]
+        packed = encode_call(*brief, bytes_max=PAYLOAD_BYTES_MAX)
     yield from check_arguments(job.task, *call)
     try:
         yield from submit_audited(actor, EditJob(job_id, packed), f"Edit: job {job_id}", f"/jobs/{job_id}")

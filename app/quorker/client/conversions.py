@@ -13,6 +13,7 @@ done its work therefore does not time out while its result is converted.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -40,7 +41,11 @@ def is_slow_to_read(packed: bytes) -> bool:
 
 def is_slow_to_write(values: Sequence[object]) -> bool:
     """Return whether these arguments or results must be converted with `in_thread`."""
-    return not {*map(type, values)} <= SCALARS and _is_on_loop_of_leases() and is_large(values)
+    if {*map(type, values)} <= SCALARS or not _is_on_loop_of_leases():
+        return False
+    with suppress(Exception):  # Properties may raise anything, which the conversion then reports.
+        return is_large(values)
+    return False
 
 
 def _is_on_loop_of_leases() -> bool:

@@ -353,6 +353,8 @@ def _warn_of_unknown_fields(kind: type, data: list[Marked]) -> None:
     is_same_class = first.mark.classes[0].endswith(f":{kind.__qualname__}")
     if accepted is None or first.data.__class__ is not dict or not is_same_class:
         return
+    if not is_model(kind) and any(each.key not in first for each in fields_of(kind)):
+        return  # A model around this object may have renamed its keys.
     for key in first.data:
         if key not in accepted and any(key not in each.mark.unset for each in data):
             warn_once(

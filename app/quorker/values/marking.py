@@ -163,7 +163,7 @@ def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
     if fails_a_validator(model):
         warn_once(
             f"{where}: a validator of {name} refuses its fields, which arrive without validation: if you "
-            f"change fields after you create the model, set validate_assignment=True"
+            f"change fields after you create the model, let its configuration validate assignments"
         )
 
 
@@ -201,7 +201,7 @@ def _unreadable_fields(
         ):
             _refuse(
                 f"{where}: the serializer of {value.__class__.__qualname__}.{field.name} returns a value that the "
-                f'field refuses, such as a mask: use SecretStr, or give the serializer when_used="json"',
+                f"field refuses, such as a mask: use SecretStr, or use the serializer only for JSON",
                 rules,
             )
     return found

@@ -94,7 +94,7 @@ def _mapped(data: Decoded, change: Callable[[Decoded], Decoded]) -> Decoded:
     kind = data.__class__
     if kind is list or kind is tuple:
         return [_mapped(each, change) for each in data]
-    if kind not in (dict, Marked, str, Zoned):
+    if not issubclass(kind, (dict, str)):
         return data
     changed = change(data)
     if changed.__class__ is dict:

@@ -11,6 +11,8 @@ import trio
 from pydantic import BaseModel
 
 from quorker import App, BadPayload, current_job
+from quorker.admin.editing import edit_job
+from quorker.client.operations import run_sync
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import checked_value, packed_arguments, packed_value, typed_arguments
 from tests.support.value_kinds import portrait
@@ -51,6 +53,20 @@ def test_arguments_whose_unset_fields_do_not_fit_are_refused():
     size = len(msgpack.packb(msgpack.unpackb(packed_arguments(update, sent, {}, 2**16))))
     with pytest.raises(BadPayload, match=r"args\[1\] is too close to the size limit .* App\(large_values"):
         packed_arguments(update, sent, {}, size)
+
+
+def test_job_with_a_table_can_be_edited():
+    app, sent = App("shop"), patches(1000)
+
+    @app.task
+    async def count(note: str, items: list[Patch]) -> list[object]:
+        return [note, portrait(items) == portrait(sent)]
+
+    with app.testing():
+        job = count.enqueue("old", sent)
+        edited = ["new", [each.model_dump(mode="json") for each in sent]]
+        run_sync(app, "edit", edit_job("ann", job.id, edited, {}))
+        assert job.result() == ["new", True]
 
 
 def test_damaged_table_is_a_bad_payload():

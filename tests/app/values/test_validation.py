@@ -119,3 +119,10 @@ def test_unknown_field_that_is_unset_or_has_an_alias_gives_no_warning(caplog):
     receiver = create_model("Refund", number=(int, Field(validation_alias=AliasChoices("number", "order"))))
     assert after_deploy(sender(order=7), receiver).number == 7
     assert not caplog.text
+
+
+def test_dataclass_whose_keys_a_model_has_renamed_gives_no_warning(caplog):
+    line = make_dataclass("Line", [("unit_price", int)])
+    order = create_model("Order", __config__={"alias_generator": str.upper}, line=(line, ...))(LINE=line(1))
+    assert after_deploy(order, type(order)) == order
+    assert not caplog.text

@@ -98,7 +98,8 @@ class MachineConnection:
             timeout: The seconds to wait. The default is that of the connection.
         """
         packed, seconds = pack_value(query, "the query"), _seconds(timeout, self._timeout)
-        answer, _ = await self._run(partial(self._read, packed, seconds, linearizable=linearizable))
+        read = partial(self._read, packed, seconds, linearizable=linearizable, asks_time=linearizable)
+        answer, _ = await self._run(read)
         return answer
 
     async def wait_for_change(
@@ -150,8 +151,11 @@ class MachineConnection:
             return max(0.001, scope.deadline - trio.current_time())
         raise NotApplied(f"{COMMANDS_AT_ONCE} earlier commands got no answer within {seconds:g} s")
 
-    async def _read(self, query: bytes, seconds: float, *, linearizable: bool) -> tuple[UserValue, int]:
-        """Return the answer, and the log index of the state that gave it."""
+    async def _read(
+        self, query: bytes, seconds: float, *, linearizable: bool, asks_time: bool
+    ) -> tuple[UserValue, int]:
+        """Return the answer, and the log index of the state that gave it. Without `asks_time`,
+        `now_ms` is the time of the last log entry, so the read never writes."""
         why = f"the read got no answer within {seconds:g} s"
         is_default = seconds == self._timeout
         # At its own timeout the connection raises an error with the cause, so it gets a head start.
@@ -159,16 +163,16 @@ class MachineConnection:
         with trio.move_on_after(seconds + is_default * REREAD_SECONDS):
             while True:
                 try:
-                    return await self._ask(query, linearizable=linearizable)
+                    return await self._ask(query, linearizable=linearizable, asks_time=asks_time)
                 except retried as error:
                     why = str(error)
                 await trio.sleep(REREAD_SECONDS)
         raise NotApplied(why)
 
-    async def _ask(self, query: bytes, *, linearizable: bool) -> tuple[UserValue, int]:
+    async def _ask(self, query: bytes, *, linearizable: bool, asks_time: bool) -> tuple[UserValue, int]:
         consistency: Final = "linearizable" if linearizable else "local"
         ask = partial(self._connection.query, READ_QUERY, consistency=consistency)
-        answer = await ask({"query": query, ASKS_TIME: linearizable})
+        answer = await ask({"query": query, ASKS_TIME: asks_time})
         if answer.value[0] and answer.value[1] == NEEDS_TIME:
             # The time goes through the log, so that no later command can get an earlier time.
             await self._connection.submit(KeepAlive())
@@ -179,9 +183,11 @@ class MachineConnection:
         return unpack_value(reply[0]), answer.applied_index
 
     async def _wait_for_change(self, query: bytes, seen: object, seconds: float) -> UserValue:
+        index = 0
         with trio.move_on_after(seconds):
             while True:
-                answer, index = await self._read(query, math.inf, linearizable=True)
+                # A repeated read has the time of the entry that woke it, so it writes nothing.
+                answer, index = await self._read(query, math.inf, linearizable=True, asks_time=not index)
                 if answer != seen:
                     return answer
                 await trio.sleep(REREAD_SECONDS)

@@ -80,7 +80,9 @@ class Status:
     # Tells this cluster from others of the same name. It is "" below level 7, and in a new member.
     cluster_identity: str = ""
     last_term: int = 0  # the term of the entry at `last_index`; versions before 0.5.0 do not report it
-    code_version: int = 0  # that of a user's state machine, once this member needs no older one
+    code_version: int = 0  # that of a user's state machine, once this member needs no other one
+    # (node, versions) for each member of a state machine: the versions of its classes, as in "1 2".
+    code_versions: tuple[tuple[int, str], ...] = ()
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

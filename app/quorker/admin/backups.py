@@ -21,9 +21,11 @@ from quorker_core.jobs.commands.catalogue import PauseRecurring, SetQueuePaused,
 from quorker_core.member.backup import BackupEncoder, Origin
 from quorker_core.member.last_backup import BACKUP_KEY, LastBackup
 from quorker_core.member.restore import PAUSED_BY
+from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_core.wire.requests import Answer
 from quorker_transport.client.client import Client
 from quorker_transport.clock import wall_ms
+from quorker_transport.connection import Consistency, Status
 from quorker_transport.history.backup import MemberHistory
 from quorker_transport.member.health import no_leader_remedy
 from quorker_transport.network.reachability import out_of_reach
@@ -92,7 +94,7 @@ async def _copy(
         size += len(data)
         await send(data)
 
-    pieces = connection.copy_store(consistency="local" if stale else "linearizable")
+    pieces = _copy_store(connection, status, "local" if stale else "linearizable")
     piece = await anext(pieces)
     on_disk = await MemberHistory.begin(connection) if history else None
     is_included = on_disk is not None and history is True
@@ -113,6 +115,19 @@ async def _copy(
     await write(encoder.footer())
     missing = on_disk.missing if on_disk else 0
     return Saved(origin, piece.applied_index, size, missing, 0 if stale else status.wall_ms)
+
+
+async def _copy_store(connection: Client, status: Status, consistency: Consistency) -> AsyncIterator[Answer]:
+    """Yield the chunks of the store. A member is silent while it saves a user's state machine, and
+    asking the next member would only stall that one too."""
+    pieces = connection.copy_store(consistency=consistency)
+    if CLUSTER_MARK in status.cluster_id:
+        await connection.query("clock", {}, consistency=consistency)  # This leaves a member that is cut off.
+        with connection.patient():
+            first = await anext(pieces)
+        yield first
+    async for piece in pieces:
+        yield piece
 
 
 async def _log_tail(connection: Client, warn: Warn) -> AsyncIterator[Answer]:

@@ -69,6 +69,8 @@ CHECK_OF_FINDING: Final = {
             "member_unreachable",
             "member_behind",
             "overloaded",
+            "migration_failed",
+            "state_large",
         ),
         "members",
     ),

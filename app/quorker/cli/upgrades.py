@@ -19,6 +19,7 @@ from quorker_core.jobs.commands.bounds import NAME_CHARS_MAX
 from quorker_core.member.upgrade import finish as finish_raise
 from quorker_core.member.upgrade import hold as hold_level
 from quorker_transport.connection import Connection, Status
+from quorker_transport.member.machine_reports import TRIAL, write_reports
 
 LOOK_SECONDS: Final = 0.1
 FINISH_SECONDS: Final = 10.0
@@ -28,11 +29,14 @@ upgrade_program = command_group("upgrade")
 
 def _document(found: Status) -> dict[str, object]:
     known = dict(found.supports)
+    versions = {str(node): [*map(int, text.split())] for node, text in found.code_versions}
+    machine = {"code_version": found.code_version, "code_versions": versions}
     return {
         "level": found.level,
         "members": [{"id": node, "supports": known.get(node)} for node, _ in found.addresses],
         "raise_in_ms": found.raise_in_ms,
         "raise_waits_for": found.raise_waits_for,
+        **(machine if found.code_versions else {}),
     }
 
 
@@ -50,6 +54,11 @@ def _fields(found: Status) -> Fields:
         "level": found.level,
         "supported": ", ".join(supported),
         "next level": raise_text(found) or "none",
+        "machine": f"code {found.code_version}" if found.code_version else "",
+        "classes": "; ".join(
+            f"member {node} has {text.replace(' ', ', ') or 'not reported'}"
+            for node, text in found.code_versions
+        ),
     }
 
 
@@ -75,8 +84,14 @@ async def hold(
 
 @upgrade_program.command
 async def release(*, client: ClientOptions = ClientOptions()) -> None:
-    """End `hold`: the format level rises once all members have supported the next for 5 minutes."""
+    """End `hold`: the format level rises once all members have supported the next for 5 minutes.
+
+    A state machine also tries a failed migration again.
+    """
     await write(client, submit_audited(client.actor, hold_level(""), "Release the level"))
+    async with client.connect(writes=True) as connection:
+        if members := dict((await connection.status()).code_versions):
+            await connection.submit(write_reports(TRIAL, members, ""))
     print_result(client.output, {"held": ""}, "the level is not held any more")
 
 

@@ -137,6 +137,17 @@ CERTIFICATE_EXPIRING: Final = FindingKind(
 SNAPSHOT_FAILING: Final = FindingKind(
     "snapshot_failing", "warning", "fix the method `snapshot` of your state machine, and restart the members"
 )
+MIGRATION_FAILED: Final = FindingKind(
+    "migration_failed",
+    "warning",
+    "restart the members with a repaired class or with the previous class; if you have corrected the data "
+    "instead, run `quorker upgrade release`",
+)
+STATE_LARGE: Final = FindingKind(
+    "state_large",
+    "warning",
+    "delete data with commands of your state machine, or divide it among several clusters",
+)
 DISK_LOW: Final = FindingKind("disk_low", "warning", "free space on that disk", log_after_seconds=60)
 DISK_SLOW: Final = FindingKind(
     "disk_slow", "warning", "stop other programs that write to that disk, or use a faster disk"

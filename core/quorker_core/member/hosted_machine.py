@@ -11,13 +11,14 @@ the packed state and the commands that follow it. A member applies those when it
 from __future__ import annotations
 
 import inspect
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final, TypeVar
 
-from quorker_core.errors import ConfigurationError, Rejected
+from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.outcome import OK, Reply, done, rejected
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
+from quorker_core.member.packed_state import checked_pieces, pack_state, pieces_of
 from quorker_core.member.state_machine import (
     FAILED,
     REFUSED,
@@ -38,7 +39,6 @@ T = TypeVar("T")
 MACHINE_ROW: Final = 250
 VERSION_ROW: Final = 251
 UNAPPLIED_ROW: Final = 252
-ROW_BYTES: Final = 64 << 10
 TEXT_CHARS_MAX: Final = 1_000
 STACK_DEPTH: Final = 150  # more frames than a member has below a call of `apply`
 
@@ -62,7 +62,8 @@ class SavedMachine(Table):
 
     def freeze(self) -> FrozenRows:
         unapplied = [(UNAPPLIED_ROW, *each) for each in self.unapplied]
-        return partial(_rows, self.version, b"".join(self.pieces), unapplied)
+        version, saved = self.version, b"".join(self.pieces)
+        return lambda: _rows(version, pieces_of(saved), unapplied)
 
     def readers(self) -> RowReaders:
         def read_unapplied(*fields: Decoded) -> None:
@@ -79,13 +80,15 @@ class SavedMachine(Table):
         not do that, because an exception there means that the snapshot is damaged."""
 
 
-def _rows(version: int, saved: bytes | MachineError, unapplied: Iterable[Row] = ()) -> Iterable[Row]:
-    if isinstance(saved, MachineError):
-        raise saved
+def _rows(version: int, pieces: Iterable[bytes], unapplied: Iterable[Row] = ()) -> Iterable[Row]:
     if version:
         yield VERSION_ROW, version
-    yield from ((MACHINE_ROW, saved[at : at + ROW_BYTES]) for at in range(0, len(saved) or 1, ROW_BYTES))
+    yield from ((MACHINE_ROW, piece) for piece in pieces)
     yield from unapplied
+
+
+def _fail(error: MachineError) -> Iterable[Row]:
+    raise error
 
 
 def _is_ctrl_c(error: BaseException) -> bool:
@@ -94,11 +97,14 @@ def _is_ctrl_c(error: BaseException) -> bool:
 
 class HostedMachine(SavedMachine):
     """Calls one instance of a state machine with packed values. `on_error` gets each failure of the
-    machine's code, with the original exception as its cause. `save_error` says why the last `save`
-    failed, or is "". An exception for which `is_from_signal` is true is raised again, because the
-    other members do not get it.
+    machine's code, with the original exception as its cause. An exception for which
+    `is_from_signal` is true is raised again, because the other members do not get it.
 
     Until the log names a version, the oldest of the `classes` runs.
+
+    Three attributes are observations of this member, and are not replicated. `save_error` says why
+    the state could not be saved the last time, or is "". `saved_bytes` is its last known size.
+    `switch_error` says why a `SwitchCode` has failed, until a caller resets it.
     """
 
     def __init__(
@@ -112,7 +118,8 @@ class HostedMachine(SavedMachine):
         self.machine = self.classes[min(self.classes)]()
         self.machine.now_ms = 0
         self.name = name_of(machine)
-        self.save_error = ""
+        self.save_error = self.switch_error = ""
+        self.saved_bytes = 0
         self._on_error = on_error
         self._is_from_signal = is_from_signal
 
@@ -160,9 +167,27 @@ class HostedMachine(SavedMachine):
             if kind is not type(self.machine):
                 self.machine = self._restored(kind, self.save())
         except MachineError as error:
+            self.switch_error = str(error)
             return self._failed("restore", error)
         self.version = version
         return OK
+
+    def steps_to(self, version: int) -> list[int]:
+        """Return the versions through which the state must pass to reach `version`, in order."""
+        running = self.version or min(self.classes)
+        return [each for each in sorted(self.classes) if running < each <= version]
+
+    def try_migration(self, version: int) -> str:
+        """Pass a copy of the state through each class up to `version`. Return the error, or ""."""
+        machine = self.machine
+        try:
+            for step in self.steps_to(version):
+                machine = self._restored(self.classes[step], self._packed(machine))
+            self._packed(machine)
+        except MachineError as error:
+            self._on_error(error)
+            return str(error)
+        return ""
 
     def _class_of(self, version: int) -> type[StateMachine]:
         if version not in self.classes:
@@ -212,20 +237,34 @@ class HostedMachine(SavedMachine):
     # ------------------------------------------------------------------ snapshots
 
     def save(self) -> bytes:
-        """Return the packed state, or raise `MachineError`."""
-        machine, self.save_error = self.machine, ""
+        """Return the packed state, or raise `MachineError`. This takes long for a large state,
+        because it also checks that the state can be unpacked."""
+        return self._packed(self.machine)
+
+    def _packed(self, machine: StateMachine) -> bytes:
+        return self._guarded(
+            "snapshot", lambda: pack_value((machine.now_ms, machine.snapshot()), "its result", None)
+        )
+
+    def save_unchecked(self) -> bytes:
+        """Return the packed state, or raise `MachineError`. The caller must try to unpack it, and
+        pass the outcome to `on_checked`."""
+        machine = self.machine
         try:
-            return self._guarded(
-                "snapshot", lambda: pack_value((machine.now_ms, machine.snapshot()), "its result", None)
-            )
+            saved = self._guarded("snapshot", lambda: pack_state((machine.now_ms, machine.snapshot())))
         except MachineError as error:
             self.save_error = str(error)
             raise
+        self.saved_bytes = len(saved)
+        return saved
+
+    def on_checked(self, error: InvalidInput | None) -> None:
+        self.save_error = "" if error is None else f"{self.name}.snapshot failed with InvalidInput: {error}"
 
     def load(self, saved: bytes, version: int = 0) -> None:
         """Take a state that `save` returned under this version, or raise `MachineError`."""
         self.machine = self._restored(self._class_of(version or min(self.classes)), saved)
-        self.version = version
+        self.version, self.saved_bytes = version, len(saved)
 
     def _restored(self, kind: type[StateMachine], saved: bytes) -> StateMachine:
         machine = self._guarded("__init__", kind)
@@ -239,10 +278,20 @@ class HostedMachine(SavedMachine):
         """Save the machine's state, and return a function that yields it as snapshot rows. If
         saving fails, that function raises the error, so that only the snapshot fails and the member
         continues."""
+        version = self.version
         try:
-            return partial(_rows, self.version, self.save())
+            saved = self.save_unchecked()
         except MachineError as error:
-            return partial(_rows, self.version, error)
+            return partial(_fail, error)
+        return lambda: _rows(version, self._checked_pieces(saved))
+
+    def _checked_pieces(self, saved: bytes) -> Iterator[bytes]:
+        try:
+            yield from checked_pieces(saved)
+        except InvalidInput as error:
+            self.on_checked(error)
+            raise MachineError(self.save_error) from error
+        self.on_checked(None)
 
     def load_rows(self) -> None:
         self.load(b"".join(self.pieces), self.version)

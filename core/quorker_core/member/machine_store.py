@@ -58,7 +58,8 @@ TIMER_PAUSE_MS: Final = 100  # limits how fast a timer that stays due fills the 
 class SavedMachineStore(JobStore):
     """Applies log entries without the machine's code, for backups. `changed_index` is the last log
     index at which the machine may have changed. A snapshot must reach `snapshot_index` before the
-    code that applied the earlier commands can go."""
+    code that applied the earlier commands can go. `is_unused` is true while this member knows that
+    the machine has never had a command."""
 
     @staticmethod
     def host() -> SavedMachine:
@@ -68,6 +69,7 @@ class SavedMachineStore(JobStore):
         super().__init__(limits, epoch, level)
         self.table = self.add_table(self.host())
         self.changed_index = self.snapshot_index = 0
+        self.is_unused = True
 
     def perform(self, seq: int, wire: Decoded) -> Reply:
         is_new_level = self.level >= MACHINE_LEVEL
@@ -111,7 +113,7 @@ class SavedMachineStore(JobStore):
         if store.table.unapplied:
             store.snapshot_index = store.applied_index + 1
         store.table.load_rows()
-        store.changed_index = store.applied_index
+        store.changed_index, store.is_unused = store.applied_index, False
         return store
 
 
@@ -120,7 +122,7 @@ class MachineStore(SavedMachineStore):
     machine.
 
     For a `CompareStates` after the log index `compares_after`, `compared` gets the index and the
-    packed state, which is empty if saving failed. The limit keeps a replay of the log quick.
+    result of `save_unchecked`, or b"" if that failed. The limit keeps a replay of the log quick.
     """
 
     def __init__(self, limits: StoreLimits | None = None, epoch: int = 0, level: int = FIRST_LEVEL) -> None:
@@ -135,8 +137,11 @@ class MachineStore(SavedMachineStore):
     def change_machine(self, wire: Decoded) -> Reply:
         before = self.hosted.machine
         reply = super().change_machine(wire)
-        if self.hosted.machine is not before:
+        # A replay needs the class of a failed switch too, and needs it to fail again.
+        if self.hosted.machine is not before or (wire[0] == SwitchCode.OP and reply[0]):
             self.snapshot_index = self.applied_index
+        if wire[0] == MachineCommand.OP:
+            self.is_unused = False
         if wire[0] == FireTimer.OP:
             self._timer_pause_lt = self.lt + TIMER_PAUSE_MS
         return reply
@@ -145,7 +150,7 @@ class MachineStore(SavedMachineStore):
         if self.applied_index > self.compares_after:
             self.compared = self.applied_index, b""
             with suppress(MachineError):
-                self.compared = self.applied_index, self.hosted.save()
+                self.compared = self.applied_index, self.hosted.save_unchecked()
 
     def _timer_lt(self) -> int | None:
         if self.level < MACHINE_LEVEL:

@@ -8,6 +8,7 @@ and C1-C5 depend on that.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -103,6 +104,8 @@ class Replica:
     replay_check: ReplayCheck = field(default_factory=ReplayCheck)
     is_inside_entry: bool = False  # stays true if an exception has left an entry half applied
     leader_changes: int = 0  # how many changes of the leader this member has seen
+    # A leader refuses the groups for which this returns true, and their sessions send them again.
+    is_early: Callable[[bytes], bool] | None = None
     _led_term: int = 0  # the last term in which this member was the leader
     _effects: list[ReplicaEffect] = field(default_factory=list[ReplicaEffect])
     _groups: deque[PendingGroup] = field(default_factory=deque[PendingGroup])
@@ -348,6 +351,9 @@ class Replica:
         config = self.config
         if not self.has_space and not fits_full_disk(group.bytes):
             self._refuse(group, DropReason.DISK_FULL)
+            return
+        if self.is_early is not None and self.is_early(group.bytes):
+            self._refuse(group, DropReason.LEADER_CHANGED)
             return
         if self._has_capacity(group, config.pending_groups_max, config.pending_bytes_max):
             self._groups.append(group)

@@ -8,6 +8,8 @@ shape. `machine_store` runs a machine inside a member.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
+from collections.abc import Generator
+from contextlib import contextmanager
 from typing import Annotated, ClassVar, Final
 
 from quorker_core import packing
@@ -31,6 +33,7 @@ ASKS_TIME: Final = "asks_time"
 # A wait for the job id "@17" ends once the machine has had a command after log index 17.
 CHANGE_MARK: Final = "@"
 MACHINE_KEY: Final = "quorker:machine"  # members report their versions and states in this hash
+STATE_BYTES_TESTED: Final = 25 << 20  # a larger packed state is a finding
 MACHINE_LEVEL: Final = 7  # the first level with timers, versions and comparisons of the state
 USUAL_CAUSES: Final = (
     "The usual causes are a clock, a random number, uuid4(), hash() or the order of a set in `apply` or "
@@ -168,16 +171,29 @@ def cluster_name(machine: type[StateMachine], cluster: str) -> str:
     return f"{cluster}{CLUSTER_MARK}{name_of(machine)})"
 
 
+@contextmanager
+def encoding(what: str) -> Generator[None]:
+    """Raise `InvalidInput` if the block cannot pack or unpack the value that `what` names."""
+    try:
+        yield
+    except packing.ERRORS as error:
+        raise _not_encodable(what, error) from None
+
+
+def _not_encodable(what: str, error: Exception) -> InvalidInput:
+    return InvalidInput(
+        f"{what} cannot be encoded ({error}): use None, bool, 64-bit int, float, str, bytes, "
+        "lists, and dicts whose keys are str, bytes or int"
+    )
+
+
 def pack_value(value: object, what: str, bytes_max: int | None = VALUE_BYTES_MAX) -> bytes:
     """Encode a value, or raise `InvalidInput`. `what` names the value in the error."""
     try:
         packed: bytes = packing.packb(value)
         unpack_value(packed)  # A tuple as the key of a dict can be packed, but not unpacked.
     except packing.ERRORS as error:
-        raise InvalidInput(
-            f"{what} cannot be encoded ({error}): use None, bool, 64-bit int, float, str, bytes, "
-            "lists, and dicts whose keys are str, bytes or int"
-        ) from None
+        raise _not_encodable(what, error) from None
     if bytes_max is not None and len(packed) > bytes_max:
         raise InvalidInput(f"{what} has {len(packed)} bytes, but at most {bytes_max} are allowed: split it")
     return packed

@@ -48,6 +48,8 @@ NOT_PROCEDURES: Final = {
     "operations.md#run-it-as-a-service": "The campaign deploy-test runs the files of deploy/.",
     "operations.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
     "runbook.md#snapshot_failing": "The remedy is a change of a state machine's code.",
+    "runbook.md#migration_failed": "The remedy is a change of a state machine's code.",
+    "runbook.md#state_large": "The remedy is a change of a state machine's data.",
     "runbook.md#overloaded": "The remedy is a change of the app.",
 }
 """These sections print no command, and the rehearsal has nothing to do for them."""

@@ -17,7 +17,7 @@ from quorker_sim.framework.linearizability.histories import Operation
 from quorker_sim.framework.linearizability.search import Verdict, judge
 from quorker_sim.framework.parts import Oracle
 from quorker_sim.oracles.machine_journal import Journal, MachineCall
-from quorker_sim.oracles.machines import Outcome, raise_error
+from quorker_sim.oracles.machines import Outcome, first_state, raise_error
 from quorker_sim.world.kernel import MS
 
 STEPS_MAX: Final = 200_000
@@ -53,9 +53,11 @@ class Linearizable(Oracle):
         ]
         journal = self.cluster.journal
         if journal is not None:
-            model = _MachineModel(self._model or journal.machine, calls, _log_times(calls, journal))
+            first = journal.first if self._model is None else first_state(self._model, journal.first[1])
+            model = _MachineModel(self._model or journal.machine, first, calls, _log_times(calls, journal))
         elif self._model is not None:
-            model = _MachineModel(self._model, calls, {call: call.called_ns // MS for call in calls})
+            first = first_state(self._model, self._model.code_version)
+            model = _MachineModel(self._model, first, calls, {call: call.called_ns // MS for call in calls})
         else:
             raise InvalidInput("Linearizable needs a simulation of a state machine, or one as its model")
         operations = [self._operation(number, call) for number, call in enumerate(calls)]
@@ -137,10 +139,15 @@ class _MachineModel:
     keyed = True
 
     def __init__(
-        self, machine: type[StateMachine], calls: Sequence[ClientCall], times: Mapping[ClientCall, int]
+        self,
+        machine: type[StateMachine],
+        first: tuple[bytes, int],
+        calls: Sequence[ClientCall],
+        times: Mapping[ClientCall, int],
     ) -> None:
         self._hosted, self._calls, self._times = HostedMachine(machine, raise_error), calls, times
-        self._first = self._hosted.save(), 0
+        self._hosted.load(*first)
+        self._first = self._hosted.save(), self._hosted.version
 
     def start(self) -> Hashable:
         return self._first

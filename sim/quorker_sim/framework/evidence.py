@@ -26,6 +26,8 @@ class Evidence:
 
     struck: Counter[str] = field(default_factory=Counter[str])  # the faults with an effect, by kind
     sometimes: Counter[str] = field(default_factory=Counter[str])  # 0 if only declared
+    # For each `code_version` of an upgrade, whether the cluster has switched to it.
+    switches: dict[int, bool] = field(default_factory=dict[int, bool])
     orders: Demands = field(default_factory=Demands)  # what even a single run should have done
     proofs: Demands = field(default_factory=Demands)  # what at least one run of a search should do
     remarks: set[str] = field(default_factory=set[str])  # how injected faults differed from their calls

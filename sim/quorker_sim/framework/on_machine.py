@@ -11,7 +11,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
 from quorker_core.member.machine_store import check_machine
-from quorker_core.member.state_machine import StateMachine
+from quorker_core.member.state_machine import StateMachine, SwitchCode
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
@@ -87,7 +87,8 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
         if case.real:
             raise InvalidInput("real: a state machine runs on the fast simulator; leave `real` out")
         super().__init__(case, trace, machine)
-        self.timeline = Timeline(self, _MachineHandle(self), parts, resolve)
+        self._handle = _MachineHandle(self)
+        self.timeline = Timeline(self, self._handle, parts, resolve)
         self.director = self.timeline.director
 
     def begin(self) -> None:
@@ -108,6 +109,9 @@ class MachineRun(MachineCluster, FastStage[MachineNode]):
     def live(self) -> None:
         super().live()
         self.journal.saved = self._final_state()
+        named = {call.request[1] for call in self.journal.changes if call.request[0] == SwitchCode.OP}
+        switches = self._handle.evidence.switches
+        switches.update({version: version in named for version in switches})
 
     def _final_state(self) -> bytes:
         stores = [node.store for node in self.nodes.values() if node.raft is not None]
@@ -157,6 +161,7 @@ class _MachineHandle(SimulatedCluster):
         nodes, version = self._run.nodes, machine.code_version
         self._run.journal.machine = machine
         self.evidence.proofs.expect(_unused_words(version))
+        self.evidence.switches[version] = False
         for node in nodes.values():
             if node.installed is not machine and not self.is_calm:
                 node.installed = machine

@@ -40,7 +40,7 @@ def repeat_elsewhere(journals: Mapping[int, Journal]) -> None:
     """Raise a `Violation` if another process gets other results or another state from the commands
     of these seeds. Nothing is checked if that process could not import the class."""
     runs = [
-        (seed, name, each.changes, each.saved)
+        (seed, name, each.first, each.changes, each.saved)
         for seed, each in journals.items()
         if (name := _import_name(each))
     ]
@@ -101,13 +101,14 @@ def _digest_of(token: str) -> str:
     return report_of_simulation(case, Trace()).digest
 
 
-def _difference(name: str, changes: Decoded, saved: bytes) -> str:
+def _difference(name: str, first: tuple[bytes, int], changes: Decoded, saved: bytes) -> str:
     hosted = HostedMachine(resolve_name(name), lambda _: None)
+    hosted.load(*first)
     for wire, now_ms, expected, _ in changes:
         if (reply := hosted.perform(wire, now_ms)) != expected:
-            first, second = Outcome(expected, b"").result, Outcome(reply, b"").result
+            here, there = Outcome(expected, b"").result, Outcome(reply, b"").result
             return (
-                f"{call_words(hosted.name, wire)} gave {first!r:.200}, but {second!r:.200} in another process"
+                f"{call_words(hosted.name, wire)} gave {here!r:.200}, but {there!r:.200} in another process"
             )
     is_same = is_same_state(saved, hosted.save())
     return "" if is_same else f"the same commands gave {hosted.name} another snapshot in another process"

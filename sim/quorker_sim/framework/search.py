@@ -48,6 +48,7 @@ class Search:
     _suspicions: dict[str, str] = field(default_factory=dict[str, str], repr=False)
     _unreliable: str = field(default="", repr=False)  # the warning about a run that is not deterministic
     _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
+    _switches: Counter[int] = field(default_factory=Counter[int], repr=False)
     _demands: Demands = field(default_factory=Demands, repr=False)
     _shown_at: float = field(default_factory=time.process_time, repr=False, compare=False)
     _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
@@ -77,6 +78,7 @@ class Search:
         self.struck.update(evidence.struck)
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
         self._remarks.update(evidence.remarks)
+        self._switches.update({version: int(is_done) for version, is_done in evidence.switches.items()})
         self._demands.add(evidence.orders)
         self._demands.add(evidence.proofs)
 
@@ -139,4 +141,9 @@ class Search:
     def __str__(self) -> str:
         outcomes = ", ".join(f"{self.calls[each]} {each}" for each in ("ok", "failed", "unknown"))
         undecided = f"; Linearizable is undecided in {self.undecided} runs" if self.undecided else ""
-        return f"{self.runs} runs, {self.faults} faults, {self.calls.total()} calls ({outcomes}){undecided}"
+        switches = "".join(
+            f"; switched to code_version {version} in {runs} runs"
+            for version, runs in sorted(self._switches.items())
+        )
+        calls = f"{self.calls.total()} calls ({outcomes})"
+        return f"{self.runs} runs, {self.faults} faults, {calls}{undecided}{switches}"

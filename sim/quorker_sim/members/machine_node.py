@@ -70,14 +70,21 @@ class MachineNode(MemberNode):
         return self.store.hosted.machine
 
     def make_store(self, chunks: Sequence[bytes]) -> JobStore:
-        return self._store_type.restore(chunks) if chunks else self._store_type(level=NEWEST)
+        if chunks:
+            return self._store_type.restore(chunks)
+        store, (saved, version) = self._store_type(level=NEWEST), self._journal.first
+        if version:
+            store.hosted.load(saved, version)
+        return store
 
     def start(self) -> None:
         self._started_with = self.installed
         super().start()
 
     def propose_switch(self, version: int) -> None:
-        self._do(lambda: submit_own(self.replica, SwitchCode(version)))
+        """Propose the next step to `version`."""
+        step = min(self.store.hosted.steps_to(version), default=version)
+        self._do(lambda: submit_own(self.replica, SwitchCode(step)))
 
     def _on_change(self, wire: Decoded, reply: Reply) -> None:
         story, store, process = self.world.trace.story, self.store, f"n{self.id}.{self.incarnation}"

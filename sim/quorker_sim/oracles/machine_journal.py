@@ -10,6 +10,7 @@ from typing import NamedTuple
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.member.state_machine import StateMachine
 from quorker_core.packing import Decoded
+from quorker_sim.oracles.machines import first_state
 
 
 class MachineCall(NamedTuple):
@@ -23,10 +24,12 @@ class MachineCall(NamedTuple):
 
 class Journal:
     """Holds every read, and every command, timer and switch of the code when the first member
-    applied it. `machine` is the newest class of the run, and `saved` is the final state."""
+    applied it. `machine` is the newest class of the run. `first` is the packed state and the
+    version with which the cluster began, and `saved` is the final state."""
 
     def __init__(self, machine: type[StateMachine]) -> None:
         self.machine = machine
+        self.first = first_state(machine, machine.code_version)
         self.changes: list[MachineCall] = []
         self.reads: list[MachineCall] = []
         self.saved = b""

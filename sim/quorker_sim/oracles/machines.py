@@ -22,6 +22,7 @@ from quorker_core.member.state_machine import (
     MachineCommand,
     MachineError,
     StateMachine,
+    SwitchCode,
     unpack_value,
 )
 from quorker_core.packing import Decoded, UserValue
@@ -122,6 +123,18 @@ class CheckedMachine(HostedMachine):
         copy = HostedMachine(self._newest, raise_error)
         copy.load(saved, self.version)
         return copy
+
+
+def first_state(machine: type[StateMachine], version: int) -> tuple[bytes, int]:
+    """Return the arguments of `load` for a new cluster whose members have `version`. As on real
+    members, the empty state passes through each class before the first command."""
+    hosted = HostedMachine(machine, raise_error)
+    try:
+        for step in hosted.steps_to(version):
+            hosted.perform((SwitchCode.OP, step), 0)
+    except MachineError as error:
+        raise Violation("the machine raises nothing", f"in a new cluster, {error}") from error.__cause__
+    return (hosted.save(), hosted.version) if hosted.version else (b"", 0)
 
 
 def check_equal(members: Mapping[int, HostedMachine]) -> None:

@@ -7,6 +7,7 @@ from quorker_core.jobs.commands.catalogue import encode
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.machine_store import check_machine, store_type
+from quorker_core.member.packed_state import PIECE_BYTES, state_digest
 from quorker_core.member.reads import Wait, Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.restore import placeholder_for
@@ -109,3 +110,23 @@ def test_code_version_must_be_a_positive_whole_number(version):
 
 def test_class_of_a_machine_has_no_log_time():
     assert Alarm.now_ms == 0
+
+
+@pytest.mark.parametrize("key", [(1, 2), (), type("Frozen", (dict,), {"__hash__": lambda _: 1})()])
+def test_state_that_cannot_be_unpacked_never_becomes_a_snapshot(key):
+    store, state = Store(), [bytes(3 * PIECE_BYTES), {key: 1}]
+    store.hosted.machine.snapshot = lambda: state
+    view = store.snapshot()
+    with pytest.raises(MachineError, match="snapshot failed with InvalidInput: its result cannot be encoded"):
+        [*view.chunks()]
+    assert "cannot be encoded" in store.hosted.save_error
+    with pytest.raises(InvalidInput, match="cannot be encoded"):
+        state_digest(store.hosted.save_unchecked())
+    state.pop()
+    Store.restore(store.snapshot().chunks())
+    assert store.hosted.save_error == ""
+
+
+def test_digest_of_a_state_is_that_of_earlier_releases():
+    state = [7, {"b": [{2: "é", 10: 1.5}] * 20_000, b"a": bytes(200_000), 3: None}]
+    assert state_digest(pack_value(state, "state", None)) == "c1d36147405c25e1"

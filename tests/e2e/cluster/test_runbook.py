@@ -107,6 +107,37 @@ async def test_state_machine_that_cannot_be_saved_or_differs_between_members_is_
         assert "for job stores" in (await operator.run("job ls")).err
 
 
+class NewValues(Values):
+    name, code_version, previous_code = "Values", 2, Values
+
+    def restore(self, state):
+        self.value = state and 1 / (state - 1)
+
+
+@pytest.mark.slow
+async def test_failed_migration_and_large_state_are_reported(operator, tmp_path, monkeypatch, caplog):
+    caplog.set_level("INFO", "quorker.transport.node")
+    monkeypatch.setattr(Values, "apply", lambda self, command: setattr(self, "value", command))
+    monkeypatch.setattr("quorker_transport.member.machine_service.STATE_BYTES_TESTED", 100)
+    cluster = cluster_name(Values, "default")
+    async with local_cluster(tmp_path, 1, machine=Values, cluster=cluster) as operator.cluster:
+        member = MachineConnection(await operator.cluster.elect(1))
+        await member.submit(bytes(200))
+        assert "delete data with commands" in (await operator.sees("state_large"))["remedy"]
+        await member.submit(1)
+        await operator.sees_end("state_large")
+    async with local_cluster(tmp_path, 1, machine=NewValues, cluster=cluster) as operator.cluster:
+        member = MachineConnection(await operator.cluster.elect(1))
+        finding = await operator.sees("migration_failed")
+        assert "Values.restore failed with ZeroDivisionError" in finding["summary"]
+        assert "member 1 has 1, 2" in (await operator.run("upgrade status")).out
+        await member.submit(0)
+        # The effect comes later and is checked below, so `member` turns off the comparison of stores.
+        await operator.carries_out(finding, "run `quorker upgrade release`", member=1)
+        await operator.sees_end("migration_failed")
+        await wait_until(lambda: "runs Values with code_version 2" in caplog.text, "the log shows the switch")
+
+
 # Members ------------------------------------------------------------------------------------------
 
 

@@ -174,7 +174,8 @@ def test_upgrade_that_comes_too_late_is_named():
     with pytest.warns(
         SimulationWarning, match="no command was sent to code_version 2|a restart of `upgrade`"
     ) as caught:
-        Simulation(machine, Calls, upgrades, faults=[], duration=2).search(1)
+        search = Simulation(machine, Calls, upgrades, faults=[], duration=2).search(1)
+    assert "switched to code_version 2 in 0 runs" in str(search)
     assert "no command was sent" in str(caught[0].message)
 
 

@@ -86,6 +86,30 @@ def test_upgrade_with_a_version_keeps_every_answer():
     assert any("switch to code_version 2" in outline for outline in outlines)
 
 
+def test_new_cluster_runs_the_newest_class():
+    class Second(Doubles):
+        code_version, previous_code = 2, Locks
+
+    class Fails(Second):
+        def apply(self, command):
+            return 1 / 0
+
+    assert "ZeroDivisionError" in first_violation(Fails).detail
+    Simulation(Second, Contend, Linearizable, Linearizable(Second), members=1, faults=[]).check(1)
+
+
+def test_upgrade_passes_through_each_version_and_counts_its_switches():
+    class Second(Doubles):
+        code_version, previous_code = 2, Locks
+
+    class Third(Second):
+        code_version, previous_code = 3, Second
+
+    simulation = Simulation(Locks, Contend, upgrade_to(Third), members=1, faults=[])
+    assert "switch to code_version 2" in simulation.run(0).check().outline()
+    assert "switched to code_version 3 in 2 runs" in str(simulation.check(2))
+
+
 def test_upgrade_without_a_version_is_found():
     assert "members agree" in first_violation(Locks, upgrade_to(Doubles)).oracle
 

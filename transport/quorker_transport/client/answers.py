@@ -31,7 +31,15 @@ def status_in(answer: Answer) -> Status:
         known["members"] = tuple(list_of(known["members"]))
         for name in ("learners", "connected", "awaiting_vote"):
             known[name] = tuple(list_of(known.get(name, [])))
-        for name in ("followers", "addresses", "unreachable", "supports", "clocks", "settings"):
+        for name in (
+            "followers",
+            "addresses",
+            "unreachable",
+            "supports",
+            "clocks",
+            "settings",
+            "code_versions",
+        ):
             known[name] = tuple(tuple(list_of(pair, 2)) for pair in list_of(known.get(name, [])))
         if "level" not in known:  # members of version 0.1.0 do not report a level
             known["level"] = known.get("state_machine", 0)

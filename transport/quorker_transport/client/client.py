@@ -14,8 +14,13 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Generator, Sequence
+from contextlib import (
+    AbstractAsyncContextManager,
+    AbstractContextManager,
+    asynccontextmanager,
+    contextmanager,
+)
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -159,6 +164,7 @@ class Client:
         self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # the topic prefixes of each listener
         self._received_ms = 0
         self._stuck_ms = min(STUCK_MS, int(session.ttl_ms * STUCK_SHARE))
+        self._is_patient = False
         self._task_scopes: list[trio.CancelScope] = []
 
     # ------------------------------------------------------------------ Connection
@@ -257,6 +263,15 @@ class Client:
         while (chunk := await self._read(make, self.default_timeout)).value:
             begins = False
             yield chunk
+
+    @contextmanager
+    def patient(self) -> Generator[None]:
+        """Stay with a silent member during the block, until the request times out."""
+        before, self._is_patient = self._is_patient, True
+        try:
+            yield
+        finally:
+            self._is_patient = before
 
     async def copy_log_tail(self) -> AsyncIterator[requests.Answer]:
         """Yield in chunks the log entries that the member had not applied when `copy_store` began.
@@ -524,7 +539,7 @@ class Client:
             if is_stuck:
                 self._received_ms = now
             self._flush()
-            if is_stuck:
+            if is_stuck and not self._is_patient:
                 self.route.give_up()
 
     # ------------------------------------------------------------------ from the route

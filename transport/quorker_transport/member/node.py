@@ -29,6 +29,7 @@ from quorker_core.member.member import ClientMessage, Member, Notices, Replies, 
 from quorker_core.member.reads import NEVER, Wait
 from quorker_core.member.replica import Replica
 from quorker_core.member.silence import Silence
+from quorker_core.member.state_machine import READ_QUERY
 from quorker_core.member.store_health import QueueRotation, store_findings
 from quorker_core.member.upgrade import Upgrade
 from quorker_core.packing import Decoded
@@ -104,7 +105,7 @@ class Node:
         self.member.on_records = self.job_history.add
         self.recalls = RecallService(replica, self.job_history, self.wake)
         self.member.on_deferred = self.recalls.add
-        self.machine_service = MachineService(replica, self.own.submit, self.wake)
+        self.machine_service = MachineService(replica, self.wake)
         self._workers = workers.WorkerReports()
         self._answered = False
         self._kept: list[tuple[Recipient, bytes]] = []
@@ -160,6 +161,8 @@ class Node:
 
     async def query_with_history(self, name: str, args: dict[str, Decoded]) -> QueryResult:
         """Answer a query from this member's memory and, if necessary, from its history on disk."""
+        if name == READ_QUERY:
+            await self.machine_service.wait_for_first_code()
         value = await self.job_history.query(name, args, lambda: self.query_now(name, args))
         if isinstance(value, QueryResult):
             return value
@@ -281,6 +284,7 @@ class Node:
             settings=tuple(self.config.shared_settings.items()),
             cluster_identity=self.cluster_identity,
             code_version=self.machine_service.code_version,
+            code_versions=self.machine_service.code_versions,
         )
 
     def findings(self, *, of_jobs: bool = True) -> list[Finding]:

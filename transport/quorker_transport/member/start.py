@@ -576,7 +576,7 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
     await _replay(node)
     node.own.open()
     if config.machine is not None:
-        nursery.start_soon(node.machine_service.run, lambda: driver.connected)
+        node.machine_service.start(nursery, lambda: driver.connected)
     prepared.handler.accept_calls()
 
 

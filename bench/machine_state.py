@@ -32,7 +32,7 @@ from quorker_transport.member.machine_reports import STATE, Reports
 from quorker_transport.member.node import Node
 from quorker_transport.member.start import open_node
 
-ITEM_BYTES = 94
+ITEM_BYTES = 95
 ITEMS_AT_ONCE = 5_000
 TICK_SECONDS = 0.005
 

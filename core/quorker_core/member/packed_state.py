@@ -7,8 +7,9 @@ send heartbeats in between.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from hashlib import blake2b
+from itertools import chain
 from typing import Final
 
 from quorker_core import packing
@@ -18,6 +19,16 @@ from quorker_core.packing import Decoded
 PIECE_BYTES: Final = 64 << 10
 WHAT: Final = "its result"
 _DISCARDED: Final[list[object]] = []  # Like the list or dict that it replaces, it cannot be a key.
+
+
+class _Encoded(bytes):
+    """Replaces a decoded list or dict by its encoding. A second copy of all containers would cause
+    long pauses of the garbage collector."""
+
+    __slots__ = ()
+
+    def __hash__(self) -> int:
+        raise TypeError("a tuple or a dict cannot be a key")
 
 
 def pack_state(state: object) -> bytes:
@@ -45,13 +56,23 @@ def checked_pieces(saved: bytes) -> Iterator[bytes]:
 def state_digest(saved: bytes) -> str:
     """Return a digest that does not depend on the order of dict keys, or raise `InvalidInput`.
     Members of different releases compare their digests, so the result must never change."""
+    packer = packing.new_packer()
 
-    def in_order(pairs: list[tuple[Decoded, Decoded]]) -> dict[Decoded, Decoded]:
-        return dict(sorted(pairs, key=lambda pair: repr(pair[0])))
+    def joined(header: bytes, values: Iterable[object]) -> _Encoded:
+        return _Encoded(
+            header + b"".join([each if type(each) is _Encoded else packer.pack(each) for each in values])
+        )
 
-    unpacker = _new_unpacker(object_pairs_hook=in_order)
-    (state,) = [value for piece in pieces_of(saved) for value in _decode(unpacker, piece)]
-    return blake2b(pack_state(state), digest_size=8).hexdigest()
+    def encode_list(items: list[object]) -> _Encoded:
+        return joined(packer.pack_array_header(len(items)), items)
+
+    def encode_dict(pairs: list[tuple[object, object]]) -> _Encoded:
+        in_order = dict(sorted(pairs, key=lambda pair: repr(pair[0])))
+        return joined(packer.pack_map_header(len(in_order)), chain.from_iterable(in_order.items()))
+
+    unpacker = _new_unpacker(list_hook=encode_list, object_pairs_hook=encode_dict)
+    state = joined(b"", [value for piece in pieces_of(saved) for value in _decode(unpacker, piece)])
+    return blake2b(state, digest_size=8).hexdigest()
 
 
 def _new_unpacker(**hooks: object) -> packing.Unpacker:

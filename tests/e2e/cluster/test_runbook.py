@@ -132,7 +132,7 @@ async def test_failed_migration_and_large_state_are_reported(operator, tmp_path,
         assert "Values.restore failed with ZeroDivisionError" in finding["summary"]
         assert "member 1 has 1, 2" in (await operator.run("upgrade status")).out
         await member.submit(0)
-        # The effect comes later and is checked below, so `member` turns off the comparison of stores.
+        # The effect comes later, so `member` turns off the comparison of stores.
         await operator.carries_out(finding, "run `quorker upgrade release`", member=1)
         await operator.sees_end("migration_failed")
         await wait_until(lambda: "runs Values with code_version 2" in caplog.text, "the log shows the switch")

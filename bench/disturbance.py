@@ -37,6 +37,7 @@ class ForeignLoad:
 def _foreign_seconds() -> dict[int, float]:
     """Return the CPU time by process id. The id 0 stands for the time that the host withheld.
 
+    A process that has ended counts for its parent, so that a short command is noticed too.
     Zombies are left out: the children of a killed worker are no longer our descendants."""
     own = {each.pid for each in with_descendants(os.getpid())}
     found = {0: psutil.cpu_times().steal}
@@ -45,7 +46,7 @@ def _foreign_seconds() -> dict[int, float]:
             is_foreign = process.pid not in own and process.ppid() not in (0, KERNEL_THREADS)
             if is_foreign and process.status() != psutil.STATUS_ZOMBIE:
                 used = process.cpu_times()
-                found[process.pid] = used.user + used.system
+                found[process.pid] = used.user + used.system + used.children_user + used.children_system
     return found
 
 

@@ -183,6 +183,18 @@ def test_benchmark_fails_only_if_further_rounds_confirm_a_regression(
     assert sorted(further) == sorted([(name, ["drain"]) for name in compare.DEPLOYED] * further_rounds)
 
 
+def test_foreign_process_that_has_ended_disturbs_the_benchmark_too(load, monkeypatch):
+    disturbance = load("disturbance")
+    used = Namespace(user=1, system=1, children_user=0, children_system=0)
+    shell = Namespace(pid=-1, ppid=lambda: 1, status=lambda: "sleeping", cpu_times=lambda: used)
+    monkeypatch.setattr(disturbance.psutil, "process_iter", lambda: [shell])
+    monkeypatch.setattr(disturbance.psutil, "cpu_times", lambda: Namespace(steal=0))
+    others = disturbance.ForeignLoad()
+    assert others.cores() == 0
+    used.children_user = 5
+    assert others.cores() > 0
+
+
 def test_benchmark_of_a_system_is_repeated_if_it_was_unusually_slow_or_disturbed(load, monkeypatch, capsys):
     def figures(per_second, cores=0.0):
         return {"drain": {"per_second": per_second}, "machine": {"foreign_cores": cores}}

@@ -59,8 +59,9 @@ class Stock(StateMachine):
 
 
 async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110
-        await trio.sleep(0.05)
+    with trio.fail_after(60):
+        while not condition():  # noqa: ASYNC110
+            await trio.sleep(0.05)
 
 
 async def perform(node: Node, action: str) -> None:
@@ -116,6 +117,7 @@ def measure(megabytes: float, folder: Path, stack: ExitStack) -> int:
     members, pipes = dict(enumerate(free_addresses(3), 1)), list[Connection]()
     for node in members:
         ours, theirs = multiprocessing.Pipe()
+        stack.callback(ours.close)
         process = multiprocessing.get_context("spawn").Process(
             target=member, args=(node, members, folder, theirs)
         )

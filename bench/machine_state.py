@@ -19,6 +19,7 @@ from multiprocessing.connection import Connection
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
+from unittest.mock import patch
 
 import trio
 
@@ -26,7 +27,6 @@ from quorker.machines import StateMachine, connect
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.member.machine_store import MachineStore
 from quorker_core.member.state_machine import CompareStates, cluster_name
-from quorker_transport.member import machine_service
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.machine_reports import STATE, Reports
 from quorker_transport.member.node import Node
@@ -100,7 +100,7 @@ async def serve(config: NodeConfig, orders: Connection) -> None:
 
 def member(node: int, members: dict[int, str], folder: Path, orders: Connection) -> None:
     # Comparisons happen only when they are measured.
-    vars(machine_service)["COMPARE_SECONDS_MIN"] = 3600
+    patch("quorker_transport.member.machine_service.COMPARE_SECONDS_MIN", 3600).start()
     config = NodeConfig(
         machine=Stock,
         cluster=cluster_name(Stock, "default"),

@@ -200,3 +200,20 @@ def test_job_that_times_out_sends_no_path_of_this_installation(monkeypatch):
     run_case(replace(ALONE, plan=(), restores=False, ops=tuple(replace(op, timeout=1) for op in ALONE.ops)))
     assert b"JobTimeout" in b"".join(sent)
     assert b"worker.py" not in b"".join(sent)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("after_ms", [*range(51, 67, 3), 100])  # The change commits after about 55 ms.
+@pytest.mark.parametrize("removed", [1, 2])
+def test_last_voter_recovers_from_a_power_cut_during_the_removal_of_the_other(removed, after_ms):
+    """It must not wake up as one of two voters, of which the other has stopped for good."""
+    crash = Fault((1_500 + after_ms) * MS, FaultKind.CRASH, 100 * MS, node=3 - removed)
+    case = Case(
+        voters=2,
+        chaos_ns=1_800 * MS,
+        jobs=JobsKnobs(clients=1, colocated=0, ttl_ms=5_000),
+        real=True,
+        ops=(Op(1_500 * MS, OpKind.REMOVE, removed),),
+        plan=(crash,),
+    )
+    assert run_case(case).violation is None

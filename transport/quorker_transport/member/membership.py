@@ -15,6 +15,7 @@ from typing import Final
 import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import ReleaseDue
 from quorker_core.member.changes import (
     MEMBER_ID_MAX,
     Action,
@@ -26,6 +27,7 @@ from quorker_core.member.changes import (
     table_in,
 )
 from quorker_core.member.reads import Wait
+from quorker_core.member.replica import submit_own
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.records import INT_MAX
 from quorker_core.wire.roster import Roster
@@ -105,8 +107,7 @@ class Membership:
     def _configuration_index(self) -> int:
         """Return the log index of the current configuration, for `Roster.as_of`. A single voter
         returns the maximum, so that it ignores members of another cluster with the same name."""
-        alone = self._raft.configuration.voters.incoming == (self._own,)
-        return INT_MAX if alone else self._raft.config_index
+        return INT_MAX if self._is_last_voter else self._raft.config_index
 
     def _introduce(self) -> tuple[str, int]:
         """Return this node's address and the log index of its configuration, for the `Hello`
@@ -134,9 +135,28 @@ class Membership:
         self._connect()
         for node in self._removed - former:
             self._listener.disconnect(node)
+        if self._removed - former and self._is_last_voter:
+            self._write_commit_index()
         if self._own in self._removed - former:
-            members = list(self.members)
-            self._leave(f"node {self._own} was removed from this cluster; its members are {members}")
+            self._on_removed()
+
+    @property
+    def _is_last_voter(self) -> bool:
+        return self._raft.configuration.voters.incoming == (self._own,)
+
+    def _write_commit_index(self) -> None:
+        """Append a harmless command, because the commit index is written only with an entry."""
+        submit_own(self._driver.replica, ReleaseDue())
+        self._driver.wake()
+
+    def _on_removed(self) -> None:
+        """Stop, unless one voter is left. A crash may make it forget that the removal is committed,
+        and it then needs this node's vote. So wait until it refuses this node."""
+        why = f"node {self._own} was removed from this cluster; its members are {list(self.members)}"
+        if len(self._raft.configuration.voters.incoming) == 1:
+            log.warning("%s. It stops when one of them confirms that", why)
+        else:
+            self._leave(why)
 
     def on_newer_address(self, node: NodeId, address: str, as_of: int) -> None:
         """Learn the address of a member whose configuration is newer than ours."""
@@ -282,6 +302,10 @@ class Membership:
             raise Unknown("the leader changed meanwhile: check `quorker member ls` before you repeat it")
         if found not in (term, None):
             raise NotApplied("the leader changed meanwhile: nothing was changed, try again")
+        if asked.action is Action.REMOVE and self._is_last_voter:
+            self._write_commit_index()  # After the answer, the operator may turn the other member off.
+            with trio.move_on_after(UNDER_WAY_SECONDS):
+                await driver.wait(Wait(self._raft.last_index + 1))
 
     def _check_reach(self, address: str) -> None:
         """Refuse to mix loopback addresses with others, as such members could not reach each

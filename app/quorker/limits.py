@@ -431,14 +431,22 @@ def in_fixed_order(value: UserValue, salt: str = "") -> UserValue:
         ordered.update({key: fixed(value[key]) for key in sorted(value, key=_rank)})
         return ordered
     if not is_record(kind):
-        return _with_digest(kind, salt)(value.get_secret_value()) if salt and secret_class(value) else value
+        return _with_digest(value, salt) if salt and secret_class(value) else value
     given = {each.name: getattr(value, each.name, None) for each in fields_of(kind)}
     changed = {name: new for name, old in given.items() if (new := fixed(old)) is not old}
     return with_fields(copy(value), changed) if changed else value
 
 
+def _with_digest(secret: UserValue, salt: str) -> UserValue:
+    """Return a copy of a secret that differs only in its text. No constructor is called, because
+    that of a subclass may take other arguments or change the value."""
+    shown = copy(secret)
+    shown.__class__ = _digest_class(secret.__class__, salt)
+    return shown
+
+
 @lru_cache(_SECRET_CLASSES_MAX)
-def _with_digest(kind: type, salt: str) -> type:
+def _digest_class(kind: type[UserValue], salt: str) -> type:
     """Return a subclass of a pydantic secret whose text is a digest instead of a mask. Keys are
     displayed, so the digest is slow to compute. Processes compare it, so it must never change."""
 
@@ -448,7 +456,14 @@ def _with_digest(kind: type, salt: str) -> type:
         text = repr(in_fixed_order(secret.get_secret_value(), salt))
         return f"<secret {hashlib.pbkdf2_hmac('sha256', text.encode(), salt.encode(), 10_000, 12).hex()}>"
 
-    return type(kind.__name__, (kind,), {"__str__": digest, "__repr__": digest})
+    def equals(secret: UserValue, other: UserValue) -> bool:
+        return isinstance(other, kind) and secret.get_secret_value() == other.get_secret_value()
+
+    def reduce(secret: UserValue) -> object:  # `pickle` cannot find the subclass by its name.
+        return object.__new__, (kind,), secret.__dict__
+
+    like_original = {"__eq__": equals, "__hash__": kind.__hash__, "__reduce__": reduce}
+    return type(kind.__name__, (kind,), {"__str__": digest, "__repr__": digest, **like_original})
 
 
 def _rank(value: object) -> tuple[int, UserValue]:

@@ -6,7 +6,6 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
-from functools import partial
 from types import NoneType
 from typing import (
     TYPE_CHECKING,
@@ -23,7 +22,6 @@ from typing import (
     overload,
 )
 
-from quorker.client.conversions import in_thread, is_slow_to_write
 from quorker.client.enqueueing import make_jobs
 from quorker.client.gateway import Gateway
 from quorker.client.large_values import with_large_arguments
@@ -181,10 +179,7 @@ class Task(Generic[P, R]):
 
     async def aenqueue(self, *args: P.args, **kwargs: P.kwargs) -> JobHandle[R]:
         """Like `enqueue`, for async code."""
-        if is_slow_to_write((*args, *kwargs.values()) if kwargs else args):
-            job = await in_thread(partial(self.new_job, *args, **kwargs))
-        else:
-            job = self.new_job(*args, **kwargs)
+        job = self.new_job(*args, **kwargs)
         batch = self.options.batch
         if batch is not None and batch.is_open:
             collected: JobHandle[R] = batch.collect(job)

@@ -4,7 +4,8 @@ Converting 10,000 models takes a second, and validators can make that much longe
 blocked for so long renews no lease and sends no heartbeat. So a large value is converted in a
 thread. A small one is converted in place, which is faster than the change of threads. So is any
 value in sync or asyncio code, because leases are never renewed there, and any value in virtual
-time, which must stay deterministic.
+time, which must stay deterministic. The arguments of `aenqueue` are converted in place too, because
+other tasks could change them during an `await`, and key functions may read thread-local state.
 
 Like the plain call that it replaces, a conversion in a thread cannot be cancelled. A job that has
 done its work therefore does not time out while its result is converted.
@@ -12,7 +13,7 @@ done its work therefore does not time out while its result is converted.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -39,12 +40,12 @@ def is_slow_to_read(packed: bytes) -> bool:
     return (len(packed) > FEW_BYTES_MAX or packed[:1] == MARK) and _is_on_loop_of_leases()
 
 
-def is_slow_to_write(values: Sequence[object]) -> bool:
-    """Return whether these arguments or results must be converted with `in_thread`."""
-    if {*map(type, values)} <= SCALARS or not _is_on_loop_of_leases():
+def is_slow_to_write(value: object) -> bool:
+    """Return whether a result must be converted with `in_thread`."""
+    if type(value) in SCALARS or not _is_on_loop_of_leases():
         return False
     with suppress(Exception):  # Properties may raise anything, which the conversion then reports.
-        return is_large(values)
+        return is_large(value)
     return False
 
 
@@ -53,11 +54,13 @@ def _is_on_loop_of_leases() -> bool:
 
 
 async def in_thread(convert: Callable[[], T]) -> T:
+    """Convert in a thread. After an error there, convert in place: a validator may need an object
+    of the loop's thread, or another task may have changed the value in the meantime."""
     if (limiter := _limiter_of_loop().get(None)) is None:
         _limiter_of_loop().set(limiter := trio.CapacityLimiter(THREADS_MAX))
-    with trio.CancelScope(shield=True):
+    with trio.CancelScope(shield=True), suppress(Exception):
         return await trio.to_thread.run_sync(convert, limiter=limiter)
-    raise AssertionError("nothing cancels this scope")
+    return convert()
 
 
 @cache

@@ -212,7 +212,7 @@ class BodyRun:
 
     async def packed(self, value: object, write: Callable[[], bytes]) -> bytes:
         """Return the bytes that `write` makes of a value."""
-        is_slow = self.code.is_async and conversions.is_slow_to_write([value])
+        is_slow = self.code.is_async and conversions.is_slow_to_write(value)
         return await conversions.in_thread(write) if is_slow else write()
 
     async def releases_that_differ(self) -> list[Release]:

@@ -3,7 +3,8 @@
 A valid model refuses its data if it has a one-way alias, or a validator that takes another type
 than it returns. Its receiver sets the fields without validation. So the sender must validate them.
 That is certain only for a field without a validator of its own, whose value must meet the declared
-type and constraints. A validator that raises may just be unable to take its own output.
+type and constraints. A validator that raises may just be unable to take its own output, and
+code that runs after the fields are validated may give them any value.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Iterator
 from contextlib import suppress
+from enum import Enum
 from functools import lru_cache
 from typing import Annotated, Any, Final, get_args, get_origin
 
@@ -21,6 +23,9 @@ from quorker_core.packing import UserValue
 
 _CLASSES_MAX: Final = 4096
 _DEPTH_MAX: Final = 20  # An alias may contain itself.
+# A type with one of these attributes may have validators or aliases: the last two are those of a
+# TypedDict and of a named tuple.
+_OWN_RULES: Final = ("__get_pydantic_core_schema__", "__required_keys__", "_fields")
 _INPUT_VALIDATORS: Final = frozenset({"BeforeValidator", "WrapValidator", "PlainValidator", "Json"})
 _CONSTRAINTS: Final = frozenset(
     {
@@ -46,6 +51,13 @@ def broken_constraint(model: UserValue, name: str, value: object) -> str:
     except sys.modules["pydantic"].ValidationError as error:
         return str(error.errors()[0]["msg"])
     return ""
+
+
+def may_change_its_fields(kind: Annotation) -> bool:
+    """Return whether a model's own code runs after its fields are validated."""
+    modes = {each.info.mode for each in kind.__pydantic_decorators__.model_validators.values()}
+    modules = {each.__module__.partition(".")[0] for each in (kind.__init__, kind.model_post_init)}
+    return bool(modes - {"before"} or modules - {"pydantic"})
 
 
 def fails_a_validator(model: UserValue) -> bool:
@@ -84,7 +96,9 @@ def _adapters(kind: Annotation) -> dict[str, Any]:
     changes_text = kind.model_config.get("str_to_upper") or kind.model_config.get("str_to_lower")
     adapters: dict[str, Any] = {}
     for name, field in kind.model_fields.items():
-        if not (changes_text or validated & {name, "*"}) and _has_only_constraints(hint := _hint_of(field)):
+        hint = _hint_of(field)
+        changes_enum = kind.model_config.get("use_enum_values") and any(map(_is_enum, leaves(hint)))
+        if not (changes_text or changes_enum or validated & {name, "*"}) and _has_only_constraints(hint):
             with suppress(Exception):  # The type may need the configuration of its model.
                 adapters[name] = sys.modules["pydantic"].TypeAdapter(hint)
     return adapters
@@ -94,8 +108,12 @@ def _hint_of(field: Any) -> Annotation:
     return Annotated[field.annotation, *field.metadata] if field.metadata else field.annotation
 
 
+def _is_enum(leaf: Annotation) -> bool:
+    return isinstance(leaf, Enum) or (isinstance(leaf, type) and issubclass(leaf, Enum))
+
+
 def _has_only_constraints(hint: Annotation) -> bool:
-    own_schemas = [each for each in leaves(hint) if hasattr(each, "__get_pydantic_core_schema__")]
+    own_schemas = [each for each in leaves(hint) if any(hasattr(each, name) for name in _OWN_RULES)]
     return all(map(is_model, own_schemas)) and all(map(_is_constraint, _metadata(hint)))
 
 

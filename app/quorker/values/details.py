@@ -46,7 +46,7 @@ from quorker.values.hints import (
     split,
 )
 from quorker.values.marking import class_names, marked_data
-from quorker.values.marks import Mark, Marked, Zoned, has_room_for_mark, with_marks, with_zone
+from quorker.values.marks import Mark, Marked, Zoned, has_room_for_mark, named_class, with_marks, with_zone
 from quorker.values.objects import to_data
 from quorker.values.payload import as_decoded
 from quorker_core.packing import Decoded, UserValue
@@ -56,16 +56,18 @@ _SEQUENCES: Final = (list, tuple)
 _CONTAINERS: Final[tuple[Annotation, ...]] = (dict, list, tuple, set, frozenset)
 
 
-def with_details(value: UserValue, data: Decoded, wanted: Annotation) -> tuple[Decoded, int]:
+def with_details(value: UserValue, data: Decoded, wanted: Annotation) -> tuple[Decoded, int | None]:
     """Return `data`, which `marked_data` has made of the value, with its details. Parts that a
     serializer has given another shape get none. Also return how many zones and models with unset
-    fields it has."""
+    fields it has, or None if the receiver may not apply the details as they are meant."""
     walk = _Walk()
-    return walk.detailed([value], [data], wanted)[0], walk.count
+    detailed = walk.detailed([value], [data], wanted)[0]
+    return detailed, walk.count if walk.is_certain else None
 
 
 class _Walk:
     count = 0
+    is_certain = True
 
     def detailed(self, values: Column, data: Column, wanted: Annotation) -> Column:
         """Return the data with details. It is the same list if none is added."""
@@ -85,6 +87,8 @@ class _Walk:
             has_own_mark = stored is Marked or is_root_model(kind) or private_fields_of(kind)
             keys = range(len(data)) if has_own_mark else shapes_of(data)
             return map_groups(partial(self._of_records, wanted), keys, values, data)
+        if issubclass(kind, _CONTAINERS) and kind not in _CONTAINERS:
+            self.is_certain = False  # The receiver leaves a subclass, such as an OrderedDict, as it is.
         if issubclass(kind, dict) and stored is dict:
             return self._of_dicts(values, data, wanted)
         if stored not in _SEQUENCES or not issubclass(kind, (*_SEQUENCES, set, frozenset)):
@@ -130,6 +134,8 @@ class _Walk:
         kind, declared = values[0].__class__, object_classes(wanted)
         own, is_marked = declared.get(kind, kind), given[0].__class__ is Marked
         usual = _usual_mark(kind, *declared)
+        if len(declared) > 1 and named_class(usual, [*declared]) is not kind:
+            self.is_certain = False  # Two classes of the union have the same name.
         mark = given[0].mark._replace(others=usual.others) if is_marked else usual
         data, hints = (
             [given[0].data] if is_marked else given,

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
-from quorker.values.constraints import broken_constraint, fails_a_validator
+from quorker.values.constraints import broken_constraint, fails_a_validator, may_change_its_fields
 from quorker.values.conversion import to_field, to_type
 from quorker.values.differences import SCALARS, attributes_of, details_needed, warn_once, without_warnings
 from quorker.values.hints import (
@@ -158,7 +158,8 @@ def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
     name = model.__class__.__qualname__
     for field in fields_of(model.__class__):
         if broken := broken_constraint(model, field.name, getattr(model, field.name, None)):
-            _refuse(f"{where}: {name}.{field.name} is invalid ({broken}): correct the value", rules)
+            problem = f"{where}: {name}.{field.name} is invalid ({broken}): correct the value"
+            warn_once(problem) if may_change_its_fields(model.__class__) else _refuse(problem, rules)
             return
     if fails_a_validator(model):
         warn_once(

@@ -431,7 +431,8 @@ def _prepared(value: object, wanted: _Wanted | None, where: str, bytes_max: int,
         return _Sent(where, value, wanted)
     bare, needed = checked_data(value, wanted.hint, where, is_result=is_result)
     detailed, added = with_details(value, bare, wanted.hint)
-    return _Sent(where, value, wanted, _Data(bare, detailed, needed == added and wanted.how == "objects"))
+    is_exact = added is not None and needed == added and wanted.how == "objects"
+    return _Sent(where, value, wanted, _Data(bare, detailed, is_exact))
 
 
 def _to_type(data: Decoded, wanted: _Wanted | None, where: str) -> UserValue:

@@ -114,7 +114,7 @@ class Executor:
         if result is None:
             return _NO_RESULT
         write = partial(packed_result, task.function, result, self._result_bytes_max)
-        return Done(await in_thread(write) if is_slow_to_write([result]) else write())
+        return Done(await in_thread(write) if is_slow_to_write(result) else write())
 
     async def _body_in_process(
         self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, watch: StepWatch, lost: Lost

@@ -1,6 +1,8 @@
 """A value means the same at every size, and a large one is not converted on the loop of leases."""
 
+import sqlite3
 import threading
+from collections import OrderedDict
 from dataclasses import dataclass
 from datetime import datetime
 from zoneinfo import ZoneInfo
@@ -8,13 +10,14 @@ from zoneinfo import ZoneInfo
 import msgpack
 import pytest
 import trio
-from pydantic import BaseModel
+from pydantic import BaseModel, create_model
 
 from quorker import App, BadPayload, current_job
 from quorker.admin.editing import edit_job
 from quorker.client.operations import run_sync
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import checked_value, packed_arguments, packed_value, typed_arguments
+from tests.app.values.test_kinds import as_argument
 from tests.support.value_kinds import portrait
 
 NOON = datetime(2027, 7, 1, 12, tzinfo=ZoneInfo("Europe/Oslo"))
@@ -75,6 +78,59 @@ def test_damaged_table_is_a_bad_payload():
         decode_call(packed.replace(b"\x78\x9c", b"\x78\x00", 1))
 
 
+def test_unset_fields_that_are_lost_in_a_subclass_of_dict_give_a_warning(caplog):
+    kind = create_model("Patches", by_name=(OrderedDict[str, Patch], ...))
+    as_argument(kind(by_name={"a": Patch(id=1)}), kind)
+    assert "arrives with other unset fields" in caplog.text
+
+
+def test_classes_of_one_name_in_a_union_are_not_confused():
+    first, second = create_model("Event", count=(int, 0)), create_model("Event", name=(str, ...))
+    assert as_argument(second(name="a"), first | second) == second(name="a")
+
+
+@pytest.mark.slow
+def test_large_value_may_use_objects_of_the_callers_thread(tmp_path):
+    app, local, database = App("shop", runs_in="trio"), threading.local(), sqlite3.connect(":memory:")
+    local.shop = "north"
+
+    @dataclass
+    class Row:
+        name: str
+
+        def __post_init__(self):
+            database.execute("select 1")
+
+    @app.task(unique=lambda rows: local.shop)
+    async def echo(rows: list[Row]) -> list[Row]:
+        return rows
+
+    async def run():
+        async with app.node(tmp_path / "data", workers=1):
+            job = await echo.aenqueue(rows := [Row(f"row number {at}") for at in range(1500)])
+            assert await job.aresult(60) == rows
+
+    trio.run(run)
+    database.close()
+
+
+@pytest.mark.slow
+def test_job_gets_its_arguments_as_they_were_at_the_call(tmp_path):
+    app, numbers = App("shop", runs_in="trio"), [*range(2000)]
+
+    @app.task
+    async def count(numbers: list[int]) -> int:
+        return len(numbers)
+
+    async def run():
+        async with app.node(tmp_path / "data", workers=1):
+            trio.lowlevel.current_trio_token().run_sync_soon(numbers.clear)
+            job = await count.aenqueue(numbers)
+            assert await job.aresult(60) == 2000
+
+    trio.run(run)
+
+
 threads = []
 
 
@@ -107,7 +163,7 @@ def test_only_small_values_are_converted_on_the_loop(tmp_path, durable, count, i
 
     async def run():
         async with app.node(tmp_path / "data", workers=1):
-            job = await echo.aenqueue(items)
+            job = await (echo.aenqueue(items) if is_on_loop else trio.to_thread.run_sync(echo.enqueue, items))
             assert await job.aresult(60) == items
 
     trio.run(run)

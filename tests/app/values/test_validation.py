@@ -1,13 +1,16 @@
 """Validation is not skipped, no mask stands for a secret, and no field is dropped silently."""
 
+import pickle
 from dataclasses import make_dataclass
-from typing import Annotated, Any
+from enum import Enum
+from typing import Annotated, Any, Literal, NamedTuple
 
 import pytest
 from pydantic import (
     AfterValidator,
     AliasChoices,
     BaseModel,
+    BeforeValidator,
     Field,
     PlainSerializer,
     PositiveInt,
@@ -15,6 +18,7 @@ from pydantic import (
     create_model,
     model_validator,
 )
+from typing_extensions import TypedDict
 
 from quorker import App, BadPayload
 from quorker.values.payload import decode_result
@@ -66,6 +70,50 @@ def test_valid_model_whose_validator_leaves_its_constraint_arrives(caplog):
     assert not caplog.text
 
 
+class Tip(BaseModel):
+    amount: int = Field(le=10)
+
+    @model_validator(mode="after")
+    def in_cents(self):
+        self.amount *= 100
+        return self
+
+
+class LateTip(BaseModel):
+    amount: int = Field(le=10)
+
+    def model_post_init(self, _):
+        self.amount = 500
+
+
+@pytest.mark.parametrize("kind", [Tip, LateTip])
+def test_model_whose_own_code_leaves_a_constraint_arrives_with_a_warning(kind, caplog):
+    assert as_argument(kind(amount=5), kind).amount == 500
+    assert "Tip.amount is invalid" in caplog.text
+
+
+Color = Enum("Color", {"RED": "red"})
+Number = Annotated[int, BeforeValidator(lambda text: int(text.strip("#")))]
+
+
+class Ticket(TypedDict):
+    number: Number
+
+
+class Seat(NamedTuple):
+    number: Number
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+@pytest.mark.parametrize(
+    ("hint", "given"), [(Literal[Color.RED], Color.RED), (Ticket, {"number": "#1"}), (Seat, ["#1"])]
+)
+def test_valid_field_that_differs_from_its_input_is_not_refused(hint, given):
+    field = hint, Field(validation_alias="given")
+    kind = create_model("Order", __config__={"use_enum_values": True}, item=field)
+    assert as_argument(kind(given=given), kind) == kind(given=given)
+
+
 def test_mask_that_the_field_refuses_is_not_sent():
     digits = Annotated[str, Field(pattern=r"^\d+$"), PlainSerializer(lambda _: "****")]
     card = create_model("Card", number=(digits, ...))(number="4242")
@@ -89,6 +137,29 @@ def test_different_secrets_give_different_unique_keys_that_do_not_show_them(key)
     keys = [task.new_job(kind(token=each)).unique_key for each in ("hunter2", "hunter3", "hunter2")]
     assert keys[0] == keys[2] != keys[1]
     assert "hunter" not in keys[0]
+
+
+class Bearer(SecretStr):
+    def __init__(self, token, realm):
+        super().__init__(f"Bearer {token}")
+        self.realm = realm
+
+
+@pytest.mark.parametrize(
+    "key",
+    [
+        "{login.token.realm}",
+        lambda login: {Bearer("a", ""): "north"}[login.token],
+        lambda login: pickle.loads(pickle.dumps(login.token)).realm,
+    ],
+)
+def test_secret_in_a_unique_key_differs_only_in_its_text(key):
+    kind = create_model("Login", token=(SecretStr, ...))
+
+    def sign_in(login: kind): ...
+
+    task = App("shop").task(sign_in, unique=key, runs_in="thread")
+    assert task.new_job(kind(token=Bearer("a", "north"))).unique_key == "north"
 
 
 def test_unique_key_with_a_serialized_mask_gives_a_warning(caplog):

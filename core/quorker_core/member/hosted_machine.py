@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from functools import partial
 from typing import Final, TypeVar
 
@@ -179,15 +180,32 @@ class HostedMachine(SavedMachine):
 
     def try_migration(self, version: int) -> str:
         """Pass a copy of the state through each class up to `version`. Return the error, or ""."""
-        machine = self.machine
         try:
-            for step in self.steps_to(version):
-                machine = self._restored(self.classes[step], self._packed(machine))
-            self._packed(machine)
+            saved = before = self._packed_in_pieces(self.machine)
+            try:
+                for step in self.steps_to(version):
+                    saved = self._packed_in_pieces(self._restored(self.classes[step], saved))
+            finally:
+                self._return_to(before)
         except MachineError as error:
             self._on_error(error)
             return str(error)
         return ""
+
+    def _packed_in_pieces(self, machine: StateMachine) -> bytes:
+        """Do for this instance what `save` does, in a way that is faster for a large state."""
+        return self._guarded(
+            "snapshot", lambda: b"".join(checked_pieces(pack_state((machine.now_ms, machine.snapshot()))))
+        )
+
+    def _return_to(self, saved: bytes) -> None:
+        """Load this state again if the machine no longer has it. A trial changes the running
+        machine if its instances share their data, for example in a class attribute or in SQLite."""
+        with suppress(MachineError):
+            if self.save_unchecked() == saved:
+                return
+        self.load(saved, self.version)
+        self.save_error = ""
 
     def _class_of(self, version: int) -> type[StateMachine]:
         if version not in self.classes:
@@ -239,9 +257,7 @@ class HostedMachine(SavedMachine):
     def save(self) -> bytes:
         """Return the packed state, or raise `MachineError`. This takes long for a large state,
         because it also checks that the state can be unpacked."""
-        return self._packed(self.machine)
-
-    def _packed(self, machine: StateMachine) -> bytes:
+        machine = self.machine
         return self._guarded(
             "snapshot", lambda: pack_value((machine.now_ms, machine.snapshot()), "its result", None)
         )

@@ -130,3 +130,27 @@ def test_state_that_cannot_be_unpacked_never_becomes_a_snapshot(key):
 def test_digest_of_a_state_is_that_of_earlier_releases():
     state = [7, {"b": [{2: "é", 10: 1.5}] * 20_000, b"a": bytes(200_000), 3: None}]
     assert state_digest(pack_value(state, "state", None)) == "c1d36147405c25e1"
+
+
+@pytest.mark.parametrize("fails", [False, True])
+@pytest.mark.parametrize("factor", [100, 1j])  # A complex number cannot be saved.
+def test_trial_of_a_migration_leaves_data_alone_that_instances_share(factor, fails):
+    shared = [5]
+
+    class Euros(Alarm):
+        def snapshot(self):
+            return shared
+
+        def restore(self, state):
+            shared[:] = state
+
+    class Cents(Euros):
+        code_version, previous_code = 2, Euros
+
+        def restore(self, state):
+            shared[:] = [factor * each for each in state]
+            assert not fails
+
+    hosted = HostedMachine(Cents, print)
+    assert bool(hosted.try_migration(2)) == (fails or factor == 1j)
+    assert (hosted.machine.snapshot(), hosted.machine.code_version, hosted.save_error) == ([5], 1, "")

@@ -297,6 +297,19 @@ def test_new_cluster_without_one_member_warns_and_switches_when_it_comes(monkeyp
     assert sum("needs all members" in each for each in warnings) == 1
 
 
+def test_new_cluster_whose_migration_fails_shows_the_old_code():
+    async def story(cluster):
+        cluster.installed = dict.fromkeys(MEMBERS, broken)
+        cluster.version = 1
+        cluster.start(*MEMBERS)
+        await until(lambda: cluster.findings() and cluster.all_show_the_code(), "a finding and the old code")
+        await cluster.forward()
+        await cluster.check()
+
+    broken = till(2, snapshot=lambda self: {"own": self.state}, restore=lambda _, state: state["own"])
+    Deploys(0).run(story)
+
+
 def test_commands_cost_as_many_log_entries_with_waiters_as_without(monkeypatch):
     async def entries_of_ten_commands(cluster):
         await trio.sleep(5)

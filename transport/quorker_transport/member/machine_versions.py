@@ -138,7 +138,9 @@ class CodeSwitch:
         for node, trial in trials.items():
             if node not in connected and not trial.error:
                 self._reports.write(node, TRIAL, "")  # It may return with other code.
-        if target <= hosted.version or self._is_stopped or self._unwritten:
+        if target and not hosted.version and self._failures():
+            target = min(hosted.classes)  # The old class stays, and `status` shows only a named one.
+        elif target <= hosted.version or self._is_stopped or self._unwritten:
             return
         steps = hosted.steps_to(target)
         have_passed = all(node in connected and each.target == str(target) for node, each in trials.items())

@@ -40,7 +40,9 @@ class Outcome(NamedTuple):
     @property
     def result(self) -> UserValue:
         packed: Decoded = self.reply[1]
-        return self.reply[1:] if self.reply[0] else unpack_value(packed)
+        if self.reply[0]:
+            return self.reply[1:]
+        return None if packed is None else unpack_value(packed)  # A switch of the code has no result.
 
     def equals(self, other: Outcome) -> bool:
         return self.reply == other.reply and is_same_state(self.saved, other.saved)

@@ -1,6 +1,7 @@
 """The simulator judges machines that use time, upgrades them, and finds what one process hides."""
 
 import importlib
+import itertools
 import runpy
 import sys
 from pathlib import Path
@@ -108,6 +109,20 @@ def test_upgrade_passes_through_each_version_and_counts_its_switches():
     simulation = Simulation(Locks, Contend, upgrade_to(Third), members=1, faults=[])
     assert "switch to code_version 2" in simulation.run(0).check().outline()
     assert "switched to code_version 3 in 2 runs" in str(simulation.check(2))
+
+
+def test_migration_that_is_not_deterministic_is_named():
+    numbers = itertools.count()
+
+    class Varies(Locks):
+        name, code_version, previous_code = "Locks", 2, Locks
+
+        def restore(self, state):
+            self.held, self.last_token = state[0], next(numbers)
+
+    run = Simulation(Locks, Contend, upgrade_to(Varies), members=1, faults=[]).run(0)
+    with pytest.raises(Violation, match="switch to code_version 2 on the same state gave"):
+        run.check()
 
 
 def test_upgrade_without_a_version_is_found():

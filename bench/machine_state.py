@@ -27,6 +27,7 @@ from quorker.machines import StateMachine, connect
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.member.machine_store import MachineStore
 from quorker_core.member.state_machine import CompareStates, cluster_name
+from quorker_core.raft.messages import NOBODY
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.machine_reports import STATE, Reports
 from quorker_transport.member.node import Node
@@ -72,9 +73,12 @@ async def perform(node: Node, action: str) -> None:
         await until(lambda: replica.saving is None)
     if action == "comparison":
         before = reports.of(node.node_id, STATE)
+        await until(lambda: replica.raft.leader != NOBODY)
+        term = replica.raft.term
         if node.is_leader:
             reports.propose(CompareStates())
-        await until(lambda: reports.of(node.node_id, STATE) != before)
+        # An election can lose the proposal. It must be counted, and not end in a timeout.
+        await until(lambda: reports.of(node.node_id, STATE) != before or replica.raft.term != term)
 
 
 async def serve(config: NodeConfig, orders: Connection) -> None:

@@ -159,7 +159,7 @@ def observe(on, kind, arguments):
         chaos_ns=(2 * BEFORE_MS + FAULT_MS + AFTER_MS) * MS,
         network=NetworkKnobs("constant", (3 if sample else LATENCY_MS) * MS),
         disk=DiskKnobs(files=on is On.APP or RULES[kind].of == "files"),
-        # With a shorter lease, a real client would close its connection while a reply is late.
+        # With a shorter lease, a real client closes its connection while a reply is late.
         jobs=JobsKnobs(clients=3, colocated=0, ttl_ms=5_000 if on is On.APP else JobsKnobs().ttl_ms),
         real=on in On.APP | On.PROGRAMS,
     )

@@ -66,6 +66,7 @@ plugins:
   - redirects:
       redirect_maps: # pages that a release had
         hosting.md: "topologies.md#hosting-requirements"
+        private-parts.md: private-apis.md
         runtime-limits.md: "limits-and-locks.md#change-or-pause-a-limit-at-run-time"
         recipes/fan-out.md: "workflows.md#split-work-into-chunks-map-reduce"
         recipes/large-files.md: "large-values.md#process-large-files-and-uploads"

@@ -45,7 +45,7 @@ QUICK_TESTS: Final = (
     "tests/sim/framework/programs/test_network.py",
 )
 ASSUMPTIONS: Final = (
-    "tests/project/test_private_parts.py::test_every_assumption_holds_on_this_python_and_these_libraries"
+    "tests/project/test_private_apis.py::test_every_assumption_holds_on_this_python_and_these_libraries"
 )
 
 

@@ -18,7 +18,7 @@ NAVIGATION = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
 FOR_CONTRIBUTORS = (
     "benchmarks.md",
     "contributing.md",
-    "private-parts.md",
+    "private-apis.md",
     "decisions/",
 )
 

@@ -1,4 +1,4 @@
-"""An assumption about a private part is checked once, and a wrong one is reported."""
+"""An assumption about a private API is checked once, and a wrong one is reported."""
 
 from quorker_transport.assumptions import assumption
 

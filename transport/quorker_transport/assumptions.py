@@ -1,8 +1,8 @@
-"""Checks what quorker assumes about private parts of Python and of libraries.
+"""Checks what quorker assumes about private APIs of Python and of libraries.
 
-Any release may change a private part, and the feature that relies on it would then fail without a
+Any release may change a private API, and the feature that relies on it would then fail without a
 sign. So each use has a check, which runs once in a process and logs a warning if it fails.
-`docs/private-parts.md` lists the uses.
+`docs/private-apis.md` lists the uses.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ logger = logging.getLogger("quorker")
 
 
 def assumption(about: str, *, otherwise: str) -> Callable[[Callable[[], bool]], Callable[[], bool]]:
-    """Decorate a function that returns whether the private part `about` works as expected. Only its
+    """Decorate a function that returns whether the private API `about` works as expected. Only its
     first call runs it. `otherwise` tells users what goes wrong if it returns False or raises."""
 
     def decorate(check: Callable[[], bool]) -> Callable[[], bool]:
@@ -28,7 +28,7 @@ def assumption(about: str, *, otherwise: str) -> Callable[[Callable[[], bool]], 
                 if check():
                     return True
                 why = ""
-            except Exception as error:  # noqa: BLE001  # A changed private part may raise anything.
+            except Exception as error:  # noqa: BLE001  # A changed private API may raise anything.
                 why = f" ({error!r:.200})"
             logger.warning(
                 "quorker relies on %s, which is missing or works differently here, on Python %s%s. As a "

@@ -1,4 +1,4 @@
-"""`docs/private-parts.md` lists every use of a private part, and each use checks its assumption."""
+"""`docs/private-apis.md` lists every use of a private API, and each use checks its assumption."""
 
 import ast
 import re
@@ -11,7 +11,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/private-parts.md").read_text()
+PAGE = (ROOT / "docs/private-apis.md").read_text()
 ROWS = re.findall(r"^\| `([\w/]+\.py)` \|(.*)\| *(.*?) \|$", PAGE, re.MULTILINE)
 SOURCES = [
     path
@@ -29,7 +29,7 @@ PATCHES = re.compile(
 PATCHED_BY_NAME = re.compile(r"""["']((?:asyncio|concurrent|os|socket|threading|time|trio)\.[\w.]+)["']: """)
 
 
-def private_parts(source):
+def private_apis(source):
     """Return the private names that the code uses but does not define, and the signs of patches."""
     defined, used = set(), set()
     for node in ast.walk(ast.parse(source)):
@@ -63,7 +63,7 @@ def checks_in(path):
     return re.findall(r"^@assumption\(.*?^def (\w+)", path.read_text(), re.MULTILINE | re.DOTALL)
 
 
-def test_search_finds_private_parts_and_patches():
+def test_search_finds_private_apis_and_patches():
     source = """
 import celery._state
 from asyncio import _enter_task
@@ -72,7 +72,7 @@ class Own:
         other._method(), self._field, os._exit(1), task._fut_waiter, getattr(future, "_children")
         sys.modules["_signal"], sys.settrace(None)
 """
-    assert private_parts(source) == {
+    assert private_apis(source) == {
         "_state",
         "_enter_task",
         "_fut_waiter",
@@ -82,12 +82,12 @@ class Own:
     }
 
 
-def test_page_names_every_private_part_beside_its_file():
+def test_page_names_every_private_api_beside_its_file():
     missing = []
     for path in SOURCES:
         file = path.relative_to(ROOT).as_posix()
         text = " ".join(what + check for listed, what, check in ROWS if listed == file)
-        parts = {*private_parts(path.read_text()), *checks_in(path)}
+        parts = {*private_apis(path.read_text()), *checks_in(path)}
         missing += [
             f"{file}: {part}" for part in sorted(parts) if not re.search(rf"\b{part}\b", text, re.IGNORECASE)
         ]

@@ -9,14 +9,13 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.member.state_machine import FireTimer, MachineCommand, StateMachine, pack_value
 from quorker_core.packing import UserValue
 from quorker_sim.framework.handles import ClientCall, SimulatedClient, SimulatedCluster
 from quorker_sim.framework.linearizability.histories import Operation
 from quorker_sim.framework.linearizability.search import Verdict, judge
 from quorker_sim.framework.parts import Oracle
-from quorker_sim.oracles.machine_journal import Journal, MachineCall
+from quorker_sim.oracles.machine_journal import Journal, MachineCall, host_all
 from quorker_sim.oracles.machines import Outcome, first_state, raise_error
 from quorker_sim.world.kernel import MS
 
@@ -54,10 +53,11 @@ class Linearizable(Oracle):
         journal = self.cluster.journal
         if journal is not None:
             first = journal.first if self._model is None else first_state(self._model, journal.first[1])
-            model = _MachineModel(self._model or journal.machine, first, calls, _log_times(calls, journal))
+            deployed = journal.deployed if self._model is None else [self._model]
+            model = _MachineModel(deployed, first, calls, _log_times(calls, journal))
         elif self._model is not None:
             first = first_state(self._model, self._model.code_version)
-            model = _MachineModel(self._model, first, calls, {call: call.called_ns // MS for call in calls})
+            model = _MachineModel([self._model], first, calls, {call: call.called_ns // MS for call in calls})
         else:
             raise InvalidInput("Linearizable needs a simulation of a state machine, or one as its model")
         operations = [self._operation(number, call) for number, call in enumerate(calls)]
@@ -140,12 +140,12 @@ class _MachineModel:
 
     def __init__(
         self,
-        machine: type[StateMachine],
+        deployed: Sequence[type[StateMachine]],
         first: tuple[bytes, int],
         calls: Sequence[ClientCall],
         times: Mapping[ClientCall, int],
     ) -> None:
-        self._hosted, self._calls, self._times = HostedMachine(machine, raise_error), calls, times
+        self._hosted, self._calls, self._times = host_all(deployed, raise_error), calls, times
         self._hosted.load(*first)
         self._first = self._hosted.save(), self._hosted.version
 

@@ -159,7 +159,7 @@ class _MachineHandle(SimulatedCluster):
 
     def _upgrade(self, machine: type[StateMachine]) -> ProcessGenerator:
         nodes, version = self._run.nodes, machine.code_version
-        self._run.journal.machine = machine
+        self._run.journal.deployed.append(machine)
         self.evidence.proofs.expect(_unused_words(version))
         self.evidence.switches[version] = False
         for node in nodes.values():

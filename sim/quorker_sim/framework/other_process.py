@@ -15,12 +15,11 @@ from pkgutil import resolve_name
 from typing import Final
 
 from quorker_core import packing
-from quorker_core.member.hosted_machine import HostedMachine
 from quorker_core.packing import Decoded
 from quorker_sim.campaign.interpreter import ChildFailed, Interpreter, ask, has_fixed_hash_seed
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import case_of, token_of
-from quorker_sim.oracles.machine_journal import Journal
+from quorker_sim.oracles.machine_journal import Journal, host_all
 from quorker_sim.oracles.machines import Outcome, call_words, is_same_state
 from quorker_sim.runs.reports import report_of_simulation
 from quorker_sim.stories.trace import Trace
@@ -40,9 +39,9 @@ def repeat_elsewhere(journals: Mapping[int, Journal]) -> None:
     """Raise a `Violation` if another process gets other results or another state from the commands
     of these seeds. Nothing is checked if that process could not import the class."""
     runs = [
-        (seed, name, each.first, each.changes, each.saved)
+        (seed, names, each.first, each.changes, each.saved)
         for seed, each in journals.items()
-        if (name := _import_name(each))
+        if all(names := [*map(_import_name, each.deployed)])
     ]
     if not runs or IS_CHILD in sys.argv:
         return
@@ -72,10 +71,10 @@ def rerun_elsewhere(reports: Sequence[RunReport]) -> int | None:
     return next((report.case.seed for report, digest in pairs if report.digest != digest), None)
 
 
-def _import_name(journal: Journal) -> str:
+def _import_name(machine: type) -> str:
     """Return MODULE:NAME for the machine's class, or "" if another process cannot import it."""
-    module, name = journal.machine.__module__, journal.machine.__qualname__
-    is_there = getattr(sys.modules.get(module), name, None) is journal.machine
+    module, name = machine.__module__, machine.__qualname__
+    is_there = getattr(sys.modules.get(module), name, None) is machine
     return f"{module}:{name}" if is_there and module != "__main__" else ""
 
 
@@ -101,8 +100,8 @@ def _digest_of(token: str) -> str:
     return report_of_simulation(case, Trace()).digest
 
 
-def _difference(name: str, first: tuple[bytes, int], changes: Decoded, saved: bytes) -> str:
-    hosted = HostedMachine(resolve_name(name), lambda _: None)
+def _difference(names: Sequence[str], first: tuple[bytes, int], changes: Decoded, saved: bytes) -> str:
+    hosted = host_all([*map(resolve_name, names)], lambda _: None)
     hosted.load(*first)
     for wire, now_ms, expected, _ in changes:
         if (reply := hosted.perform(wire, now_ms)) != expected:

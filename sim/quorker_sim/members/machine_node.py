@@ -53,7 +53,7 @@ class MachineNode(MemberNode):
         on_applied: Callable[[NodeId, int, StateMachine], None],
     ) -> None:
         super().__init__(world, node_id, clock, disk)
-        self.installed = journal.machine  # the class with which the next process starts
+        self.installed = journal.deployed[-1]  # the class with which the next process starts
         self._journal = journal
         self._store_type = store_type(lambda: CheckedMachine(self._started_with, self._on_change))
         self._started_with = self.installed

@@ -5,10 +5,12 @@ Clients do not learn the log time of their calls, but an oracle needs it to repe
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from quorker_core.jobs.commands.outcome import Reply
-from quorker_core.member.state_machine import StateMachine
+from quorker_core.member.hosted_machine import HostedMachine
+from quorker_core.member.state_machine import MachineError, StateMachine, versions_of
 from quorker_core.packing import Decoded
 from quorker_sim.oracles.machines import first_state
 
@@ -24,11 +26,12 @@ class MachineCall(NamedTuple):
 
 class Journal:
     """Holds every read, and every command, timer and switch of the code when the first member
-    applied it. `machine` is the newest class of the run. `first` is the packed state and the
-    version with which the cluster began, and `saved` is the final state."""
+    applied it. `deployed` has the class with which the run began, and that of each upgrade. `first`
+    is the packed state and the version with which the cluster began, and `saved` is the final
+    state."""
 
     def __init__(self, machine: type[StateMachine]) -> None:
-        self.machine = machine
+        self.deployed = [machine]
         self.first = first_state(machine, machine.code_version)
         self.changes: list[MachineCall] = []
         self.reads: list[MachineCall] = []
@@ -41,3 +44,12 @@ class Journal:
             self._index, self._first = index, process
         if (index, process) == (self._index, self._first):
             self.changes.append(call)
+
+
+def host_all(
+    deployed: Sequence[type[StateMachine]], on_error: Callable[[MachineError], None]
+) -> HostedMachine:
+    """Return a host that can repeat a whole run, also if a deploy has dropped an old class."""
+    hosted = HostedMachine(deployed[-1], on_error)
+    hosted.classes = {version: kind for each in deployed for version, kind in versions_of(each).items()}
+    return hosted

@@ -111,6 +111,35 @@ def test_upgrade_passes_through_each_version_and_counts_its_switches():
     assert "switched to code_version 3 in 2 runs" in str(simulation.check(2))
 
 
+@pytest.mark.slow
+def test_later_deploy_may_drop_the_previous_code(tmp_path, monkeypatch, caplog):
+    (tmp_path / "deploys.py").write_text(
+        "from locks import Locks\n"
+        "class Alone(Locks):\n"
+        "    name, code_version = 'Locks', 2\n"
+        "    def apply(self, command):\n"
+        "        return 2 * (super().apply(command) or 0)\n"
+        "class Second(Alone):\n"
+        "    previous_code = Locks\n"
+    )
+    monkeypatch.syspath_prepend(Path(__file__).parents[3] / "examples/locks")
+    monkeypatch.syspath_prepend(tmp_path)
+    deploys = importlib.import_module("deploys")
+
+    def deploy_twice(cluster):
+        yield cluster.sleep(200)
+        yield cluster.upgrade(deploys.Second)
+        yield cluster.upgrade(deploys.Alone)
+
+    try:
+        parts = (deploys.Locks, Contend, Linearizable, deploy_twice)
+        search = Simulation(*parts, members=1, faults=[], duration="3s").check(1)
+    finally:
+        del sys.modules["locks"], sys.modules["deploys"]
+    assert "switched to code_version 2 in 1 run" in str(search)
+    assert "cannot repeat" not in caplog.text
+
+
 def test_migration_that_is_not_deterministic_is_named():
     numbers = itertools.count()
 

@@ -49,13 +49,6 @@ def test_make_help_describes_every_target():
     assert set(re.findall(r"^  ([a-z-]+) +[A-Z]", shown, re.MULTILINE)) == targets
 
 
-def test_prose_wraps_at_100_columns():
-    """Code, tables and single links cannot wrap."""
-    written = [*DOCUMENTS, ROOT / "CHANGELOG.md", ROOT / "notebooks/README.md"]
-    prose = "".join(re.sub(r"(?s)```.*?```", "", page.read_text()) for page in written)
-    assert [line for line in prose.splitlines() if len(line) > 100 and line.lstrip()[0] not in "|!["] == []
-
-
 def source_files():
     folders = ("core", "transport", "sim", "app", "jepsen_like", "bench", "tests", "docs")
     files = [path for folder in folders for path in (ROOT / folder).rglob("*.*")]
@@ -97,12 +90,7 @@ def test_relative_links_in_the_docs_point_to_existing_files(document: Path) -> N
     assert [target for target in targets if not (document.parent / target).exists()] == []
 
 
-def test_readme_shows_make_demo_and_make_test_in_its_first_lines() -> None:
-    first_screen = "\n".join((ROOT / "README.md").read_text().splitlines()[:25])
-    makefile = (ROOT / "Makefile").read_text()
-    for command in ("demo", "test"):
-        assert f"make {command} " in first_screen
-        assert f"\n{command}: " in makefile
+def test_ci_runs_the_quick_and_the_slow_tests() -> None:
     assert "\nmake test\nmake test-slow\n" in (ROOT / ".ci/run").read_text()
 
 

@@ -32,7 +32,10 @@ COMMAND = re.compile(r"(`|\$ |^)?\bquorker (\w[^`\n|&;#]*)", re.MULTILINE)
 OPTION = re.compile(r"(?<![\w/.-])--[a-z][a-z-]*[a-z]\b")
 ALONE = re.compile(r"`(--[^`\n]+)`")
 VARIABLE = re.compile(r"\bQUORKER_[A-Z_]+[A-Z]\b")
-SETTING = re.compile(r"(?<![\w.\-/`'\"?&{])([a-z][a-z_]+)=(?!=)")
+CLASSES = "|".join(name for name in (*quorker.__all__, *quorker_sim.__all__) if name[0].isupper())
+OUR_CALL = re.compile(rf"(?<![\w.])(?:app\.\w+|{CLASSES})\(([^()]*)")
+KEYWORD = re.compile(r"(?:^|,\s+)([a-z_]+)=")
+LONE_SETTING = re.compile(r"`([a-z_]+)=")
 CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
 
 OF_OTHERS = {
@@ -47,47 +50,6 @@ OF_OTHERS = {
     "--version": "quorker itself",
     "--worker-class": "gunicorn",
 }
-EXAMPLES = {
-    "user_id",
-    "execute",  # a parameter of Django
-    "queue_name",  # a parameter of Django
-    "url_prefix",  # a parameter of Flask
-    "dsn",  # a parameter of Sentry
-    "dir",  # a parameter of tempfile
-    "default_factory",  # a parameter of dataclasses
-    "synchronous",  # a setting of SQLite
-    "stale",  # a parameter of the HTTP API
-    "member",  # a parameter of the HTTP API
-    "no_history",  # a parameter of the HTTP API
-    "abandon_on_cancel",  # a parameter of trio
-    "filename",  # a parameter of Content-Disposition
-    "worker_prefetch_multiplier",  # a setting of Celery
-    "on_message",  # a parameter of Celery
-    "task_protocol",  # a setting of Celery
-    "result_expires",  # a setting of Celery
-    "close",  # a parameter of SQLAlchemy
-    "max_length",  # a parameter of msgspec
-    "stat",  # a column of ps
-    "says",  # a parameter of the rehearsal's operator
-    "files",  # the name of a queue
-    "extra",  # a parameter of logging
-    "get",  # a parameter of the dashboard's `route`
-    "post",  # a parameter of the dashboard's `route`
-    "token",
-    "subject",
-    "mail",
-    "default",
-    "tzinfo",
-    "hours",
-    "days",
-    "seconds",
-    "lifespan",
-    "charset",
-    "version",
-}
-"""Arguments of tasks and of other libraries, and names of queues."""
-ONLY_OTHERS = {ROOT / "docs/comparison.md", ROOT / "docs/contributing.md"}
-"""Pages that name settings of other products, or of our own code."""
 
 
 @cache
@@ -207,7 +169,21 @@ def settings():
 
 
 def unknown_settings(text):
-    return [name for name in SETTING.findall(text) if name not in settings() | EXAMPLES]
+    """Keyword arguments that a call of quorker's API does not take."""
+    return [
+        name for call in OUR_CALL.findall(text) for name in KEYWORD.findall(call) if name not in settings()
+    ]
+
+
+@cache
+def words_of_the_code():
+    files = [*SOURCES, *(ROOT / "tests/app/contrib").rglob("*.py")]
+    return {word for path in files for word in re.findall(r"\w+", path.read_text())}
+
+
+def misspelled_settings(text):
+    """A setting outside of a call may be another library's, so any word of the code passes."""
+    return [name for name in LONE_SETTING.findall(text) if name not in words_of_the_code()]
 
 
 def unknown_calls(text):
@@ -250,12 +226,10 @@ def test_environment_variables_mentioned_in_docs_and_source_exist():
 
 
 def test_settings_and_functions_mentioned_in_docs_and_source_exist():
-    messages = [path for path in SOURCES if path.is_relative_to(ROOT / "app")]
-    assert shown(messages, unknown_settings) == []
+    pages = [path for path in DOCUMENTS if path.name != "comparison.md"]  # It shows other products.
+    assert shown([*SOURCES, *pages], unknown_settings) == []
+    assert shown(pages, misspelled_settings) == []
     assert shown([*SOURCES, *DOCUMENTS], unknown_calls) == []
-    pages = [path for path in DOCUMENTS if path not in ONLY_OTHERS]
-    found = shown(pages, lambda text: unknown_settings("\n".join(re.findall(r"`([^`\n]+)`", text))))
-    assert found == []
 
 
 @pytest.mark.parametrize(
@@ -265,7 +239,8 @@ def test_settings_and_functions_mentioned_in_docs_and_source_exist():
         (unknown_commands, "run `quorker member list`"),
         (unknown_commands, "$ quorker job ls --newest"),
         (unknown_options, "give --tls-cert"),
-        (unknown_settings, "write retries=3"),
+        (unknown_settings, "write @app.task(timeout=5, retries=3)"),
+        (misspelled_settings, "pass `uniqe_for=60`"),
         (unknown_calls, "call app.queue.purge(...)"),
     ],
 )

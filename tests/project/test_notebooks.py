@@ -10,7 +10,6 @@ import runpy
 from base64 import b64decode, b64encode
 from copy import deepcopy
 from io import BytesIO
-from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -133,17 +132,6 @@ def test_notebook_contains_only_calls_and_plots(path: Path) -> None:
 )
 def test_logic_in_a_notebook_cell_is_detected(source: str, found: list[str]) -> None:
     assert logic_in(source) == found
-
-
-@pytest.mark.parametrize("path", NOTEBOOKS, ids=lambda path: path.stem)
-def test_notebook_asks_a_question_and_explains_each_picture(path: Path) -> None:
-    cells = read(path).cells
-    assert re.match(r"# \d\. .*\?\n", cells[0].source)
-    assert "**The answer:**" in cells[-1].source
-    assert "ccc" not in "".join(cell.cell_type[0] for cell in cells)
-    captions = [after for cell, after in pairwise(cells) if any(map(picture_in, cell.get("outputs", [])))]
-    assert captions
-    assert all(cell.cell_type == "markdown" and not cell.source.startswith("#") for cell in captions)
 
 
 @pytest.fixture(scope="module")

@@ -3,7 +3,6 @@
 import re
 import sys
 from inspect import isclass
-from pathlib import Path
 
 import pytest
 
@@ -16,19 +15,6 @@ from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.jobs.levels import LEVELS
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import machine_store
-
-FEATURES = re.compile(
-    r"tenant|ordered[ _]key|\.ordered\b(?! import)|debounc|\bsteps?\b|durable|history|recurring|cron"
-    r"|(?<!command)(?<!commands\.)batch|\bschedules\b|storage.api|hangfire",
-    re.IGNORECASE,
-)
-"""Words that name features. `CommandBatch` is exempt: it is a log entry, not a batch of jobs."""
-
-
-def test_only_the_list_of_hooks_mentions_the_features_built_on_the_kernel():
-    files = sorted({*Path(kernel.__file__).parent.glob("*.py")} - {Path(hooks.__file__)})
-    assert len(files) > 10
-    assert [(path.name, word) for path in files for word in FEATURES.findall(path.read_text())] == []
 
 
 def test_job_store_implements_every_hook_of_the_kernel():

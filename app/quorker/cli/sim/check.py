@@ -86,6 +86,8 @@ def run_tests(
 
 
 def check(
+    file: Annotated[str, option("Refused, with a pointer to `sim test`.", show=False)] = "",
+    /,
     *,
     voters: Annotated[int, option("The number of members in the searched cluster.")] = 3,
     elections: Annotated[int, option("How many elections a history may have.")] = 1,
@@ -100,6 +102,10 @@ def check(
 
     Exit code 1 means that a state is unsafe, or that the search gave up.
     """
+    if file:
+        raise InvalidInput(
+            f"this command checks quorker's own Raft, and takes no file: run `quorker sim test {file}`"
+        )
     for name, value, low, high in (
         ("--voters", voters, 1, COUNT_MAX),
         ("--elections", elections, 1, COUNT_MAX),

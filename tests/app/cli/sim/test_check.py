@@ -13,6 +13,7 @@ from quorker.cli import main
         ("--max-states 10", 1, "Gave up after 10 safe states"),
         ("--mutant commit-quorum-too-small", 1, "Violation of durability"),
         ("--elections 0", 2, "--elections is 0: give a number from 1 to 7"),
+        ("tickets.py", 2, "run `quorker sim test tickets.py`"),
     ],
 )
 def test_sim_check_prints_its_outcome_and_sets_the_exit_code(capsys, options, code, text):

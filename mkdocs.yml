@@ -66,7 +66,7 @@ plugins:
   - redirects:
       redirect_maps: # pages that a release had
         hosting.md: "topologies.md#hosting-requirements"
-        private-parts.md: private-apis.md
+        private-parts.md: "private-apis.md"
         runtime-limits.md: "limits-and-locks.md#change-or-pause-a-limit-at-run-time"
         recipes/fan-out.md: "workflows.md#split-work-into-chunks-map-reduce"
         recipes/large-files.md: "large-values.md#process-large-files-and-uploads"
@@ -145,6 +145,8 @@ nav:
       - choose-a-simulation.md
       - your-own-simulation.md
       - simulate-programs.md
+      - program-limits.md
+      - simulate-protocols.md
       - real-bugs.md
       - faults.md
       - scenarios.md
@@ -168,5 +170,5 @@ nav:
       - architecture.md
       - Read the source: reading-guide.md
       - how-quorker-is-tested.md
-      - chaos.md
+      - Real processes (jepsen_like): chaos.md
       - extend-the-simulator.md

@@ -35,7 +35,7 @@ SESSIONS = (
 )
 BLOCK = re.compile(r"^```(python|toml|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 VARIABLE = re.compile(
-    r"(?P<id>\b0000[0-9A-Z]{9}\b)|(?P<instant>\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)|(?P<port>127\.0\.0\.1:(?:77\d\d|8000))"
+    r"(?P<id>\b1757[0-9A-Z]{9}\b)|(?P<instant>\d{4}-\d\d-\d\d \d\d:\d\d:\d\d)|(?P<port>127\.0\.0\.1:(?:77\d\d|8000))"
     r"|(?P<leader>(?<=\nleader   )[123]|(?<=^kill -9 %)[123])"
     r"|(?P<number>(?<=created:)\d+)|(?P<index>(?<=#)\d+)|(?P<any>\.\.\.)"
 )
@@ -240,9 +240,9 @@ def test_every_code_block_of_the_shell_session_is_run(page):
 
 def test_output_that_differs_from_the_guide_fails_the_check(tmp_path: Path) -> None:
     session = Session(tmp_path)
-    session.run("echo 0000ABCDEFGHI 1", "000000000E001 1\n")
-    session.run("echo 000000000E001", "000000000E001\n")
+    session.run("echo 0000ABCDEFGHI 1", "17579MQEEE001 1\n")
+    session.run("echo 17579MQEEE001", "17579MQEEE001\n")
     with pytest.raises(AssertionError, match="but the guide says"):
-        session.run("echo 0000ABCDEFGHX", "000000000E001\n")
+        session.run("echo 0000ABCDEFGHX", "17579MQEEE001\n")
     with pytest.raises(AssertionError, match="but the guide says"):
         session.run("echo two", "one\n")

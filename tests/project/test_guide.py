@@ -21,7 +21,7 @@ RUN_ELSEWHERE = {
     "simulation-tutorial.md",
     "state-machines.md",
     "your-own-simulation.md",
-    "simulate-programs.md",
+    "simulate-programs.md", "simulate-protocols.md",
     "real-bugs.md",  # by the campaign `published-bugs`, which installs its library
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
 }  # fmt: skip

@@ -36,7 +36,14 @@ def run_guide(page, folder):
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
-    "page", ["simulation-tutorial.md", "your-own-simulation.md", "pictures.md", "simulate-programs.md"]
+    "page",
+    [
+        "simulation-tutorial.md",
+        "your-own-simulation.md",
+        "pictures.md",
+        "simulate-programs.md",
+        "simulate-protocols.md",
+    ],
 )
 def test_guide_runs_as_printed(page, tmp_path):
     shutil.copy(DOCS.parent / "examples/key_value/key_value.py", tmp_path)

@@ -36,7 +36,7 @@ _format: LogFormat = "text"
 
 class JobFormatter(logging.Formatter):
     """Appends the running job's id and task to each log message: `order 7 is paid [job
-    000000000E001 charge]`.
+    17579MQEEE001 charge]`.
 
     Control characters are escaped, and further lines are indented, so a message cannot fake another
     log record.

@@ -491,7 +491,7 @@ class Case:
     custom: tuple[CustomStep, ...] = ()
     store: StoreKnobs | None = None
     moves: tuple[Move, ...] = ()
-    cold_start: bool = False  # a simulation's times count from its start, as in failures saved by 0.5.0
+    cold_start: bool = False  # a simulation's times count from its start, and not from the end of its setup
 
     @property
     def nodes(self) -> range:

@@ -323,7 +323,7 @@ def oracles_in(path: Path) -> set[str]:
 def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None:
     """Those of other protocols are the assertions of their users. The rules for users' state
     machines are described in docs/state-machines.md, and `runs/test_machines.py` breaks each.
-    Those for users' programs are in docs/choose-a-simulation.md, and `programs/` breaks each."""
+    Those for users' programs are in docs/program-limits.md, and `programs/` breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())
     ours -= {
         ROOT / "sim/quorker_sim/oracles/machines.py",

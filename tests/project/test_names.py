@@ -35,7 +35,7 @@ VARIABLE = re.compile(r"\bQUORKER_[A-Z_]+[A-Z]\b")
 CLASSES = "|".join(name for name in (*quorker.__all__, *quorker_sim.__all__) if name[0].isupper())
 OUR_CALL = re.compile(rf"(?<![\w.])(?:app\.\w+|{CLASSES})\(([^()]*)")
 KEYWORD = re.compile(r"(?:^|,\s+)([a-z_]+)=")
-LONE_SETTING = re.compile(r"`([a-z_]+)=")
+LONE_SETTING = re.compile(r"`([a-z_]+)=(?!=)")
 CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
 
 OF_OTHERS = {
@@ -177,12 +177,13 @@ def unknown_settings(text):
 
 @cache
 def words_of_the_code():
-    files = [*SOURCES, *(ROOT / "tests/app/contrib").rglob("*.py")]
+    files = {*SOURCES, *(ROOT / "tests").rglob("*.py")} - {Path(__file__).resolve()}
     return {word for path in files for word in re.findall(r"\w+", path.read_text())}
 
 
 def misspelled_settings(text):
-    """A setting outside of a call may be another library's, so any word of the code passes."""
+    """A setting outside of a call may be another library's, so any word of the code or of the tests
+    passes."""
     return [name for name in LONE_SETTING.findall(text) if name not in words_of_the_code()]
 
 
@@ -226,7 +227,8 @@ def test_environment_variables_mentioned_in_docs_and_source_exist():
 
 
 def test_settings_and_functions_mentioned_in_docs_and_source_exist():
-    pages = [path for path in DOCUMENTS if path.name != "comparison.md"]  # It shows other products.
+    of_other_products = {"celery.md", "comparison.md"}
+    pages = [path for path in DOCUMENTS if path.name not in of_other_products]
     assert shown([*SOURCES, *pages], unknown_settings) == []
     assert shown(pages, misspelled_settings) == []
     assert shown([*SOURCES, *DOCUMENTS], unknown_calls) == []

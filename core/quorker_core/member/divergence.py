@@ -13,7 +13,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.outcome import DigestClaim
 from quorker_core.raft.messages import NodeId
-from quorker_core.raft.quorum import JointVoters, VoteResult, joint_vote_result
+from quorker_core.raft.quorum import JointVoters, is_quorum
 
 REMEMBERED: Final = 512  # how many recent digests are kept; digests of older entries are not compared
 DISPUTES_MAX: Final = 16  # how many log indexes with differing digests are remembered
@@ -113,11 +113,7 @@ def _judge(index: int, own: bytes, claims: dict[NodeId, bytes], voters: JointVot
     """Compare the digests of the members, and return the divergence if this member must stop. A
     member that differs from a majority stops. If no majority is possible, all stop."""
     for digest in dict.fromkeys(claims.values()):
-        if _has_majority([node for node, claimed in claims.items() if claimed == digest], voters):
+        if is_quorum(voters, [node for node, claimed in claims.items() if claimed == digest]):
             return None if digest == own else Diverged(index, own, digest)
     undecided = [node for node in voters.ids() if node not in claims]
     return None if undecided else Diverged(index, own, b"")
-
-
-def _has_majority(nodes: list[NodeId], voters: JointVoters) -> bool:
-    return joint_vote_result(voters, dict.fromkeys(nodes, True)) is VoteResult.WON

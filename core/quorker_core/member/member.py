@@ -26,7 +26,7 @@ from quorker_core.member.upgrade import Upgrade
 from quorker_core.packing import Decoded
 from quorker_core.raft.effects import DropReason, LeaderChanged, ReadFailed, ReadReady
 from quorker_core.raft.messages import NOBODY, NodeId
-from quorker_core.raft.quorum import VoteResult, joint_vote_result
+from quorker_core.raft.quorum import is_quorum
 from quorker_core.raft.roles import Leader
 from quorker_core.wire.records import group_names, session_of
 from quorker_core.wire.requests import ProposeRefused
@@ -256,8 +256,7 @@ class Member(Generic[ClientT]):
 
     def sees_majority(self, connected: Collection[NodeId]) -> bool:
         """Return whether this member and the connected ones are a majority."""
-        votes = dict.fromkeys((self.replica.node_id, *connected), True)
-        return joint_vote_result(self.replica.raft.configuration.voters, votes) is VoteResult.WON
+        return is_quorum(self.replica.raft.configuration.voters, (self.replica.node_id, *connected))
 
     def on_state_replaced(self) -> None:
         """Recheck all waits and resend what clients may have missed, after a snapshot replaced the

@@ -3,13 +3,14 @@
 The functions are pure: they take a configuration and the followers' progress, and return new ones.
 `membership` decides when a change takes effect.
 
-This module follows the package `confchange` of etcd's Raft library, function by function.
+The kinds of step and of transition, and the four lists of a configuration, are a design of etcd's
+Raft library.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum, IntEnum
 from typing import Final, TypeAlias, cast
 
@@ -177,126 +178,96 @@ def _step_from(value: object) -> ChangeStep:
 
 
 def apply_change(members: Members, change: ConfigChange, template: ProgressTemplate) -> Members:
-    """Return the members after `change`, directly or through a joint configuration."""
+    """Return the members after `change`. Raises ConfigRefusedError."""
     if change.leaves_joint:
-        return leave_joint(members)
-    if change.enters_joint:
-        return enter_joint(members, change.changes, template, auto_leave=change.leaves_by_itself)
-    return simple(members, change.changes, template)
+        config, progress = members
+        return _with_progress(settled(config), progress, template)
+    return apply_steps(members, change.changes, change.transition if change.enters_joint else None, template)
 
 
-def simple(members: Members, steps: Sequence[ChangeStep], template: ProgressTemplate) -> Members:
-    """Apply the steps without a joint configuration. They may change at most one voter, so that the
-    old and the new majorities overlap (§4.1)."""
-    config, _ = check_members(members)
-    if config.is_joint:
-        raise ConfigRefusedError(ChangeRefusal.SIMPLE_IN_JOINT)
-    changed = _with_steps(members, steps, template)
-    before, after = config.voters.incoming, changed[0].voters.incoming
-    if sum(voter not in after for voter in before) + sum(voter not in before for voter in after) > 1:
-        raise ConfigRefusedError(ChangeRefusal.NEEDS_JOINT)
-    return check_members(changed)
-
-
-def enter_joint(
-    members: Members, steps: Sequence[ChangeStep], template: ProgressTemplate, *, auto_leave: bool = False
+def apply_steps(
+    members: Members, steps: Sequence[ChangeStep], joint: Transition | None, template: ProgressTemplate
 ) -> Members:
-    """Return a joint configuration, in which both the voters after `steps` and the current voters
-    must agree (§4.3)."""
-    config, progress = check_members(members)
+    """Return the `changed` configuration with its progress."""
+    config, progress = members
+    after = changed(config, steps, joint)
+    # The leader forgets the log of a removed member, even if a later step adds that member again.
+    removed = [step.node_id for step in steps if step.kind is ChangeKind.REMOVE]
+    kept = {
+        node: known
+        for node, known in progress.items()
+        if node not in removed or node in after.voters.outgoing
+    }
+    return _with_progress(after, kept, template)
+
+
+def changed(config: Configuration, steps: Sequence[ChangeStep], joint: Transition | None) -> Configuration:
+    """Return the configuration in which each node is what its last step says.
+
+    With `joint`, the present voters remain as the outgoing half (§4.3). Without it, the old and the
+    new majorities must overlap, so they may differ by only one voter (§4.1).
+    """
+    kinds = dict.fromkeys(config.voters.incoming, ChangeKind.ADD_VOTER)
+    kinds |= dict.fromkeys(config.learners, ChangeKind.ADD_LEARNER)
+    kinds |= {
+        step.node_id: step.kind for step in steps if step.node_id and step.kind is not ChangeKind.UPDATE
+    }
+    voters = JointVoters(
+        id_set(node for node, kind in kinds.items() if kind is ChangeKind.ADD_VOTER),
+        () if joint is None else config.voters.incoming,
+    )
+    if refusal := _refusal(config, voters, is_joint=joint is not None):
+        raise ConfigRefusedError(refusal)
+    learners = [node for node, kind in kinds.items() if kind is ChangeKind.ADD_LEARNER]
+    return Configuration(
+        voters,
+        learners=id_set(node for node in learners if node not in voters),
+        learners_next=id_set(node for node in learners if node in voters),
+        auto_leave=joint in (Transition.AUTO, Transition.IMPLICIT),
+    )
+
+
+def _refusal(config: Configuration, voters: JointVoters, *, is_joint: bool) -> ChangeRefusal | None:
+    """Return why `voters` cannot follow `config`, if there is a reason."""
     if config.is_joint:
-        raise ConfigRefusedError(ChangeRefusal.ALREADY_JOINT)
-    if not config.voters.incoming:
-        raise ConfigRefusedError(ChangeRefusal.NO_VOTERS_YET)
-    voters = JointVoters(config.voters.incoming, config.voters.incoming)
-    changed, changed_progress = _with_steps((replace(config, voters=voters), progress), steps, template)
-    return check_members((replace(changed, auto_leave=auto_leave), changed_progress))
+        return ChangeRefusal.ALREADY_JOINT if is_joint else ChangeRefusal.SIMPLE_IN_JOINT
+    if is_joint and not voters.outgoing:
+        return ChangeRefusal.NO_VOTERS_YET
+    if not voters.incoming:
+        return ChangeRefusal.NO_VOTERS_LEFT
+    differing = set(config.voters.incoming) ^ set(voters.incoming)
+    return ChangeRefusal.NEEDS_JOINT if len(differing) > 1 and not is_joint else None
 
 
-def leave_joint(members: Members) -> Members:
-    """End the joint configuration. Demoted voters become learners, and the other outgoing voters
-    leave."""
-    config, progress = check_members(members)
+def settled(config: Configuration) -> Configuration:
+    """Return the configuration that follows a joint one: the outgoing voters lose their vote."""
     if not config.is_joint:
         raise ConfigRefusedError(ChangeRefusal.NOT_JOINT)
-    settled = Configuration(
-        JointVoters(config.voters.incoming), id_set(config.learners + config.learners_next)
-    )
-    kept = settled.members()
-    remaining = {node_id: known for node_id, known in progress.items() if node_id in kept}
-    for node_id in config.learners_next:
-        remaining[node_id] = progress[node_id].with_learner(True)
-    return check_members((settled, remaining))
+    return Configuration(JointVoters(config.voters.incoming), id_set(config.learners + config.learners_next))
 
 
-def _with_steps(members: Members, steps: Sequence[ChangeStep], template: ProgressTemplate) -> Members:
-    edit = _Edit(members, template)
-    for step in steps:
-        if step.node_id:
-            edit.make(step)
-    if not edit.voters:
-        raise ConfigRefusedError(ChangeRefusal.NO_VOTERS_LEFT)
-    return edit.result()
+def _with_progress(config: Configuration, progress: ProgressMap, template: ProgressTemplate) -> Members:
+    """Pair `config` with a record of progress for each of its members. A member keeps what
+    `progress` knows about its log. Raises ConfigRefusedError if `config` contradicts itself."""
+    if contradiction := _contradiction(config):
+        raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, contradiction)
+    tracked: ProgressMap = {}
+    for node in config.members():
+        is_learner = node in config.learners
+        known = progress.get(node) or template.new(is_learner=is_learner)
+        tracked[node] = known if known.is_learner is is_learner else known.with_learner(is_learner)
+    return config, tracked
 
 
-class _Edit:
-    """Holds a working copy of a configuration. Steps always change the new (incoming) voters, never
-    the outgoing voters of a joint configuration."""
-
-    def __init__(self, members: Members, template: ProgressTemplate) -> None:
-        config, progress = members
-        self._config = config
-        self._template = template
-        self.voters = list(config.voters.incoming)
-        self.learners = list(config.learners)
-        self.learners_next = list(config.learners_next)
-        self.progress = dict(progress)
-
-    def make(self, step: ChangeStep) -> None:
-        match step.kind:
-            case ChangeKind.ADD_VOTER:
-                self._make_voter(step.node_id)
-            case ChangeKind.ADD_LEARNER:
-                self._make_learner(step.node_id)
-            case ChangeKind.REMOVE:
-                self._remove(step.node_id)
-            case ChangeKind.UPDATE:
-                pass
-
-    def result(self) -> Members:
-        voters = JointVoters(id_set(self.voters), self._config.voters.outgoing)
-        learners, waiting = id_set(self.learners), id_set(self.learners_next)
-        return Configuration(voters, learners, waiting, self._config.auto_leave), self.progress
-
-    def _make_voter(self, node_id: NodeId) -> None:
-        self._forget(node_id)
-        self.voters.append(node_id)
-        self._track(node_id, is_learner=False)
-
-    def _make_learner(self, node_id: NodeId) -> None:
-        if node_id in self.learners:
-            return
-        self._forget(node_id)
-        waits = node_id in self._config.voters.outgoing  # a member cannot be a voter and a learner at once
-        (self.learners_next if waits else self.learners).append(node_id)
-        self._track(node_id, is_learner=not waits)
-
-    def _remove(self, node_id: NodeId) -> None:
-        self._forget(node_id)
-        if node_id not in self._config.voters.outgoing:
-            self.progress.pop(node_id, None)
-
-    def _forget(self, node_id: NodeId) -> None:
-        for ids in (self.voters, self.learners, self.learners_next):
-            if node_id in ids:
-                ids.remove(node_id)
-
-    def _track(self, node_id: NodeId, *, is_learner: bool) -> None:
-        known = self.progress.get(node_id)
-        if known is None:
-            self.progress[node_id] = self._template.new(is_learner=is_learner)
-        elif known.is_learner is not is_learner:
-            self.progress[node_id] = known.with_learner(is_learner)
+def _contradiction(config: Configuration) -> str:
+    for node in config.members():
+        if node <= 0:
+            return f"{node} is not a node id"
+        if node in config.learners and node in config.voters:
+            return f"{node} is learner and voter"
+        if node in config.learners_next and node not in config.voters.outgoing:
+            return f"{node} waits to be a learner without being an outgoing voter"
+    return "auto_leave without a joint configuration" if config.auto_leave and not config.is_joint else ""
 
 
 def restore(conf_state: ConfState, template: ProgressTemplate) -> Members:
@@ -307,13 +278,9 @@ def restore(conf_state: ConfState, template: ProgressTemplate) -> Members:
         id_set(conf_state.learners_next),
         conf_state.auto_leave,
     )
-    members = config.members()
-    if members and not config.voters.incoming:
+    if config.members() and not config.voters.incoming:
         raise ConfigRefusedError(ChangeRefusal.NO_VOTERS_LEFT)
-    if members and members[0] <= 0:
-        raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, f"{members[0]} is not a node id")
-    progress = {node_id: template.new(is_learner=node_id in config.learners) for node_id in members}
-    return check_members((config, progress))
+    return _with_progress(config, {}, template)
 
 
 def to_conf_state(config: Configuration) -> ConfState:
@@ -326,26 +293,3 @@ def to_conf_state(config: Configuration) -> ConfState:
         learners_next=config.learners_next,
         auto_leave=config.auto_leave,
     )
-
-
-def check_members(members: Members) -> Members:
-    """Return `members` if they are consistent. Otherwise raise `ConfigRefusedError`."""
-    config, progress = members
-    for node_id in config.members():
-        known = progress.get(node_id)
-        why = "has no progress" if known is None else _contradiction(config, node_id, known.is_learner)
-        if why:
-            raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, f"{node_id} {why}")
-    if not config.is_joint and config.auto_leave:
-        raise ConfigRefusedError(ChangeRefusal.INCONSISTENT, "auto_leave without a joint configuration")
-    return members
-
-
-def _contradiction(config: Configuration, node_id: NodeId, is_learner: bool) -> str:
-    if (node_id in config.learners) is not is_learner:
-        return "is tracked as what it is not"
-    if node_id in config.learners and node_id in config.voters:
-        return "is learner and voter"
-    if node_id in config.learners_next and node_id not in config.voters.outgoing:
-        return "waits to be a learner without being an outgoing voter"
-    return ""

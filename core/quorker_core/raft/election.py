@@ -3,7 +3,8 @@
 
 A vote or a request for votes is sent only once the term and vote that it states are durable.
 
-The rules for messages of higher and lower terms follow `Step` in etcd's Raft library.
+Where pre-vote and check-quorum leave open how to treat a message of another term, quorker decides
+as etcd's Raft library does.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from quorker_core.raft.messages import (
     VoteResponse,
 )
 from quorker_core.raft.progress import quorum_active
-from quorker_core.raft.quorum import VoteResult, joint_vote_result
+from quorker_core.raft.quorum import VoteResult, election_result
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
 
@@ -50,7 +51,7 @@ def tick(raft: RaftState) -> None:
     leader = raft.acting_as
     if isinstance(leader, Leader):
         _tick_leader(raft, leader)
-    elif raft.now - raft.timer_base >= raft.randomized_election_timeout and _is_promotable(raft):
+    elif raft.now - raft.timer_base >= raft.randomized_election_timeout and _may_stand(raft):
         raft.timer_base = raft.now
         start(raft)
 
@@ -81,7 +82,7 @@ def next_deadline(raft: RaftState) -> int | None:
     that."""
     leader = raft.acting_as
     if type(leader) is not Leader:
-        if raft.is_silent or not _is_promotable(raft):
+        if raft.is_silent or not _may_stand(raft):
             return None
         return raft.timer_base + raft.randomized_election_timeout
     if raft.is_silent or not raft.peers:
@@ -105,13 +106,12 @@ def start(raft: RaftState) -> None:
 def campaign(raft: RaftState, kind: Campaign) -> None:
     """Stand for election, if this member is a healthy voter that has applied every committed
     configuration change."""
-    if isinstance(raft.acting_as, Leader) or not _is_promotable(raft):
-        return
-    if not membership.has_unapplied_change(raft):
+    is_leading = isinstance(raft.acting_as, Leader)
+    if _may_stand(raft) and not (is_leading or membership.has_unapplied_change(raft)):
         _request_votes(raft, kind)
 
 
-def _is_promotable(raft: RaftState) -> bool:
+def _may_stand(raft: RaftState) -> bool:
     own = raft.progress.get(raft.node_id)
     if own is None or own.is_learner:
         return False
@@ -150,7 +150,7 @@ def on_own_vote_durable(raft: RaftState) -> None:
 def _count_vote(raft: RaftState, acting: PreCandidate | Candidate, voter: NodeId, granted: bool) -> None:
     """Count the first answer of each voter, and see whether the election is decided."""
     acting.votes.setdefault(voter, granted)
-    result = joint_vote_result(raft.configuration.voters, acting.votes)
+    result = election_result(raft.configuration.voters, acting.votes)
     if result is VoteResult.LOST:
         raft.become_follower(raft.term, NOBODY)
     elif result is VoteResult.WON and isinstance(acting, PreCandidate):
@@ -172,16 +172,18 @@ def _take_the_lead(raft: RaftState) -> None:
 def admit_higher_term(raft: RaftState, message: Message) -> bool:
     """Handle the term of a message from a later term. Return False if the message must be ignored
     because we still have a leader (§6, §9.6)."""
-    if isinstance(message, RequestVote):
-        if not message.transfer and _has_live_leader(raft):
-            return False
-        if message.pre_vote:
-            return True
-    if isinstance(message, VoteResponse) and message.pre_vote and message.granted:
-        return True  # a granted pre-vote carries the proposed term, which no member has entered
-    leader = message.sender if isinstance(message, FROM_LEADER) else NOBODY
-    raft.become_follower(message.term, leader)
-    return True
+    is_disruptive = isinstance(message, RequestVote) and not message.transfer and _has_live_leader(raft)
+    if not is_disruptive and _proves_its_term(message):
+        raft.become_follower(message.term, message.sender if isinstance(message, FROM_LEADER) else NOBODY)
+    return not is_disruptive
+
+
+def _proves_its_term(message: Message) -> bool:
+    """Return whether some member has entered the term of this message. A request for a pre-vote and
+    its approval only speak of a term that might begin."""
+    if isinstance(message, VoteResponse):
+        return not (message.pre_vote and message.granted)
+    return not (isinstance(message, RequestVote) and message.pre_vote)
 
 
 def _has_live_leader(raft: RaftState) -> bool:
@@ -214,7 +216,7 @@ def on_lower_term(raft: RaftState, message: Message) -> None:
 
 def _would_request_vote(raft: RaftState, peer: NodeId) -> bool:
     """Return whether our next request for votes goes to `peer`, and so tells it our term."""
-    return _is_promotable(raft) and peer in raft.configuration.voters
+    return _may_stand(raft) and peer in raft.configuration.voters
 
 
 def heed_leader(raft: RaftState, leader: NodeId) -> bool:
@@ -238,19 +240,9 @@ def heed_leader(raft: RaftState, leader: NodeId) -> bool:
 
 
 def on_request_vote(raft: RaftState, message: RequestVote) -> None:
-    """Vote once per term, for a candidate whose log is at least as up to date (§5.2, §5.4.1).
-
-    Learners vote too: the candidate may know before us that we are a voter. A member that rejoins
-    does not.
-    """
-    is_free = raft.voted_for == NOBODY and raft.leader == NOBODY
-    is_future_pre_vote = message.pre_vote and message.term > raft.term
-    may_vote = raft.voted_for == message.sender or is_free or is_future_pre_vote
-    granted = (
-        may_vote and raft.rejoining is None and raft.log.is_up_to_date(message.last_index, message.last_term)
-    )
-    # A granted vote carries the requested term. In a pre-vote that is not our term, and the
-    # candidate ignores older terms.
+    """Answer a request for a vote or a pre-vote. An approval names the term that was asked for. A
+    refusal names our own term and commit index, from which the candidate can learn."""
+    granted = _deserves_vote(raft, message)
     term = message.term if granted else raft.term
     commit, commit_term = (0, 0) if granted else (raft.commit_index, raft.log.term_at(raft.commit_index) or 0)
     response = VoteResponse(
@@ -263,6 +255,20 @@ def on_request_vote(raft: RaftState, message: RequestVote) -> None:
     if granted:
         raft.voted_for = message.sender
         raft.timer_base = raft.now
+
+
+def _deserves_vote(raft: RaftState, request: RequestVote) -> bool:
+    """Return whether the candidate's log is at least as up to date as ours (§5.4.1), and no other
+    member has our vote or the lead in its term (§5.2).
+
+    Our own role in the configuration does not matter, because our log may lack the entry that made
+    us a voter. But a member that rejoins gives no vote.
+    """
+    if raft.rejoining is not None or not raft.log.is_up_to_date(request.last_index, request.last_term):
+        return False
+    if request.term > raft.term:  # a pre-vote: we have promised nothing in that term
+        return True
+    return raft.leader == NOBODY if raft.voted_for == NOBODY else raft.voted_for == request.sender
 
 
 def on_vote_response(raft: RaftState, message: VoteResponse) -> None:
@@ -298,23 +304,20 @@ def _learn_commit(raft: RaftState, message: VoteResponse) -> None:
 def transfer(raft: RaftState, target: NodeId) -> None:
     """Make `target` the leader (§3.10). The current leader stops appending, brings the log of
     `target` up to date, and then tells it to stand for election."""
-    leader = raft.acting_as
-    if isinstance(leader, Follower) and leader.leader != NOBODY:
-        raft.send(ForwardTransfer(raft.node_id, leader.leader, raft.term, target))
-    if not isinstance(leader, Leader):
-        return
-    known = raft.progress.get(target)
-    if known is None or known.is_learner or known.rejoin or leader.transfer_to == target:
-        return
-    leader.transfer_to = NOBODY
-    if target == raft.node_id:
-        return
-    raft.timer_base = raft.now
-    leader.transfer_to = target
-    if known.match_index == raft.log.last_index:
-        raft.send(TimeoutNow(raft.node_id, target, raft.term))
-    else:
-        replication.request_append(raft, leader, target, send_if_empty=True)
+    acting = raft.acting_as
+    if not isinstance(acting, Leader):
+        if acting.leader != NOBODY:
+            raft.send(ForwardTransfer(raft.node_id, acting.leader, raft.term, target))
+    elif target == raft.node_id and raft.is_voter:
+        acting.transfer_to = NOBODY  # this cancels a transfer
+    elif target != acting.transfer_to and _can_succeed(raft, target):
+        acting.transfer_to, raft.timer_base = target, raft.now
+        if not replication.hand_over(raft, target):
+            replication.request_append(raft, acting, target, send_if_empty=True)
+
+
+def _can_succeed(raft: RaftState, target: NodeId) -> bool:
+    return target in raft.configuration.voters and not raft.progress[target].rejoin
 
 
 def on_timeout_now(raft: RaftState) -> None:

@@ -1,11 +1,10 @@
 """Implements the log in memory. It has the entries after a base entry, which stands for all
 compacted entries.
-
-The searches for conflicts follow `raftLog` in etcd's Raft library.
 """
 
 from __future__ import annotations
 
+from bisect import bisect_right
 from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final
@@ -94,31 +93,27 @@ class RaftLog:
     def is_up_to_date(self, last_index: int, last_term: int) -> bool:
         """Return whether a log with this last index and term is at least as up to date as ours
         (§5.4.1)."""
-        ours = self.last_term
-        return last_term > ours or (last_term == ours and last_index >= self.last_index)
+        return (last_term, last_index) >= (self.last_term, self.last_index)
 
-    def find_conflict(self, entries: Sequence[Entry]) -> int:
-        """Return the index of the first of these entries that is not in this log; 0 if all are."""
-        for entry in entries:
+    def missing(self, entries: Sequence[Entry]) -> Sequence[Entry]:
+        """Return what is left of `entries` without the leading ones that this log has too."""
+        for held, entry in enumerate(entries):
             if self.term_at(entry.index) != entry.term:
-                return entry.index
-        return 0
+                return entries[held:]
+        return ()
 
-    def find_conflict_by_term(self, index: int, term: int) -> tuple[int, int]:
-        """Return the last (index, term) at which this log may agree with a log that has `term` at
-        `index`. This lets a leader skip whole terms (§5.3).
+    def last_possible_match(self, index: int, term: int) -> int:
+        """Return the highest index at which this log may agree with a log that has `term` at
+        `index`, and no entry after it (§5.3).
 
-        The result is the highest index up to `index` whose term is at most `term`. If the search
-        reaches an entry that is not in memory, the result is that entry's index with term 0.
+        Terms never fall within a log. So the other log has no term above `term`, and bisection
+        finds where ours rise above it. An entry that is not in memory may always agree.
         """
-        while index > 0:
-            ours = self.term_at(index)
-            if ours is None:
-                return index, 0
-            if ours <= term:
-                return index, ours
-            index -= 1
-        return 0, 0
+        base = self.first_index - 1
+        if base <= index <= self.last_index:
+            candidates = bisect_right(self._entries, term, hi=index - base, key=lambda entry: entry.term)
+            index = base + candidates if term >= self._base_term else base - 1
+        return max(index, 0)
 
     def append(self, entries: Sequence[Entry]) -> None:
         """Add entries that follow last_index."""

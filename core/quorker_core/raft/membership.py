@@ -1,9 +1,10 @@
 """Implements membership changes: when they may be proposed, when they take effect, what follows
 (§4, §6).
 
-A change takes effect when its entry is applied, not when it is appended. Three rules make that
-safe: only one change may be pending, a new leader assumes that one is, and no member campaigns with
-a committed change that it has not applied.
+A member decides with the newest configuration that it has applied. The paper uses the newest one in
+the log instead; the choice here is that of etcd's Raft library. Three rules make it safe: only one
+change may be pending, a new leader assumes that one is, and no member campaigns with a committed
+change that it has not applied.
 """
 
 from __future__ import annotations
@@ -97,20 +98,21 @@ def _apply(raft: RaftState, entry: Entry) -> None:
 
 
 def switch(raft: RaftState, members: confchange.Members, index: int) -> None:
-    """Switch to the configuration `members` as of entry `index`. A leader that is no longer a voter
-    steps down if so configured. Any other leader commits and sends what the new configuration
-    allows."""
+    """Switch to the configuration `members` as of entry `index`."""
     raft.use_members(members, index)
     leader = raft.acting_as
-    if not isinstance(leader, Leader):
-        return
-    if not _may_lead(raft):
-        if raft.config.step_down_on_removal:
-            raft.become_follower(raft.term, NOBODY)
-        return
+    if isinstance(leader, Leader) and _may_lead(raft):
+        _count_anew(raft, leader)
+    elif isinstance(leader, Leader) and raft.config.step_down_on_removal:
+        raft.become_follower(raft.term, NOBODY)
+
+
+def _count_anew(raft: RaftState, leader: Leader) -> None:
+    """Review all that waits for other members: entries, a transfer and reads. With other voters,
+    the responses so far may be enough, and new members need the log."""
     if replication.maybe_commit(raft):
         replication.on_commit(raft, leader)
-    else:  # send at once, so that a new member need not wait for a heartbeat
+    else:
         replication.request_all(raft, leader, send_if_empty=False)
     if leader.transfer_to not in raft.configuration.voters:
         leader.transfer_to = NOBODY

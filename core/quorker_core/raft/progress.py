@@ -1,9 +1,15 @@
 """Tracks what a leader knows about one follower's log, and how fast it may send to it.
 
-A `FollowerProgress` is a small state machine (probe, replicate, snapshot) with an in-flight window.
+The paper has only `next_index` and `match_index`. The three states and the window of appends in
+flight are a design of etcd's Raft library. Each `on_` method of `FollowerProgress` handles one
+event, and these events change the state:
 
-This module follows `Progress` and `Inflights` in the package `tracker` of etcd's Raft library,
-method by method. The paper has only `next_index` and `match_index`.
+    state       event                                       next state
+    PROBE       the probe is accepted                       REPLICATE
+    REPLICATE   an append is rejected, or cannot be sent    PROBE
+    either      a snapshot is sent                          SNAPSHOT
+    SNAPSHOT    the follower reaches the leader's log       REPLICATE
+    SNAPSHOT    the transfer ends, or fails                 PROBE
 """
 
 from __future__ import annotations
@@ -16,7 +22,7 @@ from typing import Final, TypeAlias
 
 from quorker_core import self_checks
 from quorker_core.raft.messages import NodeId
-from quorker_core.raft.quorum import JointVoters, VoteResult, joint_committed_index, joint_vote_result
+from quorker_core.raft.quorum import JointVoters, is_quorum, joint_committed_index
 
 
 class ProgressState(Enum):
@@ -85,8 +91,9 @@ class FollowerProgress:
     heartbeat response also ends the pause, because the append may be lost.
 
     `session` identifies this period of the follower's membership, and responses from another
-    session never count. `flight` counts the returns to PROBE. A response from an earlier flight may
-    confirm entries, but its rejection is ignored.
+    session never count. `flight` counts how often the leader has started over: after lost appends,
+    and after a snapshot. A response from an earlier flight may confirm entries, but its rejection
+    is ignored.
 
     `rejoin` is the follower's rejoin id while its responses do not count, and otherwise 0.
     `remembered` keeps the `match_index` from before the rejoin, until the follower reports where
@@ -155,77 +162,92 @@ class FollowerProgress:
         twin.flight = self.flight
         return twin
 
-    def become_probe(self) -> None:
-        """Start to probe for the point where the logs match, after `match_index` or a pending
-        snapshot."""
-        base = max(self.match_index, self.pending_snapshot)  # `pending_snapshot` is 0 in other states
-        self._enter(PROBE, base + 1)
-        self.flight += 1
-        self.sent_commit = min(self.sent_commit, base)
+    def lacks_commit(self, commit_index: int) -> bool:
+        """Return whether the follower was sent committed entries, but not that they are
+        committed."""
+        return self.sent_commit < min(commit_index, self.next_index - 1)
 
-    def become_replicate(self) -> None:
-        """Start to pipeline appends after `match_index`, now that the follower's log is known to
-        match."""
-        self._enter(REPLICATE, self.match_index + 1)
+    # Events
 
-    def become_snapshot(self, snapshot_index: int) -> None:
-        """Record that a snapshot that ends at `snapshot_index` is on its way."""
-        self._enter(SNAPSHOT, snapshot_index + 1)
-        self.pending_snapshot = self.sent_commit = snapshot_index
+    def on_append_sent(self, count: int, size: int, commit_index: int) -> None:
+        """Record an append of `count` entries with `size` bytes, which begins at `next_index`."""
+        assert self.state is not SNAPSHOT, "an append was sent to a follower that waits for a snapshot"
+        is_pipelined = self.state is REPLICATE
+        if is_pipelined and count:
+            self.next_index += count
+            self.inflight.add(self.next_index - 1, size)
+        self.paused = self.inflight.is_full if is_pipelined else count > 0
+        self.sent_commit = commit_index
 
-    def _enter(self, state: ProgressState, next_index: int) -> None:
-        self.state = state
-        self.next_index = next_index
-        self.paused = False
-        self.pending_snapshot = 0
-        self.inflight.clear()
-
-    def sent_entries(self, count: int, size: int) -> None:
-        """Record that an append with `count` entries of `size` bytes, starting at next_index, was
-        sent."""
-        if self.state is REPLICATE:
-            if count:
-                self.next_index += count
-                self.inflight.add(self.next_index - 1, size)
-            self.paused = self.inflight.is_full
-        elif self.state is PROBE:
-            self.paused = self.paused or count > 0
-        else:
-            raise AssertionError("an append was sent to a follower that waits for a snapshot")
-
-    def can_bump_commit(self, index: int) -> bool:
-        """Return whether sending this commit index may advance the follower's commit index."""
-        return self.sent_commit < index and self.sent_commit < self.next_index - 1
-
-    def maybe_update(self, index: int) -> bool:
-        """Record that the follower acknowledged entries up to `index`. Return False if that was
-        already known."""
-        if index <= self.match_index:
+    def on_accepted(self, index: int, flight: int, first_index: int) -> bool:
+        """Record that the follower holds our log up to `index`, and return whether that is news.
+        `first_index` is the oldest entry that we can still send."""
+        answers_probe = self.state is PROBE and flight == self.flight and index == self.match_index
+        if not (self.raise_match(index) or answers_probe):
             return False
-        self.match_index = index
-        if index >= self.next_index:
-            self.next_index = index + 1
-        self.paused = False
+        if self.state is REPLICATE:
+            self.inflight.free_to(index)
+        elif self.state is PROBE or index + 1 >= first_index:
+            self.start_pipeline()
         return True
 
-    def maybe_decrease(self, rejected: int, hint: int) -> bool:
-        """Move `next_index` back after the follower rejected an append that follows index
-        `rejected`. The follower's log may agree with ours up to `hint`.
-
-        Return False if the rejection is stale, because that index has since been acknowledged or
-        the append was not the last probe.
-        """
-        if self.state is REPLICATE:
-            if rejected <= self.match_index:
-                return False
-            self.next_index = self.match_index + 1
-        elif rejected != self.next_index - 1:
-            return False
+    def on_rejected(self, index: int, hint: int) -> bool:
+        """Record that the follower lacks our entry `index`, and that the logs agree at most up to
+        `hint`. Return False for a late rejection, which later events have overtaken."""
+        if self.state is REPLICATE and index > self.match_index:
+            self.start_probe(self.match_index)
+        elif self.state is PROBE and index == self.next_index - 1:
+            self.start_probe(min(hint, index - 1))
         else:
-            self.next_index = max(min(rejected, hint + 1), self.match_index + 1)
-            self.paused = False
+            return False
+        return True
+
+    def on_unreachable(self) -> None:
+        """Record that the appends in flight are probably lost."""
+        if self.state is REPLICATE:
+            self.start_probe(self.match_index)
+
+    def on_snapshot_sent(self, index: int) -> None:
+        """Record that a snapshot of the entries up to `index` is on its way."""
+        self._enter(SNAPSHOT, index)
+        self.pending_snapshot = self.sent_commit = index
+
+    def on_snapshot_ended(self, has_arrived: bool) -> None:
+        """Record the end of a snapshot's transfer. The follower may be installing it or be down, so
+        the next probe waits for a response."""
+        if self.state is SNAPSHOT:
+            self.start_probe(self.pending_snapshot if has_arrived else self.match_index)
+            self.paused = True
+
+    # Steps that the events share
+
+    def raise_match(self, index: int) -> bool:
+        """Raise `match_index` to `index`, and return whether it was lower."""
+        is_higher = index > self.match_index
+        if is_higher:
+            self.match_index, self.paused = index, False
+            if self.next_index <= index:
+                self.next_index = index + 1
+        return is_higher
+
+    def start_probe(self, guess: int) -> None:
+        """Ask next whether the logs agree at `guess`, or at `match_index` if that is higher."""
+        if self.state is not PROBE:
+            self.flight += 1
+        self._enter(PROBE, max(guess, self.match_index))
         self.sent_commit = min(self.sent_commit, self.next_index - 1)
-        return True
+
+    def start_pipeline(self) -> None:
+        """Send the entries after `match_index` without waiting for responses."""
+        if self.state is SNAPSHOT:
+            self.flight += 1
+        self._enter(REPLICATE, self.match_index)
+
+    def _enter(self, state: ProgressState, previous_index: int) -> None:
+        """Forget what is in flight, and continue in `state` after the entry `previous_index`."""
+        self.state, self.next_index = state, previous_index + 1
+        self.paused, self.pending_snapshot = False, 0
+        self.inflight.clear()
 
 
 ProgressMap: TypeAlias = dict[NodeId, FollowerProgress]
@@ -261,9 +283,5 @@ def committed(voters: JointVoters, progress: Mapping[NodeId, FollowerProgress]) 
 
 def quorum_active(voters: JointVoters, progress: Mapping[NodeId, FollowerProgress]) -> bool:
     """Return whether a quorum of voters was heard from since `recent_active` was last cleared."""
-    active = {
-        node_id: known.recent_active and not known.rejoin
-        for node_id, known in progress.items()
-        if not known.is_learner
-    }
-    return joint_vote_result(voters, active) is VoteResult.WON
+    heard = [node_id for node_id, known in progress.items() if known.recent_active and not known.rejoin]
+    return is_quorum(voters, heard)

@@ -1,11 +1,12 @@
 """Computes majorities, also joint ones, over sets of node ids. Sets are sorted tuples.
 
-This module follows the package `quorum` of etcd's Raft library.
+A quorum is a set of members that may decide for the cluster: a majority of the voters, and in a
+joint configuration also a majority of the outgoing voters (§6).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -71,21 +72,20 @@ def joint_committed_index(voters: JointVoters, acked: Mapping[NodeId, int]) -> i
     return min(incoming, committed_index(voters.outgoing, acked))
 
 
-def vote_result(voters: Sequence[NodeId], votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Return whether the election among `voters` is won, lost or pending. With no voters, it is
-    won."""
-    needed = len(voters) // 2 + 1 if voters else 0
-    granted = sum(votes.get(voter, False) for voter in voters)
-    if granted >= needed:
+def is_majority(voters: Sequence[NodeId], supporters: Container[NodeId]) -> bool:
+    """Return whether more than half of `voters` are among `supporters`."""
+    return 2 * sum(voter in supporters for voter in voters) > len(voters)
+
+
+def is_quorum(voters: JointVoters, supporters: Container[NodeId]) -> bool:
+    """Return whether `supporters` may decide. A half without voters has no say."""
+    return all(is_majority(half, supporters) for half in (voters.incoming, voters.outgoing) if half)
+
+
+def election_result(voters: JointVoters, votes: Mapping[NodeId, bool]) -> VoteResult:
+    """Return the state of an election. It is won once a quorum has granted its votes, and lost once
+    the voters that have not refused are no quorum."""
+    if is_quorum(voters, [voter for voter, granted in votes.items() if granted]):
         return VoteResult.WON
-    missing = sum(voter not in votes for voter in voters)
-    return VoteResult.PENDING if granted + missing >= needed else VoteResult.LOST
-
-
-def joint_vote_result(voters: JointVoters, votes: Mapping[NodeId, bool]) -> VoteResult:
-    """Return the result of a joint election, which is won if both halves are won and lost if either
-    is lost."""
-    results = (vote_result(voters.incoming, votes), vote_result(voters.outgoing, votes))
-    if VoteResult.LOST in results:
-        return VoteResult.LOST
-    return VoteResult.PENDING if VoteResult.PENDING in results else VoteResult.WON
+    not_refused = [voter for voter in voters.ids() if votes.get(voter, True)]
+    return VoteResult.PENDING if is_quorum(voters, not_refused) else VoteResult.LOST

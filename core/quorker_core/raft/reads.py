@@ -4,7 +4,7 @@
 A leader numbers the reads of its term, and heartbeats carry the newest number. A response confirms
 all reads up to that number, so a repeated or late one never confirms a newer read.
 
-etcd's Raft library confirms reads in the same way, in `readOnly`.
+This numbering is a design of etcd's Raft library.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from __future__ import annotations
 from quorker_core.raft.effects import DropReason, ReadFailed, ReadReady
 from quorker_core.raft.messages import NOBODY, ForwardRead, NodeId, ReadResponse, RejoinResponse
 from quorker_core.raft.quorum import joint_committed_index
-from quorker_core.raft.roles import Follower, ForwardedRead, Leader, ReadRequest
+from quorker_core.raft.roles import Follower, ForwardedRead, Leader, ReadRequest, WaitingRead
 from quorker_core.raft.state import RaftState
 
 
@@ -38,14 +38,16 @@ def enqueue(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
     elif raft.decides_alone or (raft.config.lease_reads and not read.rejoins):
         _answer(raft, read, raft.commit_index)
     else:
-        leader.reads.waiting.append((raft.commit_index, read))
-        leader.reads.is_due = True
+        rounds = leader.reads
+        rounds.begun += 1
+        rounds.waiting.append(WaitingRead(rounds.begun, raft.commit_index, read))
+        rounds.is_due = True
 
 
 def enqueue_once(raft: RaftState, leader: Leader, read: ReadRequest) -> None:
     """Queue a read for confirmation unless it is already queued, because its sender repeats the
     request until it is answered."""
-    if read not in leader.queued_reads and all(read != waiting for _, waiting in leader.reads.waiting):
+    if read not in leader.queued_reads and all(read != each.request for each in leader.reads.waiting):
         enqueue(raft, leader, read)
 
 
@@ -68,7 +70,7 @@ def start_round(raft: RaftState, leader: Leader) -> int:
 
 def on_acknowledged(raft: RaftState, leader: Leader, peer: NodeId, read_round: int) -> None:
     rounds = leader.reads
-    if read_round > rounds.confirmed + len(rounds.waiting):
+    if read_round > rounds.begun:
         return  # a faulty peer has confirmed a round that never began
     if read_round > rounds.acked.get(peer, 0):
         rounds.acked[peer] = read_round
@@ -79,13 +81,9 @@ def confirm(raft: RaftState, leader: Leader) -> None:
     """Answer every read that a quorum of the current configuration has confirmed."""
     rounds = leader.reads
     confirmed = joint_committed_index(raft.configuration.voters, rounds.acked)
-    count = min(confirmed - rounds.confirmed, len(rounds.waiting))
-    if count <= 0:
-        return
-    rounds.confirmed += count
-    ready, rounds.waiting = rounds.waiting[:count], rounds.waiting[count:]
-    for index, read in ready:
-        _answer(raft, read, index)
+    while rounds.waiting and rounds.waiting[0].number <= confirmed:
+        read = rounds.waiting.popleft()
+        _answer(raft, read.request, read.index)
 
 
 def _answer(raft: RaftState, read: ReadRequest, index: int) -> None:

@@ -18,7 +18,7 @@ from quorker_core.raft import reads
 from quorker_core.raft.effects import DiskWentBack, RejoinChanged
 from quorker_core.raft.messages import NOBODY, DataLoss, NodeId, RejoinRequest, RejoinResponse
 from quorker_core.raft.progress import FollowerProgress
-from quorker_core.raft.quorum import VoteResult, joint_vote_result
+from quorker_core.raft.quorum import is_quorum
 from quorker_core.raft.roles import Leader, ReadRequest, Rejoining, rejoin_id
 from quorker_core.raft.state import RaftState
 
@@ -33,8 +33,7 @@ def on_disk_went_back(raft: RaftState, remembered: int) -> None:
     can never rejoin, so this member stops.
     """
     last = raft.log.last_index
-    others = dict.fromkeys(raft.peers, True)
-    if joint_vote_result(raft.configuration.voters, others) is not VoteResult.WON:
+    if not is_quorum(raft.configuration.voters, raft.peers):
         raft.fatal("acknowledged entries stay", f"the leader commits {remembered}, our log ends at {last}")
         return
     raft.rejoining = Rejoining(DataLoss.HARD_STATE, rejoin_id(raft.config))

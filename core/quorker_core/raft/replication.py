@@ -22,27 +22,21 @@ from quorker_core.raft.messages import (
     NodeId,
     TimeoutNow,
 )
-from quorker_core.raft.progress import PROBE, REPLICATE, SNAPSHOT, FollowerProgress
+from quorker_core.raft.progress import PROBE, SNAPSHOT, FollowerProgress
 from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 
 # The leader appends
 
 
-def _fits_uncommitted(raft: RaftState, leader: Leader, size: int) -> bool:
-    """Count `size` more uncommitted bytes, or return False if they would exceed the limit. Empty
-    entries always fit, and so does any size while nothing is uncommitted."""
-    limit = raft.config.max_uncommitted_bytes
-    if limit and leader.uncommitted_bytes and size and leader.uncommitted_bytes + size > limit:
-        return False
-    leader.uncommitted_bytes += size
-    return True
-
-
 def append(raft: RaftState, leader: Leader, entries: Sequence[Entry]) -> bool:
-    """Append entries to our log and send them. Return False if too many bytes are uncommitted."""
-    if not _fits_uncommitted(raft, leader, payload_bytes(entries)):
+    """Append entries to our log and send them. Return False if their data does not fit into what is
+    left of `max_uncommitted_bytes`. The limit applies only while some data is uncommitted, so that
+    no proposal is too large for ever."""
+    size, limit, used = payload_bytes(entries), raft.config.max_uncommitted_bytes, leader.uncommitted_bytes
+    if limit and used and size > max(limit - used, 0):
         return False
+    leader.uncommitted_bytes = used + size
     raft.log.append(entries)
     request_all(raft, leader)
     return True
@@ -98,23 +92,21 @@ def send_append(raft: RaftState, peer: NodeId, send_if_empty: bool = True) -> bo
     known = raft.progress.get(peer)
     if known is None or known.paused or known.state is SNAPSHOT:
         return False
-    log = raft.log
-    previous_index = known.next_index - 1
-    if previous_index >= log.last_index and not send_if_empty:
-        return False
+    log, previous_index = raft.log, known.next_index - 1
+    is_behind = previous_index < log.last_index
     previous_term = log.term_at(previous_index)
     if previous_term is None:
         return snapshots.send(raft, peer, known)
-    entries: tuple[Entry, ...] = ()
-    if previous_index < log.last_index and not (known.state is REPLICATE and known.inflight.is_full):
+    if is_behind and not known.inflight.is_full:
         entries = log.entries(known.next_index, log.last_index + 1, raft.config.max_append_bytes)
-    if not entries and not send_if_empty:
+    elif send_if_empty:
+        entries = ()
+    else:
         return False
     commit = raft.commit_index
     me, term, session, flight = raft.node_id, raft.term, known.session, known.flight
     raft.send(AppendEntries(me, peer, term, previous_index, previous_term, entries, commit, session, flight))
-    known.sent_entries(len(entries), payload_bytes(entries) if entries else 0)
-    known.sent_commit = commit
+    known.on_append_sent(len(entries), payload_bytes(entries) if entries else 0, commit)
     return True
 
 
@@ -133,7 +125,7 @@ def send_heartbeats(raft: RaftState, read_round: int) -> None:
 def count_own(raft: RaftState, leader: Leader) -> None:
     """Count the leader's own durable entries toward a majority, and commit what that allows."""
     own = raft.progress.get(raft.node_id)
-    if own is not None and own.maybe_update(raft.lane.stable) and maybe_commit(raft):
+    if own is not None and own.raise_match(raft.lane.stable) and maybe_commit(raft):
         on_commit(raft, leader)
 
 
@@ -162,7 +154,7 @@ def _announces_at_once(raft: RaftState, leader: Leader) -> bool:
 def announce_commit(raft: RaftState, leader: Leader, peer: NodeId) -> None:
     """Send the commit index to `peer`, unless the peer is known to have it."""
     known = raft.progress.get(peer)
-    if known is not None and known.can_bump_commit(raft.commit_index):
+    if known is not None and known.lacks_commit(raft.commit_index):
         request_append(raft, leader, peer, send_if_empty=True)
 
 
@@ -207,47 +199,35 @@ def _on_rejected(raft: RaftState, leader: Leader, known: FollowerProgress, messa
     """
     if known.state is SNAPSHOT or known.flight != message.flight:
         return
-    hint = message.hint_index
-    if message.hint_term > 0:
-        hint, _ = raft.log.find_conflict_by_term(hint, message.hint_term)
-    if known.maybe_decrease(message.index, hint):
-        if known.state is REPLICATE:
-            known.become_probe()
+    index, term = message.hint_index, message.hint_term
+    if known.on_rejected(message.index, raft.log.last_possible_match(index, term) if term > 0 else index):
         request_append(raft, leader, message.sender, send_if_empty=True)
 
 
 def _on_accepted(raft: RaftState, leader: Leader, known: FollowerProgress, message: AppendResponse) -> None:
-    moved = known.maybe_update(message.index)
-    probe_met = known.state is PROBE and known.flight == message.flight and known.match_index == message.index
-    if not moved and not probe_met:
+    if not known.on_accepted(message.index, message.flight, raft.log.first_index):
         return
-    _advance_state(raft, known, message.index)
     if message.index > raft.commit_index and maybe_commit(raft):
         on_commit(raft, leader)
     elif _announces_at_once(raft, leader):
         announce_commit(raft, leader, message.sender)
     request_rest(raft, leader, message.sender)
-    if message.sender == leader.transfer_to and known.match_index == raft.log.last_index:
-        raft.send(TimeoutNow(raft.node_id, message.sender, raft.term))
+    if message.sender == leader.transfer_to:
+        hand_over(raft, message.sender)
 
 
-def _advance_state(raft: RaftState, known: FollowerProgress, index: int) -> None:
-    if known.state is PROBE:
-        known.become_replicate()
-    elif known.state is REPLICATE:
-        known.inflight.free_to(index)
-    elif known.match_index + 1 >= raft.log.first_index:
-        # The follower now has a snapshot, and our log has the entries after it, so appends can
-        # resume there.
-        known.become_probe()
-        known.become_replicate()
+def hand_over(raft: RaftState, successor: NodeId) -> bool:
+    """Tell `successor` to stand for election if it has our whole log, and return whether it has."""
+    has_all = raft.progress[successor].match_index == raft.log.last_index
+    if has_all:
+        raft.send(TimeoutNow(raft.node_id, successor, raft.term))
+    return has_all
 
 
 def on_unreachable(raft: RaftState, peer: NodeId) -> None:
-    """Record that a send to `peer` failed: appends in flight are probably lost."""
-    known = raft.progress.get(peer)
-    if known is not None and known.state is REPLICATE:
-        known.become_probe()
+    """Record that a send to `peer` failed."""
+    if peer in raft.progress:
+        raft.progress[peer].on_unreachable()
 
 
 # The follower receives
@@ -283,12 +263,12 @@ def _take(raft: RaftState, entries: Sequence[Entry]) -> bool:
     """Truncate the conflicting entries, and append the new ones. A short or old message never
     truncates."""
     log = raft.log
-    start = log.find_conflict(entries)
-    if not start:
+    missing = log.missing(entries)
+    if not missing:
         return True
-    if start <= log.last_index and not raft.truncate_log(start):
+    if missing[0].index <= log.last_index and not raft.truncate_log(missing[0].index):
         return False
-    log.append(entries[start - entries[0].index :])
+    log.append(missing)
     return True
 
 
@@ -300,8 +280,8 @@ def _reject(raft: RaftState, message: AppendEntries) -> None:
     """Reject an append, with a hint where the logs may match: our last entry whose term is at most
     the append's `previous_term`."""
     log, previous = raft.log, message.previous_index
-    hint = log.find_conflict_by_term(min(previous, log.last_index), message.previous_term)
-    _respond(raft, message, previous, True, hint)
+    hint = log.last_possible_match(min(previous, log.last_index), message.previous_term)
+    _respond(raft, message, previous, True, (hint, log.term_at(hint) or 0))
 
 
 def _respond(

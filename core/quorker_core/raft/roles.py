@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass, field
 from typing import ClassVar, Final, TypeAlias
 
@@ -45,22 +46,31 @@ class ReadRequest:
 
 
 @dataclass(slots=True)
+class WaitingRead:
+    """Numbers a read. `index` must be applied before the read is served."""
+
+    number: int
+    index: int
+    request: ReadRequest
+
+
+@dataclass(slots=True)
 class ReadRounds:
     """Tracks the reads that wait for a quorum to confirm the leader. Each term counts reads from 1.
 
-    `waiting` pairs each read with the index that must be applied before it is served. `is_due` is
-    true if a read was added since the last heartbeat.
+    `begun` is the number of the last read. `is_due` is true if a read was added since the last
+    heartbeat. `acked` has the highest number that each member has acknowledged.
     """
 
-    waiting: list[tuple[int, ReadRequest]] = field(default_factory=list[tuple[int, ReadRequest]])
-    confirmed: int = 0
+    waiting: deque[WaitingRead] = field(default_factory=deque[WaitingRead])
+    begun: int = 0
     acked: dict[NodeId, int] = field(default_factory=dict[NodeId, int])
     is_due: bool = False
 
     @property
     def newest(self) -> int:
         """Return the round that confirms all waiting reads; 0 if none waits."""
-        return self.confirmed + len(self.waiting) if self.waiting else 0
+        return self.begun if self.waiting else 0
 
 
 @dataclass(slots=True)

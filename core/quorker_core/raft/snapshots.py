@@ -9,7 +9,7 @@ from quorker_core.raft import confchange, rejoin
 from quorker_core.raft.confchange import ConfigRefusedError
 from quorker_core.raft.effects import InstallState, Truncated
 from quorker_core.raft.messages import AppendResponse, InstallSnapshot, NodeId, SnapshotMeta
-from quorker_core.raft.progress import FollowerProgress, ProgressState
+from quorker_core.raft.progress import FollowerProgress
 from quorker_core.raft.roles import Leader
 from quorker_core.raft.state import RaftState
 
@@ -25,21 +25,15 @@ def send(raft: RaftState, peer: NodeId, known: FollowerProgress) -> bool:
     raft.wants_snapshot = raft.snapshot.index < raft.log.first_index - 1
     if raft.wants_snapshot:
         return False
-    known.become_snapshot(raft.snapshot.index)
+    known.on_snapshot_sent(raft.snapshot.index)
     raft.send(InstallSnapshot(raft.node_id, peer, raft.term, raft.snapshot, known.session))
     return True
 
 
 def on_status(raft: RaftState, peer: NodeId, ok: bool) -> None:
-    """Handle the end of a snapshot transfer. Whether or not it succeeded, the next append waits
-    until the peer responds."""
-    known = raft.progress.get(peer)
-    if not isinstance(raft.acting_as, Leader) or known is None or known.state is not ProgressState.SNAPSHOT:
-        return
-    if not ok:
-        known.pending_snapshot = 0  # otherwise the next probe would assume that the snapshot arrived
-    known.become_probe()
-    known.paused = True
+    """Handle the driver's report that a snapshot has arrived at `peer`, or has not."""
+    if isinstance(raft.acting_as, Leader) and peer in raft.progress:
+        raft.progress[peer].on_snapshot_ended(ok)
 
 
 # The follower

@@ -260,7 +260,7 @@ class RaftState:
             self.progress[peer] = self.fresh_progress(known.is_learner, session)
         if own := self.progress.get(self.node_id):
             own.match_index = self.lane.stable
-            own.become_replicate()
+            own.start_pipeline()
             own.recent_active = True
         return leader
 
@@ -309,7 +309,7 @@ class RaftState:
         if isinstance(left, Follower):
             return [read.context for read in left.forwarded_reads.values()]
         if isinstance(left, Leader):
-            reads = [*(read for _, read in left.reads.waiting), *left.queued_reads]
+            reads = [*(each.request for each in left.reads.waiting), *left.queued_reads]
             return [read.context for read in reads if read.origin == self.node_id]
         return []
 

@@ -34,8 +34,8 @@ from quorker_core.raft.messages import (
     SnapshotMeta,
     VoteResponse,
 )
-from quorker_core.raft.progress import FollowerProgress
-from quorker_core.raft.quorum import UNBOUNDED, VoteResult
+from quorker_core.raft.progress import REPLICATE, FollowerProgress
+from quorker_core.raft.quorum import UNBOUNDED, JointVoters, VoteResult
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_core.raft.state import RaftState
 from quorker_sim.members import membership as simulated
@@ -58,9 +58,10 @@ def _count_copies(
     count(raft, acting, voter, granted)
 
 
-def _half_elects(voters: tuple[int, ...], votes: dict[int, bool]) -> VoteResult:
-    granted = sum(votes.get(voter, False) for voter in voters)
-    return VoteResult.WON if granted >= max(len(voters) // 2, 1) or not voters else VoteResult.PENDING
+def _half_elects(voters: JointVoters, votes: dict[int, bool]) -> VoteResult:
+    halves = [half for half in (voters.incoming, voters.outgoing) if half]
+    won = all(sum(votes.get(voter, False) for voter in half) >= max(len(half) // 2, 1) for half in halves)
+    return VoteResult.WON if won else VoteResult.PENDING
 
 
 ELECTED: Final = "elected by majorities [R10]"
@@ -106,7 +107,7 @@ ELECTIONS: Final = (
         instead(log.RaftLog, "is_up_to_date", lambda log, last_index, _: last_index >= log.last_index),
         oracles=INCOMPLETE, budget=30, case=cases.diverging, known="Raft 5.4.1"),
     bug("vote-quorum-too-small", "Half of the voters elect a leader.",
-        instead(quorum, "vote_result", _half_elects), oracles=TWO_LEADERS, budget=30, known="Raft 5.2"),
+        instead(election, "election_result", _half_elects), oracles=TWO_LEADERS, budget=30, known="Raft 5.2"),
     bug("answers-do-not-depose", "A leader does not step down when an answer carries a later term.",
         around(election, "admit_higher_term", lambda admit, raft, message:
             not isinstance(message, AppendResponse | HeartbeatResponse) and admit(raft, message)),
@@ -125,7 +126,7 @@ ELECTIONS: Final = (
             setattr(raft, "randomized_election_timeout", raft.config.election_timeout)),
         oracles=("succession [A1]", "liveness"), budget=10, case=cases.steady, known="EastGuard 120"),
     bug("learners-may-lead", "Learners and members that were removed stand for election.",
-        instead(election, "_is_promotable", always(True)),
+        instead(election, "_may_stand", always(True)),
         oracles=("leader is a voter", "election safety"), budget=30, case=cases.churning,
         known="NuRaft 553, canonical/raft 234"),
     bug("learners-do-not-vote", "A learner refuses to vote, although the candidate knows it as a voter.",
@@ -168,7 +169,7 @@ def _half_commits(voters: tuple[int, ...], acked: dict[int, int]) -> int:
 
 
 def _keep_conflicting_tail(take: Original, raft: RaftState, entries: tuple[Entry, ...]) -> object:
-    behind = entries[-1].index + 1 if entries and raft.log.find_conflict(entries) else UNBOUNDED
+    behind = entries[-1].index + 1 if raft.log.missing(entries) else UNBOUNDED
     tail = raft.log.entries(behind, raft.log.last_index + 1)
     done = take(raft, entries)
     if done:
@@ -197,6 +198,8 @@ def _count_former_sessions(ignore: Original, raft: RaftState, message: Message) 
 def _believe_rejection(known: FollowerProgress, rejected: int, hint: int) -> bool:
     known.next_index = max(min(rejected, hint + 1), 1)
     known.paused = False
+    if known.state is REPLICATE:
+        known.on_unreachable()
     return True
 
 
@@ -240,7 +243,7 @@ REPLICATION: Final = (
         oracles=NOT_DURABLE, budget=30, case=cases.churning, known="openraft 1802, dragonboat 106"),
     bug("leader-counts-itself-early", "A leader counts its own entries before they are on its own disk.",
         after(replication, "append", lambda raft, leader, entries:
-            raft.node_id in raft.progress and raft.progress[raft.node_id].maybe_update(raft.log.last_index)),
+            raft.node_id in raft.progress and raft.progress[raft.node_id].raise_match(raft.log.last_index)),
         oracles=("commit on durable majority", "invariant"), budget=30, known="etcd 14370"),
     bug("no-previous-entry-check", "A follower appends without comparing the entry before.",
         instead(log.RaftLog, "matches", lambda log, index, _: index <= log.last_index),
@@ -285,10 +288,10 @@ REPLICATION: Final = (
         oracles=("commit on durable majority",), budget=30, case=staged.reborn,
         known="PySyncObj; seventeen implementations in a survey of rejoining members"),
     bug("match-index-falls", "The match index of a follower falls when answers overtake each other.",
-        after(FollowerProgress, "maybe_update", lambda known, index: setattr(known, "match_index", index)),
+        after(FollowerProgress, "raise_match", lambda known, index: setattr(known, "match_index", index)),
         oracles=("invariant",), budget=30, known="PySyncObj 166, raftos 25, raft-java 53"),
     bug("late-rejections-are-believed", "A late rejection moves the next entry below the matched ones.",
-        instead(FollowerProgress, "maybe_decrease", _believe_rejection),
+        instead(FollowerProgress, "on_rejected", _believe_rejection),
         FLIGHTS_ARE_FORGOTTEN,  # Otherwise most late responses would be ignored.
         oracles=("invariant", "exception"), budget=150, known="etcd-io/raft 149, raft-rs 557"),
     bug("lost-appends-stop-the-flow", "A lost append is waited for without end: the window stays closed.",
@@ -353,7 +356,8 @@ MEMBERSHIP: Final = (
         instead(progress, "joint_committed_index", lambda voters, acked: quorum.committed_index(voters.incoming, acked)),
         oracles=("commit on durable majority",), budget=60, case=cases.churning, known="Raft 4.3"),
     bug("new-voters-elect-alone", "In a joint configuration the new voters alone elect.",
-        instead(election, "joint_vote_result", lambda voters, votes: quorum.vote_result(voters.incoming, votes)),
+        instead(election, "election_result", lambda voters, votes:
+            quorum.election_result(JointVoters(voters.incoming), votes)),
         oracles=SPLIT, budget=60, case=staged.exchanging_unheard, known="Raft 4.3"),
     bug("rejected-candidates-learn-nothing", "A rejected candidate does not learn what is committed.",
         instead(election, "_learn_commit", always(None)),

@@ -258,7 +258,7 @@ def test_log_is_kept_for_a_silent_follower_to_which_a_snapshot_is_being_sent(clu
     leader, cluster.cut = cluster.replicas[1], {3}
     leader.config, sent = replace(leader.config, keep_entries=0), leader.raft.applied_index
     leader.snapshots.on_saved(sent)
-    leader.raft.progress[3].become_snapshot(sent)
+    leader.raft.progress[3].on_snapshot_sent(sent)
     enqueue_many(cluster, 3)
     leader.raft.progress[3].recent_active = False
     assert leader.snapshots.on_saved(leader.raft.applied_index) == sent + 1

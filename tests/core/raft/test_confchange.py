@@ -20,12 +20,10 @@ from quorker_core.raft.confchange import (
     Members,
     Transition,
     apply_change,
-    check_members,
+    changed,
     decode_change,
     encode_change,
-    enter_joint,
     restore,
-    simple,
     to_conf_state,
 )
 from quorker_core.raft.messages import ConfState, EntryKind
@@ -134,31 +132,32 @@ def test_empty_change_ends_a_joint_configuration() -> None:
     assert sorted(progress) == [1, 2, 3]
 
 
-def test_refused_change_leaves_everything_as_it_was() -> None:
-    config, progress = before = members(1, 2, 3)
-    known = dict(progress)
+def test_change_of_two_voters_needs_a_joint_configuration() -> None:
+    config, _ = members(1, 2, 3)
     demote_and_more = (ADD_3, ChangeStep(ChangeKind.ADD_LEARNER, 1), ChangeStep(ChangeKind.REMOVE, 2))
     with pytest.raises(ConfigRefusedError) as refused:
-        simple(before, demote_and_more, TEMPLATE)
+        changed(config, demote_and_more, joint=None)
     assert refused.value.reason is ChangeRefusal.NEEDS_JOINT
-    assert before == (config, known)
-    assert not progress[1].is_learner
+    assert changed(config, demote_and_more, Transition.EXPLICIT) == Configuration(
+        JointVoters((3,), (1, 2, 3)), learners_next=(1,)
+    )
 
 
 def test_demotion_and_promotion_keep_the_replication_progress_of_a_member() -> None:
     before = members(1, 2, 3)
     before[1][3].match_index = 8
-    demoted = simple(before, (ChangeStep(ChangeKind.ADD_LEARNER, 3),), TEMPLATE)
+    demoted = apply_change(before, ConfigChange((ChangeStep(ChangeKind.ADD_LEARNER, 3),)), TEMPLATE)
     assert (demoted[1][3].is_learner, demoted[1][3].match_index) == (True, 8)
-    promoted = simple(demoted, (ADD_3,), TEMPLATE)
+    assert not before[1][3].is_learner
+    promoted = apply_change(demoted, ConfigChange((ADD_3,)), TEMPLATE)
     assert (promoted[1][3].is_learner, promoted[1][3].match_index) == (False, 8)
 
 
 def test_member_that_is_removed_and_added_again_gets_a_new_replication_session() -> None:
     before = members(1, 2, 3)
     before[1][3].match_index = 8
-    removed = simple(before, (ChangeStep(ChangeKind.REMOVE, 3),), TEMPLATE)
-    back = simple(removed, (ADD_3,), ProgressTemplate(12, 4, session=12))
+    removed = apply_change(before, ConfigChange((ChangeStep(ChangeKind.REMOVE, 3),)), TEMPLATE)
+    back = apply_change(removed, ConfigChange((ADD_3,)), ProgressTemplate(12, 4, session=12))
     assert (back[1][3].match_index, back[1][3].session) == (0, 12)
 
 
@@ -170,7 +169,7 @@ def test_every_accepted_change_gives_a_consistent_configuration_that_can_be_rest
     for change in (first, *more):
         with contextlib.suppress(ConfigRefusedError):
             current = apply_change(current, change, TEMPLATE)
-        check_members(current)
+        assert [node for node, known in current[1].items() if known.is_learner] == list(current[0].learners)
         assert restore(to_conf_state(current[0]), TEMPLATE)[0] == current[0]
         assert sorted(current[1]) == list(current[0].members())
 
@@ -196,12 +195,3 @@ def test_restored_configuration_has_sorted_members_without_duplicates() -> None:
 def test_impossible_stored_configurations_are_refused(conf_state: ConfState) -> None:
     with pytest.raises(ConfigRefusedError):
         restore(conf_state, TEMPLATE)
-
-
-def test_progress_records_that_contradict_the_configuration_are_refused() -> None:
-    config, progress = enter_joint(members(1, 2, 3), (ChangeStep(ChangeKind.ADD_LEARNER, 3),), TEMPLATE)
-    check_members((config, progress))
-    with pytest.raises(ConfigRefusedError, match="has no progress"):
-        check_members((config, {key: known for key, known in progress.items() if key != 2}))
-    with pytest.raises(ConfigRefusedError, match="is tracked as what it is not"):
-        check_members((config, progress | {2: progress[2].with_learner(True)}))

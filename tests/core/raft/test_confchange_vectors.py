@@ -6,13 +6,14 @@ from pathlib import Path
 
 from quorker_core.raft.confchange import (
     ChangeRefusal,
+    ConfigChange,
     ConfigRefusedError,
     Configuration,
     Members,
-    enter_joint,
-    leave_joint,
+    Transition,
+    apply_change,
+    apply_steps,
     restore,
-    simple,
     to_conf_state,
 )
 from quorker_core.raft.progress import ProgressTemplate
@@ -35,7 +36,7 @@ def test_configuration_changes_match_the_etcd_test_vectors(confchange_vector: Pa
     members: Members = (Configuration(), {})
     for last_index, directive in enumerate(directives):
         try:
-            members = changed(directive, members, ProgressTemplate(last_index, max_inflight_messages=10))
+            members = after(directive, members, ProgressTemplate(last_index, max_inflight_messages=10))
             output = f"{format_configuration(members[0])}\n{format_progress_map(members[1])}"
         except ConfigRefusedError as error:
             output = WORDING[error.reason] + "\n"
@@ -43,16 +44,17 @@ def test_configuration_changes_match_the_etcd_test_vectors(confchange_vector: Pa
         assert_restorable(members)
 
 
-def changed(directive: Directive, members: Members, template: ProgressTemplate) -> Members:
+def after(directive: Directive, members: Members, template: ProgressTemplate) -> Members:
     steps = parse_steps(directive.input)
     match directive.name:
         case "simple":
-            return simple(members, steps, template)
+            return apply_steps(members, steps, None, template)
         case "enter-joint":
             auto_leave = directive.get("autoleave")
-            return enter_joint(members, steps, template, auto_leave=bool(auto_leave and auto_leave.flag()))
+            transition = Transition.IMPLICIT if auto_leave and auto_leave.flag() else Transition.EXPLICIT
+            return apply_change(members, ConfigChange(steps, transition), template)
         case "leave-joint":
-            return leave_joint(members)
+            return apply_change(members, ConfigChange(), template)
         case unknown:
             raise AssertionError(f"no such directive: {unknown}")
 

@@ -103,7 +103,7 @@ def match_beyond_the_log(raft: Raft) -> None:
 
 
 def a_snapshot_that_is_not_followed(raft: Raft) -> None:
-    raft.progress[3].become_snapshot(5)
+    raft.progress[3].on_snapshot_sent(5)
     raft.progress[3].next_index += 1
 
 

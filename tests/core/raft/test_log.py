@@ -59,29 +59,30 @@ def test_up_to_date_check_compares_last_term_then_last_index(
 
 
 @pytest.mark.parametrize(
-    ("first", "terms", "conflict"),
-    [(11, [1, 1, 4], 0), (15, [5, 6, 6], 17), (13, [4, 5], 14), (17, [6], 17), (11, [2], 11), (11, [], 0)],
+    ("first", "terms", "held"),
+    [(11, [1, 1, 4], 3), (15, [5, 6, 6], 2), (13, [4, 5], 1), (17, [6], 0), (11, [2], 0), (11, [], 0)],
 )
-def test_find_conflict_returns_the_first_new_or_different_entry(
-    first: int, terms: list[int], conflict: int
+def test_entries_are_missing_from_the_first_new_or_different_one(
+    first: int, terms: list[int], held: int
 ) -> None:
-    assert log().find_conflict([Entry(term, index) for index, term in enumerate(terms, first)]) == conflict
+    entries = [Entry(term, index) for index, term in enumerate(terms, first)]
+    assert list(log().missing(entries)) == entries[held:]
 
 
 @pytest.mark.parametrize(
     ("index", "term", "found"),
     [
-        (16, 6, (16, 6)),
-        (16, 5, (15, 5)),
-        (16, 4, (14, 4)),
-        (16, 3, (12, 1)),
-        (16, 0, (9, 0)),  # all known entries have a later term, and nothing is known below the base
-        (99, 4, (99, 0)),
-        (0, 3, (0, 0)),
+        (16, 6, 16),
+        (16, 5, 15),
+        (16, 4, 14),
+        (16, 3, 12),
+        (16, 0, 9),  # all known entries have a later term, and nothing is known below the base
+        (99, 4, 99),
+        (0, 3, 0),
     ],
 )
-def test_find_conflict_by_term_skips_whole_terms(index: int, term: int, found: tuple[int, int]) -> None:
-    assert log().find_conflict_by_term(index, term) == found
+def test_search_for_a_possible_match_skips_whole_terms(index: int, term: int, found: int) -> None:
+    assert log().last_possible_match(index, term) == found
 
 
 def test_entries_can_be_appended_and_truncated() -> None:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import permutations
+
 import pytest
 
 from quorker_core.raft.progress import (
+    PROBE,
+    REPLICATE,
+    SNAPSHOT,
     FollowerProgress,
     InflightWindow,
     ProgressState,
@@ -23,7 +28,7 @@ def progress(
 
 def replicating(match: int, *, max_messages: int = 256, max_bytes: int = 0) -> FollowerProgress:
     known = progress(match, match + 1, max_messages=max_messages, max_bytes=max_bytes)
-    known.become_replicate()
+    known.start_pipeline()
     return known
 
 
@@ -69,111 +74,103 @@ def test_inflight_window_refuses_overflow_and_indexes_that_do_not_rise() -> None
         other.add(7, 1)
 
 
-def test_probe_starts_after_the_match_index() -> None:
-    known = replicating(4)
-    known.sent_entries(3, 30)
-    known.sent_commit = 6
-    known.become_probe()
-    assert (known.state, known.next_index, len(known.inflight)) == (ProgressState.PROBE, 5, 0)
-    assert known.sent_commit == 4
+def position(known: FollowerProgress) -> tuple[ProgressState, int, int, int]:
+    return known.state, known.match_index, known.next_index, known.flight
 
 
-def test_probing_after_a_snapshot_starts_at_the_entry_after_the_snapshot() -> None:
-    known = progress(1, 5)
-    known.become_snapshot(10)
-    assert (known.next_index, known.is_paused, known.sent_commit) == (11, True, 10)
-    known.become_probe()
-    assert (known.next_index, known.pending_snapshot, known.is_paused) == (11, 0, False)
+def test_follower_goes_through_every_state_and_back_to_the_pipeline() -> None:
+    known = progress(0, 81)
+    known.on_append_sent(2, 10, commit_index=78)
+    assert (known.is_paused, position(known)) == (True, (PROBE, 0, 81, 0))
+    assert known.on_rejected(80, hint=30)
+    assert (known.is_paused, position(known), known.sent_commit) == (False, (PROBE, 0, 31, 0), 30)
+    known.on_snapshot_sent(60)
+    assert (known.is_paused, position(known), known.sent_commit) == (True, (SNAPSHOT, 0, 61, 0), 60)
+    assert known.on_accepted(30, flight=0, first_index=55)
+    assert position(known) == (SNAPSHOT, 30, 61, 0)
+    assert known.on_accepted(54, flight=0, first_index=55)
+    assert (known.is_paused, position(known), known.pending_snapshot) == (False, (REPLICATE, 54, 55, 1), 0)
+    known.on_append_sent(20, 10, commit_index=78)
+    known.on_unreachable()
+    assert (position(known), len(known.inflight), known.sent_commit) == ((PROBE, 54, 55, 2), 0, 54)
+    assert not known.on_accepted(54, flight=1, first_index=55)
+    assert known.on_accepted(54, flight=2, first_index=55)
+    assert position(known) == (REPLICATE, 54, 55, 2)
 
 
-def test_probing_after_a_failed_snapshot_starts_after_the_match_index() -> None:
-    known = progress(1, 5)
-    known.become_snapshot(10)
-    known.pending_snapshot = 0
-    known.become_probe()
-    assert known.next_index == 2
+@pytest.mark.parametrize(("has_arrived", "next_index"), [(True, 61), (False, 31)])
+def test_probe_after_a_snapshot_waits_and_starts_where_the_follower_should_be(
+    has_arrived: bool, next_index: int
+) -> None:
+    known = replicating(30)
+    known.on_snapshot_sent(60)
+    known.on_snapshot_ended(has_arrived)
+    assert (known.is_paused, position(known), known.pending_snapshot) == (True, (PROBE, 30, next_index, 1), 0)
 
 
-def test_probe_waits_for_its_answer() -> None:
-    known = progress(2, 3)
-    known.sent_entries(0, 0)
-    assert not known.is_paused
-    known.sent_entries(2, 10)
-    assert known.is_paused
-    assert known.next_index == 3
-    assert known.maybe_update(4)
+def test_empty_probe_does_not_hold_back_entries() -> None:
+    known = progress(30, 31)
+    known.on_append_sent(0, 0, commit_index=30)
     assert not known.is_paused
 
 
 def test_appends_are_sent_without_waiting_until_the_inflight_window_is_full() -> None:
-    known = replicating(2, max_messages=2)
-    known.sent_entries(3, 10)
-    assert (known.next_index, known.is_paused) == (6, False)
-    known.sent_entries(1, 10)
-    assert (known.next_index, known.is_paused) == (7, True)
+    known = replicating(30, max_messages=2)
+    known.on_append_sent(3, 10, commit_index=30)
+    assert (known.next_index, known.is_paused) == (34, False)
+    known.on_append_sent(1, 10, commit_index=30)
+    assert (known.next_index, known.is_paused) == (35, True)
+    assert known.on_accepted(33, flight=0, first_index=1)
+    assert (known.next_index, known.is_paused, len(known.inflight)) == (35, False, 1)
 
 
 def test_nothing_may_be_sent_while_a_snapshot_is_on_its_way() -> None:
     known = progress()
-    known.become_snapshot(10)
+    known.on_snapshot_sent(60)
     with pytest.raises(AssertionError, match="waits for a snapshot"):
-        known.sent_entries(1, 1)
+        known.on_append_sent(1, 1, commit_index=60)
 
 
-@pytest.mark.parametrize(
-    ("acknowledged", "changed", "match", "next_index"),
-    [(2, False, 3, 5), (3, False, 3, 5), (4, True, 4, 5), (5, True, 5, 6)],
-)
-def test_acknowledgements_only_move_forward(
-    acknowledged: int, changed: bool, match: int, next_index: int
-) -> None:
-    known = progress(3, 5)
-    assert known.maybe_update(acknowledged) is changed
-    assert (known.match_index, known.next_index) == (match, next_index)
+@pytest.mark.parametrize("order", list(permutations((32, 34, 39))), ids=str)
+def test_acknowledgements_give_the_same_position_in_any_order(order: tuple[int, ...]) -> None:
+    known = replicating(30)
+    known.on_append_sent(4, 10, commit_index=30)
+    news = [known.on_accepted(index, flight=0, first_index=1) for index in order]
+    assert news == [index == max(order[: count + 1]) for count, index in enumerate(order)]
+    assert position(known) == (REPLICATE, 39, 40, 0)
 
 
-def test_rejection_of_an_acknowledged_index_is_ignored() -> None:
-    known = replicating(5)
-    known.sent_entries(4, 1)
-    assert not known.maybe_decrease(5, 2)
-    assert known.next_index == 10
-    assert known.maybe_decrease(9, 2)
-    assert known.next_index == 6
+def test_only_the_rejection_of_an_unacknowledged_index_ends_the_pipeline() -> None:
+    known = replicating(30)
+    known.on_append_sent(4, 10, commit_index=33)
+    assert not known.on_rejected(30, hint=12)
+    assert position(known) == (REPLICATE, 30, 35, 0)
+    assert known.on_rejected(34, hint=12)
+    assert (position(known), known.sent_commit) == ((PROBE, 30, 31, 1), 30)
 
 
-@pytest.mark.parametrize(
-    ("match", "next_index", "rejected", "hint", "changed", "expected"),
-    [
-        (0, 10, 8, 5, False, 10),  # rejects an earlier probe, so it is ignored
-        (0, 10, 9, 9, True, 9),
-        (0, 10, 9, 2, True, 3),  # the hint skips entries
-        (0, 10, 9, 50, True, 9),  # a hint never moves the next index forward
-        (4, 10, 9, 2, True, 5),  # a hint never moves the next index below the match
-    ],
-)
-def test_rejected_probe_lowers_the_next_index(
-    match: int, next_index: int, rejected: int, hint: int, changed: bool, expected: int
-) -> None:
-    known = progress(match, next_index)
-    known.paused, known.sent_commit = True, 9
-    assert known.maybe_decrease(rejected, hint) is changed
-    assert known.next_index == expected
-    assert known.paused is not changed
-    assert known.sent_commit == (min(9, expected - 1) if changed else 9)
+def test_each_rejected_probe_moves_back_by_its_hint_but_stays_above_the_match_index() -> None:
+    known, tried = progress(30, 81), []
+    for hint in (99, 50, 12):
+        rejected = known.next_index - 1
+        assert known.on_rejected(rejected, hint)
+        assert not known.on_rejected(rejected, hint)
+        tried.append(known.next_index)
+    assert tried == [80, 51, 31]
 
 
 def test_commit_index_is_not_sent_again_unless_the_follower_can_commit_more() -> None:
-    known = replicating(5)
-    known.sent_entries(2, 1)
-    assert known.can_bump_commit(6)
-    known.sent_commit = 7
-    assert not known.can_bump_commit(8)  # the follower has only the entries up to 7
+    known = replicating(30)
+    known.on_append_sent(2, 10, commit_index=30)
+    assert (known.lacks_commit(30), known.lacks_commit(31)) == (False, True)
+    known.on_append_sent(0, 0, commit_index=32)
+    assert not known.lacks_commit(33)  # the follower has only the entries up to 32
 
 
 def test_changing_the_learner_flag_copies_the_progress_record_and_leaves_the_original_unchanged() -> None:
     known = replicating(5)
-    known.session, known.sent_commit = 9, 4
-    known.sent_entries(2, 8)
+    known.session = 9
+    known.on_append_sent(2, 8, commit_index=4)
     twin = known.with_learner(True)
     assert (known.is_learner, twin.is_learner) == (False, True)
     for name in ("match_index", "next_index", "sent_commit", "state", "paused", "session", "inflight"):

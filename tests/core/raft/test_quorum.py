@@ -9,10 +9,9 @@ from quorker_core.raft.quorum import (
     JointVoters,
     VoteResult,
     committed_index,
+    election_result,
     id_set,
     joint_committed_index,
-    joint_vote_result,
-    vote_result,
 )
 from tests.support.transcript.parser import Directive, parse_transcript
 
@@ -59,10 +58,8 @@ def number_of(value: str) -> str:
 
 
 def verdict(voters: JointVoters, votes: dict[int, bool]) -> str:
-    result = joint_vote_result(voters, votes)
-    assert result is joint_vote_result(JointVoters(voters.outgoing, voters.incoming), votes)
-    if not voters.outgoing:
-        assert result is vote_result(voters.incoming, votes)
+    result = election_result(voters, votes)
+    assert result is election_result(JointVoters(voters.outgoing, voters.incoming), votes)
     return VERDICTS[result] + "\n"
 
 
@@ -100,7 +97,7 @@ def table(voters: tuple[int, ...], acked: dict[int, int]) -> str:
 
 
 def test_vote_of_a_non_member_does_not_count() -> None:
-    assert vote_result((1, 2, 3), {1: True, 8: True, 9: True}) is VoteResult.PENDING
+    assert election_result(JointVoters((1, 2, 3)), {1: True, 8: True, 9: True}) is VoteResult.PENDING
 
 
 def test_acknowledgement_of_a_non_member_does_not_count() -> None:

@@ -53,7 +53,7 @@ def behind() -> Raft:
         flush(raft)
     compact(raft, keep_from=raft.last_index)
     raft.progress[3].match_index = 0
-    raft.progress[3].become_probe()
+    raft.progress[3].start_probe(0)
     return raft
 
 

@@ -18,7 +18,7 @@ from quorker_sim.world.kernel import MS, SECOND
 BUGS = {
     "but its parts are": (AIMED, instead(transitions, "spec_size", always(0))),
     "but the deadlines are": (AIMED, instead(JobStore, "next_due", always((0, None)))),
-    "has acknowledged everything": (SHORT, instead(FollowerProgress, "become_replicate", always(None))),
+    "has acknowledged everything": (SHORT, instead(FollowerProgress, "start_pipeline", always(None))),
     "the counted and the sent bytes": (SHORT, instead(replication, "payload_bytes", always(0))),
     "still leads": (CHURN, instead(membership, "_may_lead", always(True))),
     " keeps STATE.0, ": (FILES, instead(ForgetfulFileSystem, "close", always(None))),

@@ -27,6 +27,10 @@ _JOB: Final = "/jobs/{subject}"
 _RUN_NOW: Final = (
     "Wait, or start the job now with `quorker job requeue {job}`, which also removes its start deadline."
 )
+_SKIP_WAIT: Final = (
+    "Wait, or skip this wait with `quorker job requeue {job}`, which also removes the job's start deadline. "
+    "The job starts only when nothing else holds it."
+)
 _REQUEUE_AWAITED: Final = "Fix the cause and run `quorker job requeue {subject}`."
 _DELETES_MORE: Final = "also deletes the jobs that wait for its success"
 _NO_DEADLOCK: Final = "Let its task finish other work before it waits, or wait with lend=True, or give the tasks different limits."
@@ -171,11 +175,12 @@ def read_blockers(job: JobDetailRow) -> Operation[list[Blocker]]:
         seen = list(_seen_in_details(job, StateRow.of(first).name if first else ""))
         if job.state == ENQUEUED and not (yield from is_served(job.queue)):
             seen.append(BlockerRow(code="no_worker", subject=job.queue))
-        return [_in_words(job, each) for each in seen] or [_unknown(job)]
+        return [_in_words(job, each, len(seen) == 1) for each in seen] or [_unknown(job)]
     facts = [*map(BlockerRow.of, rows or ())]
     if any(each.code in ("concurrency", "tenant") for each in facts):
         facts[:0] = yield from _busy_waiter(job)
-    return [_in_words(job, each) if each.code in _TEXTS else _unknown(job) for each in facts]
+    is_alone = len(facts) == 1
+    return [_in_words(job, each, is_alone) if each.code in _TEXTS else _unknown(job) for each in facts]
 
 
 def _busy_waiter(job: JobDetailRow) -> Operation[list[BlockerRow]]:
@@ -234,8 +239,10 @@ def _unknown(job: JobDetailRow) -> Blocker:
     return Blocker("unknown", "", summary=summary, remedy=remedy, link=link, until_wt=0)
 
 
-def _in_words(job: JobDetailRow, facts: BlockerRow) -> Blocker:
+def _in_words(job: JobDetailRow, facts: BlockerRow, is_alone: bool = True) -> Blocker:
     summary, remedy, link = _TEXTS[facts.code]
+    if remedy == _RUN_NOW and not is_alone:
+        remedy = _SKIP_WAIT
     subject, until = facts.subject.removeprefix(BATCH_REFERENCE), instant(facts.until_wt)
     is_batch = facts.code == "batch" or (facts.code == "child" and subject != facts.subject)
     if facts.state in FAILURES:

@@ -450,3 +450,16 @@ def take_way(quorker, name, number):
     assert effects(before, state_of(world.store)) == way.effects
     assert way.says in f"{blocker['summary']} {blocker['remedy']}"
     assert (blocker in shown()) == (way is READS)
+
+
+def test_requeue_is_not_promised_to_start_a_scheduled_job_in_a_paused_queue(quorker):
+    world = World()
+    world.worker()
+    job = world.enqueue(delay_ms=HOUR_MS)
+    world.do(c.SetQueuePaused("default", True, "", ""))
+    found = json.loads(quorker(world, ["job", "show", job, "-o", "json"]))["blockers"]
+    assert "starts only when nothing else holds it" in found[0]["remedy"]
+    for blocker, state in zip(found, ("Enqueued", "Processing"), strict=True):
+        (command,) = commands_in(blocker["remedy"], {})
+        quorker(world, command[1:])
+        assert world.store.jobs[job].state == state

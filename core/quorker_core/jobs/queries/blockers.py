@@ -5,6 +5,10 @@ and names those that say no. A job that waits in a queue therefore has no blocke
 dispatch would grant it. An answer visits the sessions and the job's own step records, but no other
 jobs.
 
+A job that waits for a time, a job or a signal is not in its queue yet. Its own wait comes first,
+and then what would hold it in the queue. A full limit is named only for a scheduled job, which an
+operator can make due at once. For a continuation, the job that fills it is often the parent.
+
 The answer has only facts. Clients put them into words, with a remedy.
 """
 
@@ -25,6 +29,7 @@ from quorker_core.jobs.records.lifecycle import AWAITING, FINISHED, NO_WORKER, P
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.steps.lifecycle import has_version
 from quorker_core.jobs.tables import Tables
+from quorker_core.jobs.tenants.limiters import KeyRefusal
 from quorker_core.jobs.tenants.rule_table import GROUP_END
 from quorker_core.jobs.workers.routing import ISOLATED
 
@@ -54,9 +59,9 @@ def _blockers_of(tables: Tables, job: Job) -> list[BlockerRow]:
     if job.due_wt:
         return _of_scheduled_job(tables, job)
     if job.is_parked:
-        return [*_open_waits(tables, job)]
+        return [*_open_waits(tables, job), *_after_wait(tables, job)]
     if job.state == AWAITING and job.spec.parent_id:
-        return [_parent(tables, job)]
+        return [_parent(tables, job), *_after_wait(tables, job)]
     return [BlockerRow(code="storage_api")]
 
 
@@ -65,19 +70,22 @@ def _blockers_of(tables: Tables, job: Job) -> list[BlockerRow]:
 
 def _of_queued_job(tables: Tables, job: Job, entry: QueueEntry) -> list[BlockerRow]:
     queue = tables.queues[entry.queue]
-    found = [BlockerRow(code="queue_paused", subject=queue.name, detail=queue.reason)] if queue.paused else []
-    tenant = tables.queues.tenants.by_name.get(entry.tenant)
-    if tenant is not None and tenant.is_blocked:
-        found.append(
-            BlockerRow(
-                code="tenant", subject=tenant.name, number=tenant.running, limit=tenant.rule.concurrency
-            )
-        )
-    found += _earlier_job(tables, job)
+    found = [*_paused_queue(queue), *_full_tenant(tables, entry.tenant), *_earlier_job(tables, job)]
     found += _limit_key(tables, entry) if entry.key else ()
     workers = _workers_of(tables, queue.name)
     found += _missing_worker(tables, job, queue.name, workers)
     return found or [*_busy_workers(queue, workers)]
+
+
+def _paused_queue(queue: Queue | None) -> Iterator[BlockerRow]:
+    if queue is not None and queue.paused:
+        yield BlockerRow(code="queue_paused", subject=queue.name, detail=queue.reason)
+
+
+def _full_tenant(tables: Tables, name: str) -> Iterator[BlockerRow]:
+    tenant = tables.queues.tenants.by_name.get(name)
+    if tenant is not None and tenant.is_blocked:
+        yield BlockerRow(code="tenant", subject=name, number=tenant.running, limit=tenant.rule.concurrency)
 
 
 def _earlier_job(tables: Tables, job: Job) -> Iterator[BlockerRow]:
@@ -100,18 +108,20 @@ def _limit_key(tables: Tables, entry: QueueEntry) -> Iterator[BlockerRow]:
             # That job is reported as a separate blocker.
             return
         if code:
-            limit = limiter.rule.concurrency or waiting.limit
-            until_wt = wall_time_at(tables, limiter.due_lt) if code == "rate" else 0
-            paused = _paused_rule(tables, entry.key) if code == "limit_paused" else ""
-            yield BlockerRow(
-                code=code,
-                subject=entry.key,
-                detail=paused,
-                number=limiter.holders,
-                limit=limit,
-                until_wt=until_wt,
-            )
+            yield _refusal(tables, entry.key, code, waiting.limit)
             return
+
+
+def _refusal(tables: Tables, key: str, code: KeyRefusal, limit: int) -> BlockerRow:
+    limiter = tables.queues.limiters.by_key[key]
+    return BlockerRow(
+        code=code,
+        subject=key,
+        detail=_paused_rule(tables, key) if code == "limit_paused" else "",
+        number=limiter.holders,
+        limit=limiter.rule.concurrency or limit,
+        until_wt=wall_time_at(tables, limiter.due_lt) if code == "rate" else 0,
+    )
 
 
 def _paused_rule(tables: Tables, key: str) -> str:
@@ -160,13 +170,38 @@ def _busy_workers(queue: Queue, workers: list[Session]) -> Iterator[BlockerRow]:
 def _of_scheduled_job(tables: Tables, job: Job) -> list[BlockerRow]:
     """Return the blockers of a scheduled job. Its delay is not among them if the store postponed
     the job only because no worker can run it."""
-    reason, queue_name = job.current.reason if job.current else "", job.spec.queue
-    missing = [*_missing_worker(tables, job, queue_name, _workers_of(tables, queue_name))]
-    if missing and reason == NO_WORKER:
-        return [*missing, *_earlier_job(tables, job)]
+    reason = job.current.reason if job.current else ""
+    found = [*_after_wait(tables, job), *_full_limits(tables, job)]
+    if reason == NO_WORKER and any(_missing_worker_of(tables, job)):
+        return found
     code: BlockerCode = _DELAYS.get(reason) or ("retry" if job.failures else "delay")
-    delay = BlockerRow(code=code, number=job.failures, until_wt=job.due_wt)
-    return [delay, *missing, *_earlier_job(tables, job)]
+    return [BlockerRow(code=code, number=job.failures, until_wt=job.due_wt), *found]
+
+
+def _after_wait(tables: Tables, job: Job) -> Iterator[BlockerRow]:
+    """Yield the missing workers, earlier jobs and pauses that would hold a job in its queue."""
+    yield from _missing_worker_of(tables, job)
+    yield from _earlier_job(tables, job)
+    yield from _paused_queue(tables.queues.get(job.spec.queue))
+    key = job.spec.start.key if job.spec.start else ""
+    if key and tables.run_rules.effective("limit", key).paused:
+        yield BlockerRow(code="limit_paused", subject=key, detail=_paused_rule(tables, key))
+
+
+def _missing_worker_of(tables: Tables, job: Job) -> Iterator[BlockerRow]:
+    return _missing_worker(tables, job, job.spec.queue, _workers_of(tables, job.spec.queue))
+
+
+def _full_limits(tables: Tables, job: Job) -> Iterator[BlockerRow]:
+    """Yield the limits that would hold a job if it were in its queue now."""
+    if (start := job.spec.start) is None:
+        return
+    yield from _full_tenant(tables, start.tenant)
+    limiter = tables.queues.limiters.by_key.get(start.key)
+    code = limiter.refusal(start.limit, bool(start.rate)) if limiter else None
+    # The job that is ahead in the same ordered key, and a pause, are reported already.
+    if code == "rate" or (code == "concurrency" and not tables.ordered_keys.first_ahead_of(job)):
+        yield _refusal(tables, start.key, code, start.limit)
 
 
 def _parent(tables: Tables, job: Job) -> BlockerRow:

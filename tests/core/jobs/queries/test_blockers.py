@@ -88,7 +88,8 @@ def test_callback_counts_the_unfinished_jobs_of_its_batch(lone):
     lone.do(c.EnqueueBatch("batch", (c.NewJob("task"),) * 3, (c.NewJob("report"),)))
     (batch,) = lone.store.batches.values()
     assert blockers(lone, *batch.callbacks) == [
-        BlockerRow(code="batch", subject=batch.id, state="Pending", detail="success", number=3, limit=3)
+        BlockerRow(code="batch", subject=batch.id, state="Pending", detail="success", number=3, limit=3),
+        BlockerRow(code="no_worker", subject="default"),
     ]
 
 
@@ -226,4 +227,45 @@ def test_job_that_is_made_to_wait_for_an_evicted_batch_names_that_batch(lone):
     batch_id, _, (callback,) = lone.do(c.EnqueueBatch("empty", (), (c.NewJob("task"),), 1))
     lone.pass_time(10)
     lone.do(c.SetJobState(callback, "Awaiting", "", ()))
-    assert [(each.code, each.subject) for each in blockers(lone, callback)] == [("batch", batch_id)]
+    assert [(each.code, each.subject) for each in blockers(lone, callback)] == [
+        ("batch", batch_id),
+        ("no_worker", "default"),
+    ]
+
+
+def test_job_that_is_not_in_its_queue_yet_also_names_what_would_hold_it_there(lone):
+    lone.do(c.Subscribe(("default",), 1, durable=(("task", 1),)), lone.open())
+    spec = limited(key="export/1", limit=1)
+    (parked,) = lone.enqueue(spec)
+    held = parked, lone.job(parked).token
+    lone.do(c.WriteStep(*held, c.StepRecord("sleep#1", "sleep", delay_ms=DAY_MS)))
+    lone.do(c.EndRun(*held, "park", ("sleep#1",)))
+    delayed, continuation = lone.enqueue(spec._replace(delay_ms=DAY_MS), spec._replace(parent_id=parked))
+    waits = {parked: "sleep", delayed: "delay", continuation: "parent"}
+    assert [codes(lone, each) for each in waits] == [[code] for code in waits.values()]
+    lone.do(c.SetQueuePaused("default", True, "deployment", "ada"))
+    lone.do(c.SetRule("limit", "export", paused=True))
+    for job_id, code in waits.items():
+        assert codes(lone, job_id) == [code, "queue_paused", "limit_paused"]
+        assert [each.detail for each in blockers(lone, job_id)[1:]] == ["deployment", "export"]
+
+
+@pytest.mark.parametrize(
+    ("rules", "code"),
+    [
+        ({"tenant": "acme"}, "tenant"),
+        ({"key": "key", "limit": 1}, "concurrency"),
+        ({"key": "key", "rate": 1, "rate_ms": 5000}, "rate"),
+        ({"key": "key", "limit": 1, "ordered": "hold"}, "ordered"),
+    ],
+)
+def test_scheduled_job_names_the_limit_that_holds_it_after_a_requeue(lone, rules, code):
+    lone.worker(slots=5)
+    lone.do(c.SetRule("tenant", "acme", concurrency=1))
+    spec = limited(**rules)
+    first, delayed = lone.enqueue(spec, spec._replace(delay_ms=DAY_MS))
+    assert codes(lone, *lone.enqueue(spec._replace(parent_id=first))) == ["parent"]
+    before = blockers(lone, delayed)
+    lone.do(c.RequeueJob(delayed))
+    assert [each.code for each in before] == ["delay", code]
+    assert before[1:] == blockers(lone, delayed)

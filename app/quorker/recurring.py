@@ -191,8 +191,9 @@ class RecurringJob:
     limit, and `has_ended` says that no slot (due time) is left before the end date.
 
     `next_slot` is None while the recurring job is paused, before its first slot is planned, and if
-    it has an `error`. `last_slot` is the last slot that made a job. `last_fired` and `last_job` are
-    the time and the id of the last job, including jobs triggered by hand.
+    it has an `error`. `last_slot` is the last slot that was due, even if it made no job because its
+    unique key was held. `last_fired` and `last_job` are the time and the id of the last job,
+    including jobs triggered by hand.
 
     `args` and `kwargs` are None if quorker did not write them. In a list of recurring jobs, they
     are also None if they are longer than 1 KiB. `managed_by` names the app whose code declares the

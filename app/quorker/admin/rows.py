@@ -110,7 +110,7 @@ def json_fields(row: ReplyRow) -> dict[str, object]:
         case JobDetailRow():
             return fields | {"result": result_value(row.result)}
         case RecurringRow():
-            return fields | {"managed_by": managing_app(row)}
+            return fields | {"managed_by": managing_app(row), "skipping": row.skipping}
         case QueueView():
             del fields["first"]
             return fields | {"servers": row.workers}  # Version 0.2.0 called workers servers.

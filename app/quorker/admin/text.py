@@ -17,10 +17,11 @@ from quorker.values.hidden import shown_values
 from quorker.values.printable import with_joiners
 from quorker_core.jobs.queries.rows import CallRow, LockRow, ProgressRow, RecurringRow, ReplyRow, RetryRow
 from quorker_core.jobs.schedules.commands import RECURRING_HEADER, SLOT_HEADER
-from quorker_core.jobs.schedules.cron import BadSchedule, explain
+from quorker_core.jobs.schedules.cron import BadSchedule, explain, slots
 from quorker_transport.clock import wall_ms
 
 CALL_CHARS: Final = 60
+SLOTS_COUNTED_MAX: Final = 100  # Each slot of a cron expression has to be computed.
 _UNSEEN: Final = re.compile(r"[\x7f-\x9f\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]")
 """Control, line-break and bidirectional characters that JSON allows in text."""
 # The cron expression `*/N * * * *` means "every N minutes" only if N divides 60.
@@ -203,6 +204,33 @@ def schedule_words(row: RecurringRow) -> str:
     if found := _EACH_MINUTES.fullmatch(row.cron):
         return f"Every {found[1]} minutes"
     return in_words(row) or row.cron or f"Every {exact_duration_text(row.every_ms)}"
+
+
+def skipped_slots(row: RecurringRow) -> str:
+    """Return how many slots a recurring job has skipped, such as `12 slots`. It has skipped at least
+    the last one, even if its schedule has changed since."""
+    assert row.skipping is not None
+    since_wt, last_wt = row.skipping.since_wt, row.last_slot_wt or 0
+    if row.every_ms:
+        return count_text(max(1, math.ceil((last_wt - since_wt) / row.every_ms)), "slot")
+    try:
+        count = len(slots(row.cron, row.zone, since_wt, last_wt, SLOTS_COUNTED_MAX + 1))
+    except BadSchedule:  # This machine does not know the zone.
+        return "slots"
+    return (
+        f"over {SLOTS_COUNTED_MAX} slots" if count > SLOTS_COUNTED_MAX else count_text(max(1, count), "slot")
+    )
+
+
+def skipping_text(row: RecurringRow) -> str:
+    """Say which slots a recurring job has skipped and why, as a sentence without its subject."""
+    assert row.skipping is not None
+    found = row.skipping
+    why = f"waits for a retry at {zoned_text(row, found.until_wt)}" if found.until_wt else "is quarantined"
+    return (
+        f"has skipped {skipped_slots(row)} since {zoned_text(row, found.since_wt)}, "
+        f"because job {found.job_id} holds its unique key and {why}"
+    )
 
 
 def zoned_text(row: RecurringRow, at_wt: int | None) -> str:

@@ -25,6 +25,8 @@ from quorker.admin.text import (
     exact_duration_text,
     in_words,
     row_call,
+    skipped_slots,
+    skipping_text,
     zoned_text,
 )
 from quorker.application import load_app
@@ -66,6 +68,9 @@ def _when(row: RecurringRow) -> str:
 
 
 def _state(row: RecurringRow) -> str:
+    if row.skipping:
+        why = "waits for a retry" if row.skipping.until_wt else "is quarantined"
+        return f"skipped {skipped_slots(row)}: job {row.skipping.job_id} {why}"
     states = {"error": row.error, "paused": row.paused, "ended": row.ended}
     return next((name for name, holds in states.items() if holds), "active")
 
@@ -138,6 +143,8 @@ def _print_one(row: RecurringRow) -> None:
 def _state_text(row: RecurringRow) -> str:
     if row.error:
         return f"error: {row.error}; fires no more until it is set again"
+    if row.skipping:
+        return skipping_text(row)
     if not row.paused:
         return _state(row)
     by, why = row.author and f" by {row.author}", row.reason and f": {row.reason}"

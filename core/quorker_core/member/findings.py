@@ -218,6 +218,12 @@ SCHEDULE_BROKEN: Final = FindingKind(
     "warning",
     "fix the cause and declare the schedule again, or remove it with `quorker cron rm {}`",
 )
+SCHEDULE_SKIPPING: Final = FindingKind(
+    "schedule_skipping",
+    "warning",
+    "",  # the remedy names the job
+    log_after_seconds=60,
+)
 
 KINDS: Final = {kind.code: kind for kind in list(globals().values()) if isinstance(kind, FindingKind)}
 """Maps each code to its kind of finding, the most urgent first."""

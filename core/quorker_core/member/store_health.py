@@ -18,8 +18,10 @@ from quorker_core.jobs.capacity import (
     least_retention_ms,
 )
 from quorker_core.jobs.queries.monitoring import LANES_EXAMINED_MAX, waiting_since_wt
+from quorker_core.jobs.queries.rows import SkippingRow
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import DELETED, NO_WORKER, QUARANTINED, SCHEDULED, SUCCEEDED
+from quorker_core.jobs.schedules.skipping import skipping_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.member import findings as kinds
@@ -100,6 +102,7 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
     return [
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
         *_first_of_each_kind(hung_worker_findings(store)),
+        *_skipping_schedules(store, now_wt),
         *rule_findings(store, SUBJECTS_MAX),
         *_backup(store, now_wt),
     ]
@@ -276,6 +279,26 @@ def _schedules(store: JobStore) -> Iterator[Finding]:
             yield kinds.SCHEDULE_BROKEN.found(summary, schedule.id)
 
 
+def _skipping_schedules(store: JobStore, now_wt: int) -> list[Finding]:
+    found = [(name, row) for name, entry in store.recurring.items() if (row := skipping_of(store, entry))]
+    listed = [_skipping_schedule(name, row, now_wt) for name, row in found[:SUBJECTS_MAX]]
+    return first_findings(listed, SUBJECTS_MAX, len(found))
+
+
+def _skipping_schedule(name: str, row: SkippingRow, now_wt: int) -> Finding:
+    summary = (
+        f"schedule {name!r} has skipped its slots for {_age(now_wt - row.since_wt)}, because job {row.job_id} "
+        f"holds its unique key and {'waits for a retry' if row.until_wt else 'is quarantined'}"
+    )
+    remedy = f"fix the error that `quorker job show {row.job_id}` prints, and follow its advice"
+    if row.cause == "retry":
+        remedy = (
+            f"fix the cause and retry now with `quorker job requeue {row.job_id}`; with retry=NO_RETRY, "
+            "a failed run frees the key for the next slot"
+        )
+    return kinds.SCHEDULE_SKIPPING.found(summary, name, remedy=remedy)
+
+
 def _restore(store: JobStore, queues: int, *, is_exact: bool) -> Iterator[Finding]:
     """Yield a finding if queues or schedules are still paused by a restore. `queues` is the number
     of such queues among those that were checked."""
@@ -288,9 +311,14 @@ def _restore(store: JobStore, queues: int, *, is_exact: bool) -> Iterator[Findin
 def _backup(store: JobStore, now_wt: int) -> Iterator[Finding]:
     last = last_backup_in(store)
     if last.is_old(now_wt):
-        minutes = (now_wt - last.made_wt) // 60_000
-        age = _counted(minutes, "minute") if minutes < 120 else _counted(minutes // 60, "hour")
-        yield kinds.BACKUP_OLD.found(f"the last complete backup is {age} old")
+        yield kinds.BACKUP_OLD.found(f"the last complete backup is {_age(now_wt - last.made_wt)} old")
+
+
+def _age(age_ms: int) -> str:
+    minutes = age_ms // 60_000
+    if minutes < 1:
+        return _counted(max(0, age_ms) // 1000, "second")
+    return _counted(minutes, "minute") if minutes < 120 else _counted(minutes // 60, "hour")
 
 
 def _counted(count: int, noun: str) -> str:

@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from quorker import Retry
 from quorker_jepsen_like.rehearsal.aging import new_batch
 from quorker_jepsen_like.rehearsal.on_call import Operator, procedure
 from quorker_jepsen_like.rehearsal.shell import PATIENCE_SECONDS
@@ -174,6 +175,21 @@ async def requeue_quarantined_jobs(operator: Operator) -> None:
     await operator.follow("quorker job show", says="Quarantined", ID=job_id)
     await operator.follow("quorker job requeue", says="requeued 1 job")
     await operator.wait_finding("jobs_quarantined", is_reported=False)
+    await operator.run(f"quorker job delete {job_id}")
+
+
+@procedure("runbook.md#schedule_skipping")
+async def retry_holder_of_schedule(operator: Operator) -> None:
+    task = operator.app.tasks["reject"].using(unique="poll", retry=Retry(max=1, delays=["1d"]))
+    await operator.app.schedules.aset("poll", task.call(-1), every="1s")
+    await operator.wait_finding("schedule_skipping")
+    job_id = (await operator.app.schedules.aget("poll")).last_job
+    assert job_id is not None
+    await operator.follow("quorker cron ls", says=f"job {job_id} waits for a retry")
+    await operator.follow("quorker job show", says="there is no order -1", ID=job_id)
+    await operator.app.schedules.aremove("poll")
+    await operator.follow("quorker job requeue", says="requeued", ID=job_id)
+    await operator.wait_state(job_id, "Failed")
     await operator.run(f"quorker job delete {job_id}")
 
 

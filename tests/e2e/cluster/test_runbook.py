@@ -591,6 +591,27 @@ async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, nod
     await operator.sees_end("schedule_broken")
 
 
+@pytest.mark.slow
+async def test_schedule_whose_key_is_held_after_an_error_is_reported(operator, node):
+    job = c.NewJob("t", unique_key="poll", retry=c.RetryPolicy(1, (10**9,)))
+    async with working(node, durable=(("t", 1),)) as worker:
+        (job_id,) = await node.submit(c.EnqueueJobs((job,)))
+        worker.fail_nowait(*await receive(worker, 1), "OSError", "", "")
+        await node.submit(c.SetRecurring("poll", job, every_ms=1000))
+        finding = await operator.sees("schedule_skipping")
+        assert f"job {job_id} waits for a retry" in (await operator.run("cron ls")).out
+        assert f"job {job_id} holds its unique key" in (await operator.run("cron show poll")).out
+        await node.submit(c.SetRecurring("poll", job, every_ms=10**9))  # A slot would change the store.
+        await wait_until(lambda: node.replica.store.recurring["poll"].next_wt > 0, "it is planned")
+        await operator.carries_out(finding, "retry now with `quorker job requeue {}`", {job_id: "Processing"})
+        await operator.sees_end("schedule_skipping")
+        (grant,) = await receive(worker, 1)
+        await node.submit(c.WriteStep(job_id, grant.token, c.StepRecord("charge#1", "step")))
+        await node.submit(c.EndRun(job_id, grant.token, "quarantine", reason="its code has changed"))
+        finding = await operator.sees("schedule_skipping")
+        assert "its code has changed" in await operator.carries_out(finding, "`quorker job show {}` prints")
+
+
 async def test_exception_in_a_health_check_is_logged_once_and_the_member_keeps_running(
     operator, node, monkeypatch, caplog
 ):

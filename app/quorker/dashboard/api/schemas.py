@@ -153,7 +153,7 @@ QUEUE: Final = _row(
     servers=WHOLE,
 )
 RECURRING: Final = _row(
-    rows.RecurringRow, "id task when cron zone next_wt paused start_wt end_wt ended", when=TEXT
+    rows.RecurringRow, "id task when cron zone next_wt paused start_wt end_wt ended skipping", when=TEXT
 )
 SCHEMAS: Final[Schema] = {
     "Error": _object(error=_object(code=TEXT, message=TEXT)),

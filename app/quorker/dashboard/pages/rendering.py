@@ -97,6 +97,8 @@ GLOBALS: Final[dict[str, Any]] = {
         texts.lock_end,
         managing_app,
         texts.queue_shares,
+        texts.skipped_slots,
+        texts.skipping_text,
     )
 } | {"states": STATES, "q": "", "result": "", "stale": ""}
 TEMPLATES.filters.update(FILTERS)

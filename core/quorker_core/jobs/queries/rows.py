@@ -372,6 +372,17 @@ class BatchJobRow(JobSummaryRow):
     part: BatchPart
 
 
+class SkippingRow(ReplyRow):
+    """Says that the slots of a recurring job after `since_wt` have made no job, because the job
+    that holds its unique key has failed and waits. `cause` is the code of that job's blocker.
+    `until_wt` is when the job is tried again, or 0 if it is quarantined."""
+
+    job_id: str
+    cause: Literal["retry", "step_retry", "quarantined"]
+    since_wt: int
+    until_wt: int
+
+
 class RecurringRow(CallRow):
     """A recurring job. It has either a `cron` expression or an interval, `every_ms`. `next_wt` is
     None while it is paused, has an error, has ended or is not planned yet."""
@@ -398,6 +409,7 @@ class RecurringRow(CallRow):
     start_wt: int | None = None
     end_wt: int | None = None
     ended: bool = False
+    skipping: SkippingRow | None = None
 
 
 # Queues, sessions and locks ---------------------------------------------------------------------

@@ -9,7 +9,8 @@ from typing import Annotated, Final
 from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, query
 from quorker_core.jobs.queries.jobs import ARGS_SHOWN_BYTES
-from quorker_core.jobs.queries.rows import RecurringRow
+from quorker_core.jobs.queries.rows import RecurringRow, SkippingRow
+from quorker_core.jobs.schedules.skipping import skipping_of
 from quorker_core.jobs.schedules.table import Recurring
 from quorker_core.jobs.tables import Tables
 
@@ -24,7 +25,10 @@ def recurring_list(
     ids = [recurring_id for (recurring_id,) in rows if recurring_id != after]
     entries = [tables.recurring[recurring_id] for recurring_id in ids[:limit]]
     return [
-        RecurringRow.of(recurring_row(entry), args=entry.job.args[:ARGS_SHOWN_BYTES]) for entry in entries
+        RecurringRow.of(
+            recurring_row(entry, skipping_of(tables, entry)), args=entry.job.args[:ARGS_SHOWN_BYTES]
+        )
+        for entry in entries
     ]
 
 
@@ -33,10 +37,10 @@ def recurring_get(
     id: Annotated[str, bounds.text("recurring id", 1, 200)],  # noqa: A002  the argument's name
 ) -> RecurringRow | None:
     found = tables.recurring.get(id)
-    return recurring_row(found) if found else None
+    return recurring_row(found, skipping_of(tables, found)) if found else None
 
 
-def recurring_row(entry: Recurring) -> RecurringRow:
+def recurring_row(entry: Recurring, skipping: SkippingRow | None = None) -> RecurringRow:
     return RecurringRow(
         id=entry.id,
         cron=entry.cron,
@@ -68,6 +72,7 @@ def recurring_row(entry: Recurring) -> RecurringRow:
         reason=entry.reason,
         author=entry.author,
         error=entry.error,
+        skipping=skipping,
     )
 
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from datetime import UTC, datetime
 from typing import get_type_hints
 
 import pytest
 
+from quorker import Retry
 from quorker.dashboard.pages.recurring import DAY_MS, clock_warning, day_ticks
 from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_jepsen_like.waiting import poll
@@ -150,3 +152,22 @@ def test_daylight_saving_change_that_affects_a_run_causes_a_warning(cron, after_
 )
 def test_daylight_saving_change_that_affects_no_run_causes_no_warning(given):
     assert clock_warning(given, NOON) is None
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_skipped_slots_are_shown_with_the_job_that_holds_the_key(shop, open_dashboard, see):
+    @shop.recurring(every=1, unique="poll", retry=Retry(max=1, delays=["1d"]))
+    async def poll_service():
+        raise ConnectionError
+
+    async with open_dashboard() as browser:
+
+        async def once_skipping():
+            rows = (await browser.get("/api/v1/recurring")).json()["recurring"]
+            return rows[0]["skipping"] if rows else None
+
+        job_id = (await poll(once_skipping, "a slot is skipped"))["job_id"]
+        shown = see((await browser.get("/recurring?name=poll_service")).text).text
+        assert re.search(r"Skipped \d+ slots? ?A job waits for a retry", shown)
+        assert f"because job {job_id} holds its unique key and waits for a retry at" in shown

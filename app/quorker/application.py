@@ -58,6 +58,7 @@ from quorker.runtime.importing import (
 )
 from quorker.runtime.late_imports import import_the_rest
 from quorker.runtime.loop_choice import Loop, LoopChoice
+from quorker.runtime.replaced_names import NameClaims
 from quorker.schedules import Schedules
 from quorker.steps import DeclaresSteps
 from quorker.task_options import RecurringOptions, RegisteringOptions, TaskOptions
@@ -173,6 +174,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self.imports: Sequence[str] = items_of("App(imports)", imports)
         self._tasks: dict[str, RegisteredTask] = {}
         self._declared: dict[str, Declaration] = {}
+        self._task_names = NameClaims("tasks", "name with @app.task(name=...)")
+        self._recurring_ids = NameClaims("recurring jobs", "id with @app.recurring(..., id=...)")
         self.stored_schedules: Container[str] | None = None
         self.on_declared: Callable[[], None] | None = None
         self._filters: list[Filter] = []
@@ -489,6 +492,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         task = kind(self, name, function, runs_in, options, signature=signature, filters=tuple(filters))
         if name in self._tasks:
             require_same_function(name, self._tasks[name].function, function)
+        self._task_names.note(name, function)
         self._tasks[name] = task
         note_registration(function, name)
         self.loop_choice.add(function, name, where)
@@ -555,6 +559,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                     f"two recurring jobs are called {recurring_id!r}: {whereabouts(known.function)} and "
                     f"{whereabouts(given.function)}; give one of them @app.recurring(..., id=...)"
                 )
+        self._recurring_ids.note(recurring_id, given.function)
         self._declared[recurring_id] = given
         if self.on_declared is not None:
             self.on_declared()

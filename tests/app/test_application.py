@@ -189,7 +189,10 @@ def test_load_imports_succeeds_if_all_modules_exist(sync_functions: ModuleType) 
     [
         ("no_such_module", "no module 'no_such_module' here"),
         ("sync_functions.inner", "no module 'sync_functions.inner' here"),
-        ("needs_another", "importing 'needs_another' failed: it needs 'not_there', not installed"),
+        (
+            "needs_another",
+            "importing 'needs_another' failed: it needs 'not_there', not installed (imported in ",
+        ),
         (".relative", "'.relative' is not the full name of a module, for example shop.tasks"),
         ("", "'' is not the full name of a module"),
         (5, "5 is not the full name of a module"),

@@ -207,8 +207,8 @@ def schedule_words(row: RecurringRow) -> str:
 
 
 def skipped_slots(row: RecurringRow) -> str:
-    """Return how many slots a recurring job has skipped, such as `12 slots`. It has skipped at least
-    the last one, even if its schedule has changed since."""
+    """Return how many slots a recurring job has skipped, such as `12 slots`. It has skipped at
+    least the last one, even if its schedule has changed since."""
     assert row.skipping is not None
     since_wt, last_wt = row.skipping.since_wt, row.last_slot_wt or 0
     if row.every_ms:

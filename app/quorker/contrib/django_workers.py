@@ -4,6 +4,9 @@ imports=["quorker.contrib.django_workers"])`.
 Django lets a task live in any module. A task that the site enqueues must have been imported by the
 site, so a worker imports what the site imports at its start: the installed apps and the URLconf. It
 also imports the module `tasks` of each app, for tasks that only schedules or commands enqueue.
+
+Other people's apps may have a module `tasks` for another queue library, which the site never
+imports. An error in such a module is only logged. An error in the project's own stops the worker.
 """
 
 from __future__ import annotations
@@ -12,17 +15,20 @@ import logging
 import os
 import sys
 from importlib import import_module
+from typing import Final
 
 import django
-from django.apps import apps
+from django.apps import AppConfig, apps
 from django.conf import ENVIRONMENT_VARIABLE, settings
 from django.utils.log import RequireDebugTrue
-from django.utils.module_loading import autodiscover_modules
+from django.utils.module_loading import module_has_submodule
 
 from quorker.runtime.importing import import_or_explain
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
+
+SKIP_SETTING: Final = "QUORKER_SKIP_TASKS_OF"
 
 
 def _require_settings() -> None:
@@ -38,6 +44,42 @@ def _require_settings() -> None:
         import_or_explain(module)
     except ConfigurationError as error:
         raise ConfigurationError(f"{ENVIRONMENT_VARIABLE} is {module!r}: {error}") from error
+
+
+def _import_task_modules() -> None:
+    skipped = getattr(settings, SKIP_SETTING, ())
+    if isinstance(skipped, str):
+        raise ConfigurationError(f"{SKIP_SETTING} is {skipped!r}, but must be a list: write [{skipped!r}]")
+    for config in apps.get_app_configs():
+        if config.name not in skipped:
+            _import_tasks_of(config)
+
+
+def _import_tasks_of(config: AppConfig) -> None:
+    module = f"{config.name}.tasks"
+    try:
+        import_or_explain(module)
+    except Exception as error:
+        if not module_has_submodule(config.module, "tasks"):
+            return
+        remedy = f"If the module has no tasks for quorker, add {config.name!r} to the setting {SKIP_SETTING}"
+        if package := _foreign_package(module):
+            logger.warning(
+                "cannot import %s of the package %s, so its tasks will not run: %s: %s. %s",
+                *(module, package, type(error).__name__, error, remedy),
+            )
+        elif isinstance(error, ConfigurationError) and isinstance(error.__cause__, ModuleNotFoundError):
+            raise ConfigurationError(f"{error}. {remedy}") from error
+        else:
+            raise
+
+
+def _foreign_package(module: str) -> str:
+    # Imported here, because importing it is slow, and only needed after an error.
+    from quorker.runtime.distributions import foreign_distribution
+
+    names = (getattr(settings, name, None) for name in ("SETTINGS_MODULE", "ROOT_URLCONF"))
+    return foreign_distribution(module, [name for name in names if isinstance(name, str)])
 
 
 def _import_urlconf() -> None:
@@ -81,5 +123,5 @@ if not apps.ready:
     _require_settings()
     django.setup()
 _print_log_lines_once()
-autodiscover_modules("tasks")
+_import_task_modules()
 _import_urlconf()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import logging
+from functools import cache, partial
 from io import BytesIO
 from typing import TYPE_CHECKING, Final
 
@@ -12,9 +14,12 @@ from quorker.connection_context import ConnectionContext
 from quorker.contrib.per_process_connection import PerProcessConnection
 from quorker.dashboard import needing_extra
 from quorker.runtime.frameworks import EXTENSION
+from quorker.runtime.unsupported import green_threads_problem
 
 if TYPE_CHECKING:
     from quorker.dashboard.sync_views import SyncAllow
+
+logger = logging.getLogger("quorker.flask")
 
 # Forms and API requests fit into this size. Only uploads to the dashboard's timeline are larger.
 CACHED_BODY_BYTES_MAX: Final = 1 << 20
@@ -42,8 +47,22 @@ def init_flask(
     """
     opener = PerProcessConnection(app, door, connection=connection)
     flask_app.extensions[EXTENSION] = opener
-    flask_app.before_request(opener.open)
+    flask_app.before_request(partial(_open_for_request, opener))
     return opener
+
+
+def _open_for_request(opener: PerProcessConnection) -> None:
+    """Open the connection, unless gevent or eventlet makes that impossible. Then only a view that
+    uses the cluster tries to open it, and fails."""
+    if problem := green_threads_problem():
+        _warn_once(problem)
+    else:
+        opener.open()
+
+
+@cache
+def _warn_once(problem: str) -> None:
+    logger.warning("requests that use quorker will fail, because %s", problem)
 
 
 def dashboard(app: App, *, allow: SyncAllow | None = None) -> Blueprint:

@@ -41,7 +41,7 @@ class TracedApp:
     """The part of `App` that knows which modules built it."""
 
     def __init__(self, name: str) -> None:
-        frame = _top_level_frame()
+        frame = top_level_frame()
         self._made_by = code = None if frame is None else frame.f_code
         file = "" if code is None else os.path.realpath(code.co_filename)
         namesakes = [app for app in all_apps() if app._made_by is code and app.identity.name == name]
@@ -58,7 +58,7 @@ class TracedApp:
         The main script is left out, because it may start the worker when it is imported.
         """
         if name is None:
-            frame = _top_level_frame()
+            frame = top_level_frame()
             name = None if frame is None else frame.f_globals["__name__"]
         if name is not None and name not in (MAIN, MAIN_IN_CHILD, *self.setup_modules):
             self.setup_modules.append(name)
@@ -90,7 +90,7 @@ def find_app(identity: AppIdentity) -> TracedApp | None:
 
 def note_registration(function: UserFunction, task: str) -> None:
     """Remember that the module which is being imported has made this function a task."""
-    if (frame := _top_level_frame()) is not None:
+    if (frame := top_level_frame()) is not None:
         with suppress(TypeError):  # Not every callable allows weak references.
             _registering.setdefault(function, {}).setdefault(task, frame.f_globals["__name__"])
 
@@ -114,7 +114,7 @@ def require_same_cluster(host: object, other: object, what: str) -> None:
         )
 
 
-def _top_level_frame() -> FrameType | None:
+def top_level_frame() -> FrameType | None:
     """Return the frame of the innermost module whose top-level code is running in this thread."""
     frame = currentframe()
     while frame is not None and not _is_top_level(frame):

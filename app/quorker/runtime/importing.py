@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Iterator
 from importlib.machinery import PathFinder, SourceFileLoader
+from traceback import walk_tb
 from types import ModuleType
 from typing import Final
 
@@ -148,13 +149,21 @@ def import_or_explain(module_name: object) -> ModuleType:
     except ModuleNotFoundError as error:
         if error.name is None or not f"{module_name}.".startswith(f"{error.name}."):
             raise ConfigurationError(
-                f"importing {module_name!r} failed: it needs {error.name!r}, not installed"
+                f"importing {module_name!r} failed: it needs {error.name!r}, not installed{_importer_of(error)}"
             ) from error
         raise _no_module(error.name) from None
     except Exception as error:
         if remedy := _remedy_for_django(error):
             raise ConfigurationError(f"importing {module_name!r} failed, because {remedy}") from error
         raise
+
+
+def _importer_of(error: ImportError) -> str:
+    """Return the place of the import that has failed, which may be in another module."""
+    for frame, line in reversed([*walk_tb(error.__traceback__)]):
+        if not str(frame.f_globals.get("__name__")).startswith(("importlib", "_frozen_importlib")):
+            return f" (imported in {frame.f_code.co_filename}, line {line})"
+    return ""
 
 
 def _remedy_for_django(error: Exception) -> str:

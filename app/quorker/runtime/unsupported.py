@@ -23,15 +23,23 @@ def is_patcher_imported() -> bool:
     return any(module in sys.modules for module, _ in _PATCHERS.values())
 
 
-def refuse_green_threads() -> None:
-    """Raise `ConfigurationError` if gevent or eventlet has patched the modules of Python."""
+def green_threads_problem() -> str:
+    """Return the problem and its remedy if gevent or eventlet has patched the modules of Python,
+    and otherwise an empty string."""
     for library, (module, question) in _PATCHERS.items():
         patcher = sys.modules.get(module)
         if patcher is not None and any(map(getattr(patcher, question), _NEEDED)):
-            raise ConfigurationError(
+            return (
                 f"{library} has patched Python's sockets and threads, and quorker needs the real ones: leave out the "
                 f"monkey patching, for example with `gunicorn --worker-class gthread`"
             )
+    return ""
+
+
+def refuse_green_threads() -> None:
+    """Raise `ConfigurationError` if gevent or eventlet has patched the modules of Python."""
+    if problem := green_threads_problem():
+        raise ConfigurationError(problem)
 
 
 def refuse_system() -> None:

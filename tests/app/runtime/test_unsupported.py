@@ -138,3 +138,21 @@ def test_green_threads_are_refused(app: App, monkeypatch, library, patcher, ques
     for opening in (app.node(), app.connect("127.0.0.1:1")):
         with pytest.raises(ConfigurationError, match=f"{library} has patched .* gthread"):
             opening.__enter__()
+
+
+def test_under_gevent_only_flask_pages_that_use_the_cluster_fail(app: App, monkeypatch, caplog) -> None:
+    from flask import Flask
+
+    from quorker.contrib.flask import init_flask
+
+    web = Flask("site")
+    web.testing = True
+    init_flask(web, app, app.connect("127.0.0.1:1"))
+    web.add_url_rule("/", "home", lambda: "home")
+    web.add_url_rule("/job", "job", lambda: app.job("a").state())
+    monkeypatch.setitem(sys.modules, "gevent.monkey", SimpleNamespace(is_module_patched=lambda _: True))
+    assert web.test_client().get("/").text == "home"
+    with pytest.raises(ConfigurationError, match=r"gevent has patched .* gthread"):
+        web.test_client().get("/job")
+    assert web.test_client().get("/").text == "home"
+    assert caplog.text.count("requests that use quorker will fail, because gevent has patched") == 1

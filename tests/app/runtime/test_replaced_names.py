@@ -1,0 +1,97 @@
+"""A function that replaces another under one name causes a warning, but a reload does not."""
+
+import importlib
+import sys
+
+import pytest
+
+from quorker.values import differences
+
+SHARED = """
+from functools import wraps
+
+from quorker import App, TaskGroup
+
+app, group = App("shop"), TaskGroup()
+app.include(group)
+
+def exporter(region, decorate=app.task):
+    @decorate
+    async def export():
+        return region, export
+
+def logged(function, label=None):
+    @wraps(function)
+    async def wrapper():
+        return label, await function()
+    return wrapper
+
+async def plain(): ...
+
+class Unequal:
+    def __eq__(self, other):
+        raise TypeError
+"""
+EXPORT = "@app.task\nasync def export(): ...\n"
+
+
+@pytest.fixture
+def write(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr(sys, "dont_write_bytecode", True)
+    differences._log_once.cache_clear()
+    (tmp_path / "names_shared.py").write_text(SHARED)
+    yield lambda code: (tmp_path / "names_tasks.py").write_text(f"from names_shared import *\n{code}")
+    for name in ("names_shared", "names_tasks"):
+        sys.modules.pop(name, None)
+
+
+@pytest.mark.parametrize(
+    ("code", "said"),
+    [
+        ("exporter('eu'); exporter('us')", "two tasks are called 'export', and the second replaces"),
+        ("exporter('eu', group.task); exporter('us', group.task)", "made twice with different values"),
+        ("exporter(Unequal()); exporter(Unequal())", "made twice with different values"),
+        ("for n in 1, 2:\n @app.task\n async def export(n=n): ...", "made twice with different values"),
+        ("for n in 1, 2: app.task(logged(plain, n))", "made twice with different values"),
+        (EXPORT * 2, "names_tasks.export is defined in line 2 and in line 4"),
+        (
+            "for n in 'ab': exporter(n, app.recurring(every=9, id='x', name=n))",
+            "two recurring jobs are called 'x'",
+        ),
+    ],
+)
+def test_replaced_function_causes_one_warning(write, caplog, code, said):
+    write(code)
+    importlib.import_module("names_tasks")
+    (message,) = caplog.messages
+    assert said in message
+
+
+@pytest.mark.parametrize(
+    "code",
+    [
+        EXPORT,
+        "@app.recurring(every=9)\n@logged\nasync def export(): ...",
+        "exporter(object())",
+        "exporter(object(), group.task)",
+        "exporter(['eu']); exporter(['eu'])",
+        "app.task(plain); app.task(plain)",
+    ],
+)
+def test_reload_and_second_import_cause_no_warning(write, caplog, code):
+    write(code)
+    module = importlib.import_module("names_tasks")
+    write(f"\n\n{code}")
+    importlib.reload(module)
+    del sys.modules["names_tasks"]
+    importlib.import_module("names_tasks")
+    assert caplog.messages == []
+
+
+def test_function_may_be_registered_again_after_its_module_was_reloaded(write, caplog):
+    write("@logged\nasync def export(): ...")
+    module = importlib.import_module("names_tasks")
+    module.app.task(module.export)
+    module.app.task(importlib.reload(module).export)
+    assert caplog.messages == []

@@ -101,6 +101,7 @@ if TYPE_CHECKING:  # These are imported late, so that worker processes start soo
     from pathlib import Path
 
     from quorker.monitoring import Monitoring
+    from quorker.outbox import BaseOutbox
     from quorker.testing import AppUnderTest
     from quorker_transport.member.config import Profile
     from quorker_transport.network.tls import TlsPaths
@@ -178,6 +179,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self._recurring_ids = NameClaims("recurring jobs", "id with @app.recurring(..., id=...)")
         self.stored_schedules: Container[str] | None = None
         self.on_declared: Callable[[], None] | None = None
+        self.outboxes: list[BaseOutbox] = []
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 

@@ -167,7 +167,7 @@ class Enqueuing:
 @record
 class Enqueued:
     """Describes the outcome of enqueueing a job. If that failed, `job_id` is "" and `error` is
-    set."""
+    set. For a row of an outbox, `job_id` is "" because the job does not exist yet."""
 
     task: str
     headers: Mapping[str, str]

@@ -43,6 +43,9 @@ from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_core.signatures import signature_of
 
+if TYPE_CHECKING:
+    from quorker.outbox import BaseOutbox
+
 P = ParamSpec("P")
 R = TypeVar("R")
 COPIES_MAX: Final = 64  # how many task copies `using` keeps for reuse
@@ -59,6 +62,7 @@ class AppHost(OperationHost, Protocol):
     large_values_grace_ms: int
     enqueue_seconds: float | None
     loop_choice: LoopChoice
+    outboxes: list[BaseOutbox]
     # A worker process uses the following attributes to build the same App.
     identity: AppIdentity
     imports: Sequence[str]

@@ -9,14 +9,17 @@ from dataclasses import fields
 from datetime import UTC, datetime
 
 import pytest
+import sqlalchemy as sa
 
 from quorker import App, Enqueuing, InvalidInput, Retry
 from quorker.admin.enqueueing import new_job, surprises
 from quorker.cli.enqueueing import EnqueueOptions, job_request
 from quorker.contrib.django.registering import DjangoTaskOptions
+from quorker.contrib.sqlalchemy import Outbox
 from quorker.dashboard.api import schemas
 from quorker.dashboard.api.jobs import _job_request
 from quorker.options import OPTIONS, options_at
+from quorker.outbox import KEY_PREFIX
 from quorker.task_options import RecurringOptions, TaskOptions, UsingOptions
 from quorker.values import differences
 
@@ -85,8 +88,24 @@ def at_http(task, given):
     return by_name(task, _job_request({"task": "mail", "args": [7], **given}, None))
 
 
+def at_outbox(task, given):
+    """Return the job as a relay reads it, without the key that the outbox has added."""
+    engine, used = sa.create_engine("sqlite://"), task.using(**given)
+    outbox = Outbox(task.host, engine, metadata := sa.MetaData())
+    with engine.begin() as connection:
+        metadata.create_all(connection)
+        outbox.add(connection, used, 7)
+    with outbox.open_table() as table:
+        ((job,),) = [row.decode() for row in table.read(2, ())]
+    engine.dispose()
+    if job.unique_key.startswith(KEY_PREFIX):
+        job = job._replace(unique_key="", unique_ms=used.options.unique_ms)
+    return job, used.options.enqueue_seconds
+
+
 ENTRANCES = {
     "task": at_task, "using": at_using, "filter": at_filter, "schedule": at_schedule, "cli": at_cli, "http": at_http,
+    "outbox": at_outbox,
 }  # fmt: skip
 
 
@@ -125,7 +144,7 @@ def test_table_of_options_and_entrances_loses_no_value(caplog):
     for name in OPTIONS:
         cells = [
             " / ".join(outcome(entrance, name, value, caplog) for value in (None, 0, TEMPLATE))
-            if name in options_at(entrance)
+            if name in options_at("using" if entrance == "outbox" else entrance)
             else "-"
             for entrance in ENTRANCES
         ]
@@ -134,6 +153,16 @@ def test_table_of_options_and_entrances_loses_no_value(caplog):
     table = "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
     print(f"\n{table}")
     assert "LOST" not in table
+
+
+@pytest.mark.parametrize("name", OPTIONS)
+def test_outbox_keeps_an_option_or_refuses_it(name):
+    task = task_with(name, has_own=True)
+    if name in ("unique", "unique_for", "unique_while", "debounce"):
+        with pytest.raises(InvalidInput, match="an outbox cannot keep"):
+            at_outbox(task, {})
+    else:
+        assert at_outbox(task, {}) == job_of(task)
 
 
 def test_annotations_flags_and_schema_have_the_options_of_the_table():

@@ -1,4 +1,4 @@
-"""Implements the part of `enqueue_on_commit` that Django and SQLAlchemy share."""
+"""Implements the parts of `enqueue_on_commit` and `Outbox` that Django and SQLAlchemy share."""
 
 from __future__ import annotations
 
@@ -17,16 +17,24 @@ def capture(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Cal
     """Return a function that enqueues `task` later, with the values that the arguments have now.
     `task` may also be a call or a chain of calls. Invalid input raises at once, while the database
     transaction can still roll back."""
+    if isinstance(task, Task):
+        return partial(task.enqueue_job, task.new_job(*args, **kwargs))
+    call = as_call(task, args, kwargs)
+    require_whole_chain(jobs_of([call], call.host).jobs)
+    return call.enqueue
+
+
+def as_call(task: RegisteredTask | Call[Any], args: Args, kwargs: Kwargs) -> Call[Any]:
+    """Return the call for a task and its arguments, or for a call without further arguments."""
     if not isinstance(cast("object", task), Task | Call):  # Callers without a type checker can pass anything.
         raise InvalidInput(f"{task!r} is not a task: give a task and its arguments, or task.call(...)")
     if isinstance(task, Task):
-        return partial(task.enqueue_job, task.new_job(*args, **kwargs))
+        return task.call(*args, **kwargs)
     if args or kwargs:
         raise InvalidInput(
             f"the call of {task.job.task} has its arguments already: give them all to task.call(...)"
         )
-    require_whole_chain(jobs_of([task], task.host).jobs)
-    return task.enqueue
+    return task
 
 
 class AfterCommits:

@@ -4,8 +4,7 @@ Usually the session owns the transaction, and the job follows the events of the 
 can also join a transaction that was begun on a `Connection`. Then `session.commit()` stores
 nothing, so the job follows the transaction of the connection instead.
 
-A process that dies between the commit and the enqueue loses the job. docs/frameworks.md says how
-to prevent that.
+A process that dies between the commit and the enqueue loses the job. `Outbox` prevents that.
 """
 
 from __future__ import annotations
@@ -21,10 +20,13 @@ from sqlalchemy.orm import Session, SessionTransaction, scoped_session
 
 from quorker.client.gateway import refuse_blocking
 from quorker.contrib.commits import AfterCommits, capture
+from quorker.contrib.sqlalchemy_outbox import Outbox
 from quorker.jobs import Call
 from quorker.tasks import Task
 from quorker_core.errors import InvalidInput
 from quorker_transport.assumptions import assumption
+
+__all__ = ["Outbox", "enqueue_on_commit"]
 
 _SESSION_JOBS: Final = "quorker jobs"
 OnCommit: TypeAlias = Callable[[], object]
@@ -54,7 +56,8 @@ def enqueue_on_commit(
     found: Any = session() if isinstance(session, scoped_session) else session
     if not isinstance(found, Session):
         raise InvalidInput(
-            f"{type(found).__name__} commits in async code: await task.aenqueue(...) after its commit"
+            f"{type(found).__name__} commits in async code: await task.aenqueue(...) after its commit, "
+            f"or use an Outbox"
         )
     refuse_blocking(f"await {getattr(task, 'name', 'call')}.aenqueue(...) after the commit")
     enqueue = capture(task, args, kwargs)

@@ -33,6 +33,15 @@ PROCESS: Final = Metric("messaging_process_duration_seconds", "histogram", "Runn
 
 
 @dataclass(slots=True)
+class OutboxHealth:
+    """Describes an outbox table as its relay found it at the wall time `checked_wt`."""
+
+    oldest_seconds: float = 0.0
+    set_aside: int = 0
+    checked_wt: int = 0
+
+
+@dataclass(slots=True)
 class WorkerCounts:
     """The metrics of one worker. `seconds` has the durations of attempts that did not fail, by
     queue. `failed_seconds` has those of failed attempts, by error type and queue."""
@@ -41,6 +50,7 @@ class WorkerCounts:
     seconds: Histograms = field(default_factory=lambda: Histograms(SLOW))
     processes_ended: Counter[str] = field(default_factory=Counter[str])
     failed_seconds: dict[str, Histograms] = field(default_factory=dict[str, Histograms])
+    outboxes: dict[str, OutboxHealth] = field(default_factory=dict[str, OutboxHealth])
     _error_types: Labels = field(default_factory=Labels)
 
     def add_attempt(self, queue: str, seconds: float, failure: Failure | None) -> None:

@@ -157,3 +157,13 @@ CERTIFICATE_EXPIRY: Final = _gauge(
 SLOTS: Final = _gauge("worker_slots", "Jobs that this process runs at a time.")
 BUSY_SLOTS: Final = _gauge("worker_busy_slots", "Jobs that this process runs.")
 PROCESSES_ENDED: Final = _counter("worker_processes_ended", "Worker processes that ended.", "reason")
+
+# At every worker whose app has an outbox ---------------------------------------------------------
+
+OUTBOX_OLDEST: Final = _gauge(
+    "outbox_oldest_row_age_seconds", "How long the oldest row of the outbox has waited.", "outbox"
+)
+OUTBOX_SET_ASIDE: Final = _gauge("outbox_set_aside_rows", "Rows that cannot become jobs.", "outbox")
+OUTBOX_CHECKED: Final = _gauge(
+    "outbox_last_check_timestamp_seconds", "When this worker last measured the outbox; 0 if never.", "outbox"
+)

@@ -176,4 +176,8 @@ def worker_samples(counts: WorkerCounts, slots: int, busy: int) -> Iterator[Samp
     yield Sample(m.BUSY_SLOTS, busy)
     for reason in PROCESS_ENDS:
         yield Sample(m.PROCESSES_ENDED, counts.processes_ended[reason], (reason,))
+    for name, health in counts.outboxes.items():
+        yield Sample(m.OUTBOX_OLDEST, health.oldest_seconds, (name,))
+        yield Sample(m.OUTBOX_SET_ASIDE, health.set_aside, (name,))
+        yield Sample(m.OUTBOX_CHECKED, health.checked_wt / 1000, (name,))
     yield from consumed_samples(counts)

@@ -15,7 +15,7 @@ from quorker.options import known_options
 from quorker.records import instant
 from quorker.retry import own_headers
 from quorker.tasks import AppHost, result_limit
-from quorker.testing.draining import Draining, DrainPlan
+from quorker.testing.draining import Draining, DrainPlan, relay_added_rows
 from quorker.testing.memory_gateway import MemoryGateway
 from quorker.values.checks import Duration, JobState, checked_states, milliseconds
 from quorker.values.failure import sole_member
@@ -67,6 +67,8 @@ class AppUnderTest:
         if self._gateway is not None:
             raise ConfigurationError("this app.testing() is open already: call app.testing() again")
         self._app.load_imports()
+        for outbox in self._app.outboxes:
+            outbox.has_added = False
         connection = self._memory.connect("testing")
         self._gateway = MemoryGateway(self._memory, connection, self)
         self._app.add_gateway(self._gateway)
@@ -93,6 +95,7 @@ class AppUnderTest:
         """Let time pass: `advance("1h")` or `advance(hours=1)`. Due jobs are enqueued, but none
         runs."""
         declare(self._app, self._open_gateway().connection, self._declared)
+        self._relay()
         self._memory.advance(span_ms("AppUnderTest.advance", duration, span))
 
     @property
@@ -164,6 +167,10 @@ class AppUnderTest:
         finally:
             self._is_draining = False
 
+    def _relay(self) -> None:
+        if not self._is_draining:  # A running job may be inside a transaction.
+            relay_added_rows(self._app, self._open_gateway())
+
     def _open_gateway(self) -> MemoryGateway:
         if self._gateway is None:
             raise ConfigurationError("open it first: `with app.testing() as quorker:`")
@@ -185,6 +192,7 @@ class AppUnderTest:
             queue: Only jobs of this queue.
             tag: Only jobs with this tag.
         """
+        self._relay()
         return job_rows(self._memory, self._open_gateway().connection, state, task, queue, tag)
 
 

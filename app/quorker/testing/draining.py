@@ -34,6 +34,7 @@ from quorker.values.payload import decode_call
 from quorker.values.typed_values import packed_result, typed_arguments
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
+from quorker.worker.relay import relay_now
 from quorker.worker.worker import Worker, durable_versions, serve_jobs
 from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.catalogue import JobGrant, Subscribe
@@ -71,6 +72,7 @@ class Draining:
         self._plan = plan
         self._clock = clock
         self._scope = trio.CancelScope()
+        self._app: AppHost
         self._executor: InlineExecutor
         self._stopped: BaseException | None = None
         self._slots = 1
@@ -91,7 +93,7 @@ class Draining:
             return await self._serve(app)
 
     async def _serve(self, app: AppHost) -> int:
-        self._durable = durable_versions(app)
+        self._app, self._durable = app, durable_versions(app)
         with self._scope:
             plan = WorkerSettings(self._slots, self._plan.queues, 0.0, is_alone=True)
             serving = serve_jobs(self._gateway, app, self._executor, plan)
@@ -125,10 +127,11 @@ class Draining:
     async def _until_idle(self, worker: Worker) -> None:
         while True:
             await wait_all_tasks_blocked()
-            if not worker.running:
+            if worker.running:
+                if not self._let_one_more_in():
+                    await self._sleep(worker)
+            elif not relay_added_rows(self._app, self._gateway):
                 return
-            if not self._let_one_more_in():
-                await self._sleep(worker)
 
     def _let_one_more_in(self) -> bool:
         """Start one more job because all running jobs wait, perhaps for a job that is still queued.
@@ -186,6 +189,16 @@ class Draining:
         if due is not None:
             alarms.append(due - self._memory.lt)
         return max(1, min(alarms))
+
+
+def relay_added_rows(app: AppHost, gateway: MemoryGateway) -> bool:
+    """Enqueue the committed rows of the outboxes that the test has used, and return whether there
+    were any. The test may have no access to the databases of other outboxes."""
+    used = [outbox for outbox in app.outboxes if outbox.has_added]
+    if not used:
+        return False
+    with outside_of_loops():
+        return sum(relay_now(outbox, gateway) for outbox in used) > 0
 
 
 def _why_stuck(running: Sequence[JobGrant]) -> TestingStopped:

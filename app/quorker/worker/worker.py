@@ -36,6 +36,7 @@ from quorker.worker.large_values import sweep_regularly
 from quorker.worker.loops import CLEAN_UP_SECONDS, open_asyncio_loop, open_loose_nursery, watch_for_blocking
 from quorker.worker.other_apps import RequestRouter
 from quorker.worker.pool import Preload, open_child_pool
+from quorker.worker.relay import run_relays
 from quorker.worker.reloaders import WorkerGateway, is_served_elsewhere, only_restarts_the_app
 from quorker.worker.reports import Reports
 from quorker.worker.scopes import ReusedScope, SharedTimer
@@ -81,7 +82,8 @@ async def open_worker(
         async with serve_jobs(gateway, app, executor, settings) as worker:
             worker.counts.processes_ended = pool.ended
             worker.start_sweeping()
-            yield worker
+            async with run_relays(app.outboxes, gateway, worker.counts.outboxes):
+                yield worker
 
 
 @asynccontextmanager

@@ -6,11 +6,12 @@ from time import sleep
 from sqlalchemy import func, select, update
 from sqlalchemy.orm import Session
 
-from quorker import NO_RETRY, App, Retry, current_job
-from shop import outbox
-from shop.database import Item, Order, Report, create_tables, engine
+from quorker import App, Retry, current_job
+from quorker.contrib.sqlalchemy import Outbox
+from shop.database import Item, Order, Report, Table, create_tables, engine
 
 app = App("shop")
+outbox = Outbox(app, engine, Table.metadata)  # for jobs that must not be lost
 app.on_worker_start(create_tables)
 
 
@@ -56,8 +57,3 @@ def report() -> None:
         orders = session.scalar(select(func.count(Order.id)))
         shipped = session.scalar(select(func.count(Order.id)).where(Order.is_shipped))
         session.merge(Report(minute=minute, orders=orders, shipped=shipped))
-
-
-@app.recurring(every=1, unique="outbox", retry=NO_RETRY, retention=0)
-def move_outbox() -> None:
-    outbox.move(app)

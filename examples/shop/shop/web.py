@@ -12,9 +12,8 @@ from sqlalchemy.orm import Session
 
 from quorker import NotApplied, Unknown
 from quorker.contrib.sqlalchemy import enqueue_on_commit
-from shop import outbox
 from shop.database import Item, Order, Report, create_tables, engine
-from shop.tasks import app, fulfil, send_receipt
+from shop.tasks import app, fulfil, outbox, send_receipt
 
 create_tables()
 # A client of the cluster at QUORKER_ADDRESS; without that, this process is the whole cluster.

@@ -1,0 +1,97 @@
+"""Defines the `Outbox` of a Django project, which can be created before the models are loaded."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+
+from django.apps import apps
+from django.db import DEFAULT_DB_ALIAS, connections
+
+from quorker.application import App
+from quorker.contrib.commits import as_call
+from quorker.contrib.django.backend import register_with
+from quorker.contrib.django.results import new_result
+from quorker.contrib.django.tasks_api import AnyTask, Task
+from quorker.jobs import Call
+from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, BaseOutbox
+from quorker.tasks import RegisteredTask
+from quorker.tasks import Task as AppTask
+from quorker.values.checks import Duration
+from quorker_core.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from quorker.contrib.django.outbox.table import Table
+
+P = ParamSpec("P")
+R = TypeVar("R")
+_DJANGO_APP = "quorker.contrib.django.outbox"
+
+
+class Outbox(BaseOutbox):
+    """Stores jobs in the open transaction of a Django database. The workers of `app` enqueue them
+    after the commit, so create the outbox in a module that the workers import.
+
+    Args:
+        app: The App whose workers relay the rows.
+        database: The alias of the database in the setting DATABASES.
+        poll: How long a worker waits before it looks for new rows again.
+        remember: How long the cluster recognizes a row that is sent again after a crash.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        database: str = DEFAULT_DB_ALIAS,
+        *,
+        poll: Duration = POLL_SECONDS,
+        remember: Duration = REMEMBER_SECONDS,
+    ) -> None:
+        super().__init__(app, database, poll, remember)
+        self._own_app = app
+
+    @overload
+    def add(self, task: Task[P, R] | AppTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
+    @overload
+    def add(self, task: Call[R], /) -> None: ...
+    def add(self, task: AnyTask | RegisteredTask | Call[Any], /, *args: Any, **kwargs: Any) -> None:
+        """Insert a row that becomes a job if the open transaction commits. `task` is a Django task
+        or a task of the App. It can also be a call or a chain, without further arguments. This
+        needs no cluster.
+
+        Raises `BadPayload` for wrong arguments, and `InvalidInput` for an option that a row cannot
+        keep.
+        """
+        if isinstance(task, Task):
+            call = register_with(self._own_app, task).call(*args, **kwargs)
+            new_result(task, "", args, kwargs)  # Django refuses arguments that are not JSON here.
+        else:
+            call = as_call(task, args, kwargs)
+        self._table().insert(self._new_row(call))
+
+    @contextmanager
+    def open_table(self) -> Generator[Table]:
+        """Provide the table to a relay. Closing the connection afterwards replaces a broken one."""
+        table, connection = self._table(), connections[self.name]
+        if connection.in_atomic_block:  # The relay of a test uses the test's transaction.
+            yield table
+            return
+        try:
+            connection.set_autocommit(True)  # The setting AUTOCOMMIT can turn it off.
+            yield table
+        finally:
+            connection.close()
+
+    def _table(self) -> Table:
+        if not apps.is_installed(_DJANGO_APP):
+            raise ConfigurationError(
+                f"the outbox has no table: add {_DJANGO_APP!r} to INSTALLED_APPS, and run `manage.py migrate`"
+            )
+        if self.name not in connections:
+            raise ConfigurationError(
+                f"Outbox(database) is {self.name!r}: give one of DATABASES, which has {', '.join(connections)}"
+            )
+        from quorker.contrib.django.outbox.table import Table
+
+        return Table(self.name)

@@ -1,0 +1,244 @@
+"""Turns the rows of an outbox into jobs.
+
+A relay reads the first rows, enqueues their jobs, and deletes the rows. It can die or freeze at any
+point, because the unique keys of the jobs make it harmless to send a row again (`quorker.outbox`).
+
+Each worker runs a relay, and relays take no locks. All of them send the rows in the order of their
+ids, and a row goes only after the earlier ones have been accepted. So several relays keep the order
+too. They would only repeat each other's work, so a relay pauses when it finds that another one has
+sent its first row.
+
+A relay has a thread of its own. A database that hangs therefore blocks neither the event loop,
+which renews the leases, nor a slot.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+import time
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from quorker.client.enqueueing import fits_one_command, submit_unique
+from quorker.client.gateway import Gateway, QueryRequest
+from quorker.client.operations import run_operation_sync
+from quorker.outbox import KEY_PREFIX, ROW_VERSION
+from quorker.telemetry.messaging import OutboxHealth
+from quorker.values.printable import printable
+from quorker_core.errors import InvalidInput, ProtocolError, Rejected, abridged
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
+from quorker_transport.client.session_driver import LEVEL_HINT
+from quorker_transport.clock import wall_ms
+from quorker_transport.threads import in_thread
+
+if TYPE_CHECKING:
+    from quorker.outbox import BaseOutbox, OutboxTable, Row
+
+logger = logging.getLogger("quorker.outbox")
+
+PAGE_ROWS: Final = 200
+PAUSE_SECONDS: Final = 1.0  # after an error, a refusal, or a row that another relay has sent
+SUMMARY_SECONDS: Final = 5.0
+WARN_SECONDS: Final = 60.0
+STOP_SECONDS: Final = 1.0
+FINAL_REFUSALS: Final = frozenset(
+    {"bad_command", "batch_ended", "key_held", "not_found", "waits_for_itself", "wrong_condition"}
+)
+"""A row that is refused for one of these reasons is set aside. After any other refusal it waits."""
+
+
+class _Decoded(NamedTuple):
+    row: Row
+    jobs: tuple[NewJob, ...]
+
+
+class Relay:
+    """Moves rows from an open table to the cluster."""
+
+    def __init__(self, name: str, table: OutboxTable, gateway: Gateway) -> None:
+        self.over_quota: dict[str, Rejected] = {}  # The rows of these tenants are passed over.
+        self.has_rival = False  # whether another relay was the first to send the last page
+        self.moved = 0
+        self._name = name
+        self._table = table
+        self._gateway = gateway
+        self._sent: list[Row] = []
+
+    def move_page(self) -> int:
+        """Enqueue the jobs of the first rows, and return how many rows were read. Raises `Rejected`
+        if all rows must wait, and the errors of the connection and of the database."""
+        self.has_rival, self._sent = False, []
+        rows = self._table.read(PAGE_ROWS, self.over_quota.keys())
+        try:
+            self._send([decoded for row in rows if (decoded := self._decode(row))])
+        finally:
+            if self._sent:
+                self._table.delete(self._sent)
+                self.moved += len(self._sent)
+        return len(rows)
+
+    def _decode(self, row: Row) -> _Decoded | None:
+        try:
+            return _Decoded(row, row.decode())
+        except (ProtocolError, BadCommand) as error:
+            self._set_aside(row, f"the row is damaged: {error}")
+            return None
+
+    def _send(self, given: Sequence[_Decoded]) -> None:
+        """Send rows in one command. A command is refused as a whole, so halve a refused list until
+        the row that is to blame is alone."""
+        rows = [each for each in given if each.row.tenant not in self.over_quota]
+        if not rows:
+            return
+        jobs = _joined(rows)
+        if len(rows) == 1 or fits_one_command(EnqueueJobs(jobs)):
+            refusal = self._submit(jobs)
+            if refusal is None:
+                self._sent += [each.row for each in rows]
+                return
+            if len(rows) == 1:
+                self._on_refused(rows[0], refusal)
+                return
+        self._send(rows[: len(rows) // 2])
+        self._send(rows[len(rows) // 2 :])
+
+    def _submit(self, jobs: tuple[NewJob, ...]) -> Rejected | None:
+        try:
+            _, existed = run_operation_sync(submit_unique(jobs, None), self._gateway)
+        except Rejected as refusal:
+            return refusal
+        except InvalidInput as error:  # The client refuses a command that is too large.
+            return Rejected("bad_command", str(error))
+        if not self._sent and existed[0] and jobs[0].unique_key.startswith(KEY_PREFIX):
+            self.has_rival = True
+        return None
+
+    def _on_refused(self, refused: _Decoded, refusal: Rejected) -> None:
+        # The store also refuses a row that it has accepted before, if the store has become full or
+        # the job's batch has ended since.
+        if all(map(self._exists, refused.jobs)):
+            self._sent.append(refused.row)
+        elif refusal.reason in FINAL_REFUSALS and LEVEL_HINT not in refusal.detail:
+            self._set_aside(refused.row, str(refusal))
+        elif refusal.reason == "over_quota":
+            self.over_quota[refused.row.tenant] = refusal
+        else:
+            raise refusal
+
+    def _exists(self, job: NewJob) -> bool:
+        request = QueryRequest("unique_key_holder", {"key": job.unique_key}, "linearizable")
+        return self._gateway.request_blocking(request) is not None
+
+    def _set_aside(self, row: Row, why: str) -> None:
+        problem = printable(abridged(why))
+        self._table.set_aside(row, problem)
+        logger.error(
+            "row %d (%s) of the outbox %s cannot become a job, and is set aside: %s. Delete the row, or set "
+            "its column `problem` to NULL to send it again",
+            *(row.id, printable(row.task), self._name, problem),
+        )
+
+
+def _joined(rows: Sequence[_Decoded]) -> tuple[NewJob, ...]:
+    """Return the jobs of all rows. A job of a chain names its parent by position."""
+    joined: list[NewJob] = []
+    for each in rows:
+        first = len(joined)
+        for job in each.jobs:
+            is_linked = job.parent_id.startswith("#")
+            joined.append(job._replace(parent_id=f"#{first + int(job.parent_id[1:])}") if is_linked else job)
+    return tuple(joined)
+
+
+def relay_now(outbox: BaseOutbox, gateway: Gateway) -> int:
+    """Move all rows that the store accepts now, for a test, and return their number. Raises the
+    errors of the database."""
+    with outbox.open_table() as table:
+        relay = Relay(outbox.name, table, gateway)
+        try:
+            while relay.move_page():
+                pass
+        except Rejected as refusal:
+            logger.warning("the rows of the outbox %s wait: %s", outbox.name, refusal)
+        return relay.moved
+
+
+class RelayThread(threading.Thread):
+    """Runs the relay of one outbox until `stopping` is set, and keeps its `health` up to date."""
+
+    def __init__(self, outbox: BaseOutbox, gateway: Gateway) -> None:
+        super().__init__(name="quorker-outbox", daemon=True)
+        self.health = OutboxHealth()
+        self.stopping = threading.Event()
+        self._outbox = outbox
+        self._gateway = gateway
+        self._summary_due = 0.0
+        self._warning_due: dict[str, float] = {}
+
+    def run(self) -> None:
+        while not self.stopping.is_set():
+            try:
+                with self._outbox.open_table() as table:
+                    self._relay(table)
+            except Exception as error:  # noqa: BLE001  # Each database driver has its own errors.
+                self._warn("error", f"{type(error).__name__}: {error}".splitlines()[0])
+                self.stopping.wait(PAUSE_SECONDS)
+
+    def _relay(self, table: OutboxTable) -> None:
+        relay = Relay(self._outbox.name, table, self._gateway)
+        retry_due = 0.0
+        while not self.stopping.is_set():
+            self._update_health(table)
+            is_drained = relay.move_page() < PAGE_ROWS
+            if is_drained and relay.over_quota and time.monotonic() >= retry_due:
+                self._warn("quota", str(relay.over_quota.popitem()[1]))
+                relay.over_quota.clear()
+                retry_due = time.monotonic() + PAUSE_SECONDS
+            if relay.has_rival:
+                self.stopping.wait(max(PAUSE_SECONDS, self._outbox.poll_seconds))
+            elif is_drained:
+                self.stopping.wait(self._outbox.poll_seconds)
+
+    def _update_health(self, table: OutboxTable) -> None:
+        if time.monotonic() < self._summary_due:
+            return
+        found, now_ms = table.summary(), wall_ms()
+        self._summary_due = time.monotonic() + SUMMARY_SECONDS
+        self.health.oldest_seconds = max(0, now_ms - (found.oldest_ms or now_ms)) / 1000
+        self.health.set_aside = found.set_aside
+        self.health.checked_wt = now_ms
+        if (version := found.newest_version or 0) > ROW_VERSION:
+            self._warn(
+                "version",
+                f"some have version {version}, but this worker reads only up to {ROW_VERSION}: upgrade it",
+            )
+
+    def _warn(self, kind: str, why: str) -> None:
+        if (now := time.monotonic()) >= self._warning_due.get(kind, now) and not self.stopping.is_set():
+            self._warning_due[kind] = now + WARN_SECONDS
+            logger.warning("rows of the outbox %s wait: %s", self._outbox.name, printable(abridged(why)))
+
+
+@asynccontextmanager
+async def run_relays(
+    outboxes: Sequence[BaseOutbox], gateway: Gateway, health: dict[str, OutboxHealth]
+) -> AsyncGenerator[None]:
+    """Run a relay for each outbox while the block runs, and put its metrics into `health`. A relay
+    whose database hangs is left behind at the end."""
+    threads = [RelayThread(outbox, gateway) for outbox in outboxes]
+    for number, (outbox, thread) in enumerate(zip(outboxes, threads, strict=True), 1):
+        health[f"{outbox.name}-{number}" if outbox.name in health else outbox.name] = thread.health
+        thread.start()
+    try:
+        yield
+    finally:
+        for thread in threads:
+            thread.stopping.set()
+        with trio.CancelScope(shield=True):
+            for thread in threads:
+                await in_thread(thread.join, STOP_SECONDS)

@@ -1,0 +1,419 @@
+"""Each committed row of an outbox becomes exactly one job. These tests use SQLAlchemy and SQLite;
+tests/e2e/outbox has PostgreSQL and real crashes."""
+
+import threading
+from contextlib import contextmanager
+from dataclasses import dataclass
+from datetime import timedelta
+from string import ascii_letters
+from uuid import UUID
+
+import pytest
+import sqlalchemy as sa
+import trio
+from sqlalchemy.orm import Session
+
+from quorker import App, BadPayload, Filter, InvalidInput, Rejected
+from quorker.client.gateway import SubmitOne
+from quorker.contrib.sqlalchemy import Outbox
+from quorker.outbox import ROW_VERSION, Row
+from quorker.telemetry.samples import worker_samples
+from quorker.worker import relay
+from quorker.worker.relay import PAGE_ROWS, Relay
+from quorker_core.jobs.commands.catalogue import NewJob, SetLimits
+from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy, StartOptions
+from quorker_core.jobs.records.limits import StoreLimits
+
+
+@pytest.fixture
+def engine(tmp_path):
+    made = sa.create_engine(f"sqlite:///{tmp_path}/shop.db")
+    sa.event.listen(made, "connect", lambda connection, _: connection.execute("pragma synchronous = off"))
+    yield made
+    made.dispose()
+
+
+@pytest.fixture
+def outbox(app, engine):
+    made = Outbox(app, engine, metadata := sa.MetaData(), poll=0.01)
+    metadata.create_all(engine)
+    return made
+
+
+@pytest.fixture
+def add(outbox, engine):
+    def add(*calls):
+        with Session(engine) as session, session.begin():
+            for call in calls:
+                outbox.add(session, call)
+
+    return add
+
+
+@pytest.fixture
+def sql(engine):
+    def sql(text):
+        with engine.begin() as connection:
+            result = connection.execute(sa.text(text))
+            return result.scalars().all() if result.returns_rows else None
+
+    return sql
+
+
+@pytest.fixture
+def ran():
+    return []
+
+
+@pytest.fixture
+def note(app, ran):
+    @app.task
+    async def note(value):
+        ran.append(value)
+
+    return note
+
+
+class Crash(Exception):
+    pass
+
+
+@pytest.fixture
+def relay_with(app, outbox):
+    """Move one page with a relay whose table has other methods."""
+
+    def relay_with(**methods):
+        with outbox.open_table() as table:
+            vars(table).update(methods)
+            (made := Relay("test", table, app.gateway())).move_page()
+        return made
+
+    return relay_with
+
+
+@pytest.fixture
+def crash_before_delete(relay_with):
+    def crash(_):
+        raise Crash
+
+    def crash_before_delete():
+        with pytest.raises(Crash):
+            relay_with(delete=crash)
+
+    return crash_before_delete
+
+
+def set_limits(app, **limits):
+    app.gateway().request_blocking(SubmitOne(SetLimits(StoreLimits(**limits).values())))
+
+
+# ---------------------------------------- adding
+
+
+def test_only_committed_rows_become_jobs(outbox, engine, note, quorker, ran, sql):
+    with Session(engine) as session:
+        outbox.add(session, note, "rolled back")
+        session.rollback()
+        outbox.add(session, note, value="kept")
+        savepoint = session.begin_nested()
+        outbox.add(session, note, "in a savepoint")
+        savepoint.rollback()
+        assert quorker.drain() == 0
+        session.commit()
+    quorker.drain()
+    assert (ran, sql("select id from quorker_outbox")) == (["kept"], [])
+
+
+def test_adding_needs_no_connection(app, add, note, sql):
+    add(note.call(1))
+    assert not app.is_connected
+    assert sql("select task from quorker_outbox") == ["note"]
+
+
+@dataclass
+class Line:
+    product: UUID
+    counts: dict[int, int]
+
+
+def test_arguments_keep_their_types(app, add, quorker, ran):
+    @app.task
+    def order(line: Line):
+        ran.append(line)
+
+    add(order.call(line := Line(UUID(int=7), {1: 2})))
+    quorker.drain()
+    assert ran == [line]
+
+
+def test_job_for_tomorrow_runs_tomorrow(add, note, quorker, ran):
+    add(note.using(delay="1d").call("delay"), note.using(at=quorker.now + timedelta(days=1)).call("at"))
+    quorker.advance("23h")
+    assert quorker.drain() == 0
+    quorker.run("1h")
+    assert sorted(ran) == ["at", "delay"]
+
+
+def test_each_chain_of_a_page_waits_for_its_own_jobs(app, add, note, quorker, ran):
+    add(note.using(delay=60).call("a1").then(note.call("a2")), note.call("b1").then(note.call("b2")))
+    quorker.run("2m")
+    assert ran == ["b1", "b2", "a1", "a2"]
+
+
+def test_row_that_a_job_adds_runs_in_the_same_drain(app, add, note, quorker, ran):
+    app.task(name="first")(lambda: add(note.call("second"))).enqueue()
+    assert (quorker.drain(), ran) == (2, ["second"])
+
+
+@pytest.mark.trio
+async def test_async_test_relays_rows(add, note, quorker, ran):
+    add(note.call(1))
+    await quorker.adrain()
+    assert ran == [1]
+
+
+def test_test_without_rows_does_not_use_the_database(app, note):
+    Outbox(app, sa.create_engine("sqlite:////no/such/folder/shop.db"), sa.MetaData())
+    with app.testing() as quorker:
+        note.enqueue(1)
+        assert quorker.drain() == 1
+
+
+def test_filters_run_once_when_the_row_is_added(app, add, note, quorker):
+    seen = []
+
+    class Tagging(Filter):
+        def enqueuing(self, call):
+            call.change(tags=["seen"])
+
+        def enqueued(self, call):
+            seen.append((call.job_id, call.error))
+
+    app.add_filter(Tagging())
+    add(note.call(1))
+    assert seen == [("", None)]
+    assert ([job.tags for job in quorker.jobs()], len(seen)) == ([("seen",)], 1)
+
+
+def test_what_cannot_be_kept_is_refused_before_the_insert(outbox, engine, note, sql, tmp_path):
+    large = App("large", large_values=tmp_path, payload_bytes_max=100).task(note.function)
+    with Session(engine) as session, session.begin():
+        with pytest.raises(BadPayload):
+            outbox.add(session, note, 1, 2)
+        with pytest.raises(BadPayload, match="pass its key"):
+            outbox.add(session, large, "x" * 200)
+        with pytest.raises(InvalidInput, match="is not a task"):
+            outbox.add(session, note.function, 1)
+        with pytest.raises(InvalidInput, match="unique_for=86400"):
+            outbox.add(session, note.using(unique="a"), 1)
+        with pytest.raises(InvalidInput, match="aadd"):
+            outbox.add(engine, note, 1)
+        with pytest.raises(InvalidInput, match="with a Session"):
+            trio.run(outbox.aadd, session, note, 1)
+    assert sql("select id from quorker_outbox") == []
+
+
+def test_remedies_for_a_unique_key_work(app, add, note, quorker, ran):
+    keyed = app.task(name="keyed", unique="key", debounce=5)(note.function)
+    add(*(keyed.using(unique=None, debounce=None).call("no key") for _ in range(2)))
+    add(*(keyed.using(unique_for=86400).call("one key") for _ in range(2)))
+    quorker.drain()
+    assert ran == ["no key", "no key", "one key"]
+
+
+def test_stored_format_of_version_1_is_read():
+    """A new field needs a new `ROW_VERSION`, or older relays would set rows aside."""
+    records = NewJob, RetryPolicy, RetentionByEnd, StartOptions
+    assert (ROW_VERSION, [len(each._fields) for each in records]) == (1, [17, 6, 3, 11])
+    stored = b"\x91\x9a\xa4note\xc4\x04\x92\x91\x07\x80\xa4mail\x00\x00\xc0\x05\xc0\xa1k\x09"
+    job = NewJob("note", b"\x92\x91\x07\x80", "mail", delay_ms=5, unique_key="k", unique_ms=9)
+    assert Row(1, "", "", "", stored).decode() == (job,)
+
+
+# ---------------------------------------- exactly once
+
+
+def test_row_is_not_repeated_after_its_job_has_ended_and_expired(
+    add, note, quorker, ran, crash_before_delete, outbox, sql
+):
+    add(note.using(retention=0).call(1).then(note.using(retention=0).call(2)))
+    crash_before_delete()
+    outbox.has_added = False  # No relay runs for a while.
+    quorker.run("23h")
+    assert (ran, quorker.jobs()) == ([1, 2], [])
+    add(note.call(3))
+    quorker.drain()
+    assert (ran, sql("select id from quorker_outbox")) == ([1, 2, 3], [])
+
+
+def test_row_is_repeated_if_no_relay_runs_for_longer_than_it_is_remembered(
+    add, note, quorker, ran, crash_before_delete, outbox
+):
+    add(note.call(1))
+    crash_before_delete()
+    outbox.has_added = False
+    quorker.run("25h")
+    outbox.has_added = True
+    quorker.drain()
+    assert ran == [1, 1]
+
+
+def test_shortest_time_to_remember(app, engine):
+    Outbox(app, engine, sa.MetaData(), remember="10m")
+    with pytest.raises(InvalidInput, match="at least 10 minutes"):
+        Outbox(app, engine, sa.MetaData(), remember=599)
+
+
+def test_relay_that_wakes_up_late_repeats_no_job_and_deletes_no_new_row(
+    add, note, quorker, ran, outbox, relay_with
+):
+    add(note.call("old"))
+    with outbox.open_table() as table:
+        stale = table.read(10, ())
+        quorker.drain()
+        add(note.call("new"))
+        assert [row.id for row in table.read(10, ())] == [stale[0].id]  # SQLite uses the id again.
+    assert relay_with(read=lambda *_: stale).has_rival
+    quorker.drain()
+    assert ran == ["old", "new"]
+
+
+def test_row_that_was_sent_is_not_set_aside_when_its_batch_has_ended(
+    app, add, note, quorker, ran, crash_before_delete, sql
+):
+    with app.batch("import") as batch:
+        note.using(batch=batch).enqueue(1)
+    add(note.using(batch=batch).call(2))
+    crash_before_delete()
+    quorker.drain()
+    assert (ran, sql("select id from quorker_outbox")) == ([1, 2], [])
+
+
+# ---------------------------------------- bulk, order and refusals
+
+
+def test_rows_are_sent_in_bulk_and_in_order(app, add, note, quorker, monkeypatch):
+    commands, request = [], app.gateway().request_blocking
+    monkeypatch.setattr(
+        app.gateway(), "request_blocking", lambda each: commands.append(each) or request(each)
+    )
+    add(*map(note.call, range(PAGE_ROWS + 1)))
+    assert [job.args[0] for job in quorker.jobs()] == [*range(PAGE_ROWS + 1)]
+    assert len(commands) == 2
+
+
+def test_page_that_is_too_large_for_one_command_is_divided(add, note, quorker, ran):
+    add(*(note.call(letter * 60_000) for letter in ascii_letters))
+    quorker.drain()
+    assert "".join(value[0] for value in ran) == ascii_letters
+
+
+def test_bad_rows_are_set_aside_and_stop_no_other(add, note, quorker, ran, sql, outbox, caplog):
+    add(note.call(1), note.using(after="0000000000ZZZ").call(2), note.call(3), note.call(4), note.call(5))
+    sql("update quorker_outbox set jobs = x'c1' where id = 4")
+    quorker.drain()
+    assert ran == [1, 3, 5]
+    missing, damaged = sql("select problem from quorker_outbox order by id")
+    assert "no job 0000000000ZZZ" in missing
+    assert "damaged" in damaged
+    assert caplog.text.count("is set aside") == 2
+    with outbox.open_table() as table:
+        assert table.summary() == (None, 2, ROW_VERSION)
+
+
+def test_row_that_was_set_aside_is_sent_when_its_problem_is_cleared(add, note, quorker, ran, sql):
+    add(note.call(1))
+    sql("update quorker_outbox set problem = 'not_found'")
+    assert quorker.drain() == 0
+    sql("update quorker_outbox set problem = NULL")
+    assert quorker.drain() == 1
+
+
+def test_row_of_a_newer_version_waits_and_stops_no_other(add, note, quorker, ran, sql):
+    add(note.call(1), note.call(2))
+    sql("update quorker_outbox set version = version + 1, jobs = x'c1' where id = 1")
+    quorker.drain()
+    assert (ran, sql("select problem from quorker_outbox")) == ([2], [None])
+
+
+def test_row_waits_while_the_level_of_the_cluster_is_too_low(app, add, note, quorker, sql, monkeypatch):
+    def refuse(*_):
+        raise Rejected("bad_command", f"start rules; {relay.LEVEL_HINT}")
+
+    add(note.call(1))
+    monkeypatch.setattr(relay, "submit_unique", refuse)
+    assert (quorker.drain(), sql("select problem from quorker_outbox")) == (0, [None])
+
+
+def test_rows_wait_for_a_full_store(app, add, note, quorker, ran, sql):
+    set_limits(app, max_jobs=3)
+    add(*map(note.call, range(8)))
+    assert (len(quorker.jobs()), sql("select problem from quorker_outbox")) == (3, [None] * 5)
+    quorker.drain()
+    assert ran == [*range(8)]
+
+
+def test_tenant_over_its_quota_keeps_its_order_and_delays_no_other(app, add, note, quorker, monkeypatch):
+    monkeypatch.setattr(relay, "PAGE_ROWS", 3)
+    app.tenants.set("a", waiting_max=1)
+    add(*(note.using(tenant=name).call(number) for number, name in enumerate("aaaaab")))
+    assert [job.args[0] for job in quorker.jobs()] == [0, 5]
+    quorker.drain()
+    assert [job.args[0] for job in quorker.jobs()] == [0, 5, 1, 2, 3, 4]
+
+
+# ---------------------------------------- in a worker
+
+
+async def until(is_done):
+    while not is_done():  # noqa: ASYNC110  # The relay is a thread, and sets no event.
+        await trio.sleep(0.005)
+
+
+@pytest.mark.trio
+async def test_worker_relays_while_its_slots_are_busy_and_after_an_outage(
+    app, add, note, serve, memory, sql, caplog, monkeypatch
+):
+    monkeypatch.setattr(relay, "PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr(relay, "SUMMARY_SECONDS", 0)
+    add(note.call("newer"), note.call("bad"))
+    sql("update quorker_outbox set version = 2, added_ms = added_ms - 60000 where id = 1")
+    sql("update quorker_outbox set problem = 'bad', added_ms = 1 where id = 2")
+    sql("alter table quorker_outbox rename to away")
+    async with serve(app, workers=1, grace=0) as connection:
+        await app.task(name="busy", runs_in="trio")(trio.sleep_forever).aenqueue()
+        await until(lambda: "no such table" in caplog.text)
+        sql("alter table away rename to quorker_outbox")
+        add(note.call("urgent"))
+        await until(lambda: len(memory.store.jobs) == 2)
+        samples = worker_samples(connection._worker.counts, 1, 1)
+        found = {
+            each.metric.name: each.value for each in samples if each and each.labels == ("quorker_outbox",)
+        }
+    assert (
+        60
+        <= found["quorker_outbox_oldest_row_age_seconds"]
+        < found["quorker_outbox_last_check_timestamp_seconds"] / 2
+    )
+    assert found["quorker_outbox_set_aside_rows"] == 1
+    assert "some have version 2" in caplog.text
+
+
+@pytest.mark.trio
+async def test_database_that_hangs_blocks_neither_jobs_nor_the_shutdown(
+    app, note, outbox, serve, monkeypatch
+):
+    asked, answers = threading.Event(), threading.Event()
+
+    @contextmanager
+    def hang():
+        asked.set()
+        answers.wait()
+        yield None
+
+    monkeypatch.setattr(outbox, "open_table", hang)
+    monkeypatch.setattr(relay, "STOP_SECONDS", 0.01)
+    async with serve(app):
+        await until(asked.is_set)
+        await (await note.aenqueue(1)).aresult()
+    answers.set()

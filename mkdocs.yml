@@ -94,6 +94,7 @@ nav:
   - Frameworks:
       - django.md
       - frameworks.md
+      - outbox.md
       - celery.md
       - dramatiq.md
   - Recipes:

@@ -32,7 +32,7 @@ if url := os.environ.get("BENCH_DATABASE"):  # This process is a worker.
 
 @app.task(queue="urgent")
 async def note_start(path: str) -> None:
-    os.symlink(str(time.time()), path)  # A link appears together with its text.  # noqa: PTH211
+    os.symlink(str(time.time()), path)  # A link appears together with its text.
 
 
 @app.task
@@ -80,7 +80,11 @@ class Producer:
 def measure(_number: int, folder: Path) -> Round:
     for name in ("postgres", "members"):
         (folder / name).mkdir()
-    with postgres(folder / "postgres") as database, members(folder / "members", 3) as cluster, ExitStack() as stack:
+    with (
+        postgres(folder / "postgres") as database,
+        members(folder / "members", 3) as cluster,
+        ExitStack() as stack,
+    ):
         url = database.url.replace("postgresql:", "postgresql+psycopg:")
         stack.callback((engine := sa.create_engine(url)).dispose)
         producer = Producer(engine, folder)

@@ -335,6 +335,30 @@ groups:
           runbook: Look for async tasks that compute or block, and for a limit on the processor. See
             docs/monitoring.md#export-metrics
 
+      - alert: QuorkerOutboxLate
+        expr: max by (job, outbox) (quorker_outbox_oldest_row_age_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: For 5 minutes, rows of the outbox {{ $labels.outbox }} have waited more than a minute.
+          runbook: The log of the workers says why. See docs/outbox.md#rows-wait-in-the-outbox
+
+      - alert: QuorkerOutboxUnread
+        expr: time() - max by (job, outbox) (quorker_outbox_last_check_timestamp_seconds) > 60
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: No worker has read the outbox {{ $labels.outbox }} for more than 5 minutes.
+          runbook: Check that the workers reach the database, and that the table exists. See
+            docs/outbox.md#rows-wait-in-the-outbox
+
+      - alert: QuorkerOutboxRowSetAside
+        expr: max by (job, outbox) (quorker_outbox_set_aside_rows) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: The outbox {{ $labels.outbox }} has {{ $value }} rows that cannot become jobs.
+          runbook: Read their column `problem`. See docs/outbox.md#a-row-is-set-aside
+
       - alert: QuorkerVersionsDiffer
         expr: count by (job) (group by (job, version) (quorker_build_info)) > 1
         for: 1h

@@ -422,6 +422,39 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{instance="a"}', value: 1}]
 
+  - name: QuorkerOutboxLate
+    interval: 1m
+    input_series:
+      - {series: 'quorker_outbox_oldest_row_age_seconds{job="quorker", outbox="a"}', values: 61x9}
+      - {series: 'quorker_outbox_oldest_row_age_seconds{job="quorker", outbox="b"}', values: 1x9}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerOutboxLate", alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: count by (outbox) (ALERTS{alertname="QuorkerOutboxLate", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{outbox="a"}', value: 1}]
+
+  - name: QuorkerOutboxUnread
+    interval: 1m
+    input_series:
+      - {series: 'quorker_outbox_last_check_timestamp_seconds{job="quorker", outbox="a"}', values: 0x9}
+      - {series: 'quorker_outbox_last_check_timestamp_seconds{job="quorker", outbox="b"}', values: 0+60x9}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerOutboxUnread", alertstate="firing"}', eval_time: 4m, exp_samples: []}
+      - expr: count by (outbox) (ALERTS{alertname="QuorkerOutboxUnread", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{outbox="a"}', value: 1}]
+
+  - name: QuorkerOutboxRowSetAside
+    interval: 1m
+    input_series:
+      - {series: 'quorker_outbox_set_aside_rows{job="quorker", outbox="a"}', values: 0 1x8}
+      - {series: 'quorker_outbox_set_aside_rows{job="quorker", outbox="b"}', values: 0x9}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="QuorkerOutboxRowSetAside", alertstate="firing"}', eval_time: 0m, exp_samples: []}
+      - expr: count by (outbox) (ALERTS{alertname="QuorkerOutboxRowSetAside", alertstate="firing"})
+        eval_time: 8m
+        exp_samples: [{labels: '{outbox="a"}', value: 1}]
+
   - name: QuorkerVersionsDiffer
     interval: 1m
     input_series:

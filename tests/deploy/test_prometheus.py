@@ -159,7 +159,7 @@ def test_query_of_each_grafana_panel_returns_data(cluster):
         target["expr"].replace("$job", "quorker").replace("$__rate_interval", "1m")
         for panel in panels
         for target in panel.get("targets", ())
-        if "certificate" not in target["expr"]  # This cluster has no TLS.
+        if "certificate" not in target["expr"] and "outbox" not in target["expr"]  # This cluster has neither.
     ]
     assert len(queries) > 30
     for query in queries:

@@ -20,6 +20,7 @@ RUN_ELSEWHERE = {
     "pictures.md", "measure-a-run.md", "extend-the-simulator.md",
     "simulation-tutorial.md",
     "state-machines.md",
+    "outbox.md",
     "your-own-simulation.md",
     "simulate-programs.md", "simulate-protocols.md",
     "real-bugs.md",  # by the campaign `published-bugs`, which installs its library

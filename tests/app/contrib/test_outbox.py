@@ -1,10 +1,12 @@
 """Each committed row of an outbox becomes exactly one job. These tests use SQLAlchemy and SQLite;
 tests/e2e/outbox has PostgreSQL and real crashes."""
 
+import re
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
+from pathlib import Path
 from string import ascii_letters
 from uuid import UUID
 
@@ -122,6 +124,16 @@ def test_only_committed_rows_become_jobs(outbox, engine, note, quorker, ran, sql
         session.commit()
     quorker.drain()
     assert (ran, sql("select id from quorker_outbox")) == (["kept"], [])
+
+
+def test_code_of_the_manual_runs(tmp_path, monkeypatch):
+    """The first block is for Django, whose tests run it."""
+    monkeypatch.chdir(tmp_path)
+    page = (Path(__file__).parents[3] / "docs/outbox.md").read_text()
+    _, *blocks = re.findall(r"(?s)```python\n(.*?)```", page)
+    exec("".join(blocks), names := {"__name__": __name__})  # noqa: S102  # the code comes from our own docs
+    assert names["outbox"].has_added
+    names["engine"].dispose()
 
 
 def test_adding_needs_no_connection(app, add, note, sql):

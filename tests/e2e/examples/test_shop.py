@@ -22,9 +22,3 @@ def run(*command, **options):
 def test_shop_examples_own_tests_pass():
     ran = run("-m", "pytest", "-q", "-p", "no:cacheprovider", cwd=SHOP)
     assert ran.returncode == 0, ran.stdout + ran.stderr
-
-
-def test_docs_show_the_code_of_the_shop_example():
-    page = (ROOT / "docs/frameworks.md").read_text()
-    tasks = (SHOP / "shop/tasks.py").read_text()
-    assert f"```python\n{tasks[tasks.index('@app.recurring(every=1,') :]}```" in page

@@ -1,6 +1,9 @@
 """The tests of the outbox in a Django project with two databases. test_outbox.py runs them."""
 
+import re
 import sys
+from pathlib import Path
+from unittest.mock import Mock
 
 import django
 from django.conf import settings
@@ -75,6 +78,12 @@ class OutboxTests(TestCase):
     def test_django_task_takes_only_json(self):
         with self.assertRaises(ValueError):  # noqa: PT027
             outbox.add(mail, b"\xff")
+
+    def test_code_of_the_manual_runs(self):
+        page = (Path(__file__).parents[5] / "docs/outbox.md").read_text()
+        exec(re.findall(r"(?s)```python\n(.*?)```", page)[0], names := {"__name__": __name__})  # noqa: S102
+        names["check_out"](Mock(id=7))
+        assert [(job.task, job.args) for job in self.quorker.jobs()] == [("send_invoice", (7,))]
 
     def test_migration_matches_the_model(self):
         call_command("makemigrations", "--check", "--dry-run")

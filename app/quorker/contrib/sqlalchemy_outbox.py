@@ -76,7 +76,7 @@ class Outbox(BaseOutbox):
     @overload
     def add(self, session: SyncSession, task: Call[Any], /) -> None: ...
     def add(
-        self, session: SyncSession, task: Task[..., Any] | Call[Any], /, *args: Any, **kwargs: Any
+        self, session: SyncSession, task: Task[P, Any] | Call[Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Insert a row that becomes a job if the transaction of the session or connection commits.
         `task` can also be a call or a chain, without further arguments. This needs no cluster.
@@ -98,7 +98,7 @@ class Outbox(BaseOutbox):
     @overload
     async def aadd(self, session: AnyAsyncSession, task: Call[Any], /) -> None: ...
     async def aadd(
-        self, session: AnyAsyncSession, task: Task[..., Any] | Call[Any], /, *args: Any, **kwargs: Any
+        self, session: AnyAsyncSession, task: Task[P, Any] | Call[Any], /, *args: P.args, **kwargs: P.kwargs
     ) -> None:
         """Like `add`, for an `AsyncSession` or an `AsyncConnection`."""
         if isinstance(session, _SYNC) or not hasattr(session, "execute"):

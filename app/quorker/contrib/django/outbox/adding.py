@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
+from typing import TYPE_CHECKING, ParamSpec, TypeVar, overload
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -13,10 +13,9 @@ from quorker.application import App
 from quorker.contrib.commits import as_call
 from quorker.contrib.django.backend import register_with
 from quorker.contrib.django.results import new_result
-from quorker.contrib.django.tasks_api import AnyTask, Task
+from quorker.contrib.django.tasks_api import Task
 from quorker.jobs import Call
 from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, BaseOutbox
-from quorker.tasks import RegisteredTask
 from quorker.tasks import Task as AppTask
 from quorker.values.checks import Duration
 from quorker_core.errors import ConfigurationError
@@ -55,7 +54,7 @@ class Outbox(BaseOutbox):
     def add(self, task: Task[P, R] | AppTask[P, R], /, *args: P.args, **kwargs: P.kwargs) -> None: ...
     @overload
     def add(self, task: Call[R], /) -> None: ...
-    def add(self, task: AnyTask | RegisteredTask | Call[Any], /, *args: Any, **kwargs: Any) -> None:
+    def add(self, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Insert a row that becomes a job if the open transaction commits. `task` is a Django task
         or a task of the App. It can also be a call or a chain, without further arguments. This
         needs no cluster.

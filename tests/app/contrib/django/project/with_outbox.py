@@ -2,6 +2,7 @@
 
 import re
 import sys
+from importlib import import_module
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -12,6 +13,7 @@ from django.db import transaction
 from django.test import TestCase, override_settings
 
 from quorker.contrib.django.outbox import Outbox
+from quorker.contrib.django.outbox.apps import OutboxConfig
 from quorker.contrib.django_app import app
 from quorker_core.errors import ConfigurationError
 
@@ -86,6 +88,8 @@ class OutboxTests(TestCase):
         assert [(job.task, job.args) for job in self.quorker.jobs()] == [("send_invoice", (7,))]
 
     def test_migration_matches_the_model(self):
+        assert type(django.apps.apps.get_app_config("quorker_outbox")) is OutboxConfig
+        assert import_module("quorker.contrib.django.outbox.migrations.0001_initial").Migration.initial
         call_command("makemigrations", "--check", "--dry-run")
 
     @override_settings(INSTALLED_APPS=["quorker.contrib.django"])

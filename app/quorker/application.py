@@ -590,6 +590,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
         lease: Duration | None = None,
         preload: bool = False,
+        grace_period: Duration = 0,
+        keep_processes: int = 0,
         record: str | Path | None = None,
         shared: bool = True,
         http: str | None = None,
@@ -633,6 +635,10 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 silent. The default is 10 seconds.
             preload: Fork worker processes from a process that has imported the app, so that they
                 start faster and share memory.
+            grace_period: How long a sync task may clean up after a cancel, a timeout or a shutdown
+                has raised `JobInterrupted` in it. By default, its process is killed at once.
+            keep_processes: How many idle worker processes are kept, instead of ending after five
+                minutes.
             record: A file in which to record the member's inputs, for
                 `quorker sim replay-recording`.
             shared: If another process of the app runs a member in this directory with the same
@@ -670,7 +676,14 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             rejoin_if_empty=rejoin_if_empty,
             shared=shared,
         )
-        settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
+        settings = read_worker_settings(
+            workers,
+            queues,
+            shutdown_timeout,
+            preload=preload,
+            grace_period=grace_period,
+            keep_processes=keep_processes,
+        )
         return ConnectionContext(lambda: open_member(self, config, settings, http))
 
     def connect(
@@ -684,6 +697,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         shutdown_timeout: Duration = SHUTDOWN_SECONDS,
         lease: Duration | None = None,
         preload: bool = False,
+        grace_period: Duration = 0,
+        keep_processes: int = 0,
         timeout: Duration = CONNECT_SECONDS,
         wait: bool = True,
         http: str | None = None,
@@ -706,6 +721,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             lease: How long the cluster keeps this process's jobs and locks for it while it is
                 silent. The default is 10 seconds.
             preload: Fork worker processes from a process that has imported the app.
+            grace_period: How long a sync task may clean up, as for `node`.
+            keep_processes: How many idle worker processes are kept.
             timeout: How long to wait for the first connection, and for each call without its own
                 timeout, before `NotApplied` or `Unknown` is raised.
             wait: With False, the block starts at once and the client connects in the background,
@@ -713,7 +730,14 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             http: A "host:port" that serves health checks and metrics, as for `node`.
         """
         import_the_rest()
-        settings = read_worker_settings(workers, queues, shutdown_timeout, preload=preload)
+        settings = read_worker_settings(
+            workers,
+            queues,
+            shutdown_timeout,
+            preload=preload,
+            grace_period=grace_period,
+            keep_processes=keep_processes,
+        )
         from quorker.runtime.environment import ClientSettings, client_settings, require_addresses
 
         require_addresses(addresses)

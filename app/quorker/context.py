@@ -1,6 +1,7 @@
 """Defines `current_job`, through which a running task reads about its job and reports progress.
 
 It is a context variable, set where the task runs: in async tasks, threads and worker processes.
+Threads do not inherit context variables, so the threads of a sync task find it in `sole_job`.
 Progress and log lines are collected for each job, and the worker sends them to the store.
 """
 
@@ -9,12 +10,14 @@ from __future__ import annotations
 import logging
 import threading
 from collections.abc import Callable, Iterable, Mapping
+from concurrent.futures import Future
 from contextlib import suppress
 from contextvars import Context, ContextVar
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from functools import partial
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol, overload
+from weakref import WeakKeyDictionary
 
 from quorker.body_scope import DurableCalls, current_step
 from quorker.errors import NotInJob
@@ -139,13 +142,38 @@ def job_context(
 
 
 _running: ContextVar[JobContext | Callable[[], JobContext]] = ContextVar("quorker_current_job")
-in_job: Final[Callable[[], object]] = partial(_running.get, None)
+in_job: Final[Callable[[], JobContext | Callable[[], JobContext] | None]] = partial(_running.get, None)
 """Returns a true value inside a job. Every enqueue calls it, because `current_job` is slower."""
 
 
 own_task: Final[ContextVar[object]] = ContextVar("quorker_own_task", default=None)
 """The async task or thread in which the worker has called the function of the job. It is None in a
 worker process, which uses its main thread."""
+
+
+jobs_of_threads: Final[WeakKeyDictionary[threading.Thread | Future[Any], object]] = WeakKeyDictionary()
+"""The job, as `in_job` returns it, that has started each thread or submitted each future of a
+thread pool. `quorker.client.job_threads` fills it."""
+
+
+@dataclass(slots=True)
+class SoleJob:
+    """The job of a sync task that has this process to itself, and the thread that runs the task.
+
+    Code without the job's context variables belongs to the job if it runs in that thread, as
+    greenlets do, or in a thread that this very job has started or given work. Other threads may
+    work for any job, and so does a thread that has outlived its own job.
+    """
+
+    job: JobContext | Callable[[], JobContext] | None = None
+    thread: threading.Thread | None = None
+
+    def of_caller(self) -> JobContext | Callable[[], JobContext] | None:
+        job, thread = self.job, threading.current_thread()
+        return job if thread is self.thread or jobs_of_threads.get(thread) is job else None
+
+
+sole_job: Final = SoleJob()
 
 
 def is_of_current_job(context: Context) -> bool:
@@ -189,7 +217,7 @@ class CurrentJob(DurableCalls):
 
     def get(self) -> JobContext | None:
         """Return the running job, or None outside of a job."""
-        job = _running.get(None)
+        job = _running.get(None) or (sole_job.job and sole_job.of_caller())
         return job() if job is not None and callable(job) else job
 
     def parent_result(self) -> UserValue:
@@ -252,7 +280,7 @@ class CurrentJob(DurableCalls):
         time is up.
 
         Its result is dropped. Threads have to check this, because nothing can stop them. Async
-        tasks are cancelled, and worker processes killed.
+        tasks are cancelled, and worker processes killed, after their grace period if they have one.
 
         In a step of a durable job, this also becomes true about a second after the job was
         cancelled or has passed its deadline. Nothing interrupts the step, but it can end early.
@@ -276,10 +304,18 @@ class CurrentJob(DurableCalls):
     def _running(self) -> JobContext:
         job = self.get()
         if job is None:
-            raise NotInJob(
-                "no job is running here: current_job is for tasks on a worker, current_job.get() works anywhere"
-            )
+            raise NotInJob(f"no job is running here: {_why_no_job()}")
         return job
+
+
+def _why_no_job() -> str:
+    thread = threading.current_thread()
+    if thread not in jobs_of_threads and sole_job.job is None:
+        return "current_job is for tasks on a worker, current_job.get() works anywhere"
+    return (
+        f"the thread {thread.name} has outlived its job, or may work for several jobs. Let the task wait for "
+        f"its threads, and pass its job to a shared thread with contextvars.copy_context().run"
+    )
 
 
 current_job: Final = CurrentJob()

@@ -20,6 +20,8 @@ QuorkerError
 ├── NotConnected               no `app.node(...)` or `app.connect(...)` is open in this process
 ├── BlockingCall               (a RuntimeError) a blocking call in async code
 └── NotInJob                   (a RuntimeError) `current_job` was read outside of a job
+
+JobInterrupted                 (a KeyboardInterrupt) the grace period of a sync task has begun
 """
 
 from __future__ import annotations
@@ -167,3 +169,8 @@ class BlockingCall(QuorkerError, RuntimeError):
 
 class NotInJob(QuorkerError, RuntimeError):
     """`current_job` was read outside of a job."""
+
+
+class JobInterrupted(KeyboardInterrupt):
+    """Raised in a sync task when its grace period begins, so that it can clean up before its worker
+    process is killed. `except Exception` does not catch it, and libraries treat it like Ctrl-C."""

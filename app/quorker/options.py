@@ -527,6 +527,8 @@ QueueChoice: TypeAlias = Sequence[str] | Mapping[str, int]
 
 SHUTDOWN_SECONDS: Final = 15.0
 _SLOTS: Final = bounds.whole("workers", 0, bounds.SESSION_SLOTS_MAX)
+_KEPT_PROCESSES: Final = bounds.whole("keep_processes", 0, bounds.SESSION_SLOTS_MAX)
+GRACE_SECONDS_MAX: Final = 20
 
 
 @record
@@ -556,6 +558,8 @@ class WorkerSettings:
     is_alone: bool = False
     process_limits: ProcessLimits = ProcessLimits()
     preload: bool = False
+    grace_seconds: float = 0.0
+    keep_processes: int = 0
 
     @staticmethod
     def default_slots() -> int:
@@ -568,10 +572,31 @@ def read_worker_settings(
     shutdown_timeout: Duration,
     *,
     preload: bool = False,
+    grace_period: Duration = 0,
+    keep_processes: int = 0,
 ) -> WorkerSettings:
     """Check the options of a worker and return them as settings, or raise `InvalidInput`."""
-    shutdown_timeout = in_seconds(shutdown_timeout, "shutdown_timeout")
-    preload = checked_option("preload", preload, bounds.flag("preload"))
+    grace_seconds = in_seconds(grace_period, "grace_period")
+    if grace_seconds > GRACE_SECONDS_MAX:
+        raise InvalidInput(
+            f"grace_period is {grace_seconds:g} s: give at most {GRACE_SECONDS_MAX} s, because the cluster takes "
+            f"a job from its worker 30 s after its timeout"
+        )
+    slots, names, allocation = _read_slots(workers, queues)
+    return WorkerSettings(
+        slots,
+        names,
+        in_seconds(shutdown_timeout, "shutdown_timeout"),
+        allocation,
+        preload=checked_option("preload", preload, bounds.flag("preload")),
+        grace_seconds=grace_seconds,
+        keep_processes=checked_option("keep_processes", keep_processes, _KEPT_PROCESSES),
+    )
+
+
+def _read_slots(
+    workers: WorkerSlots | None, queues: QueueChoice | None
+) -> tuple[int, tuple[str, ...] | None, SlotAllocation]:
     if isinstance(workers, Mapping):
         if queues is not None:
             raise InvalidInput(
@@ -579,16 +604,12 @@ def read_worker_settings(
             )
         names, slots = _by_queue("workers", workers, bounds.SLOTS)
         total = checked_option("workers, all together,", sum(slots), _SLOTS)
-        return WorkerSettings(
-            total, names, shutdown_timeout, SlotAllocation(slots_by_queue=slots), preload=preload
-        )
+        return total, names, SlotAllocation(slots_by_queue=slots)
     total = checked_option("workers", WorkerSettings.default_slots() if workers is None else workers, _SLOTS)
     if isinstance(queues, Mapping):
         names, weights = _by_queue("queues", queues, bounds.WEIGHT)
-        return WorkerSettings(
-            total, names, shutdown_timeout, SlotAllocation(weights=weights), preload=preload
-        )
-    return WorkerSettings(total, queues_or_none(queues), shutdown_timeout, preload=preload)
+        return total, names, SlotAllocation(weights=weights)
+    return total, queues_or_none(queues), STRICT_ORDER
 
 
 def queues_or_none(queues: Sequence[str] | None) -> tuple[str, ...] | None:

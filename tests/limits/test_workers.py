@@ -7,7 +7,7 @@ import trio
 
 from quorker import App
 from quorker.connection_context import attach
-from quorker.options import read_worker_settings
+from quorker.options import GRACE_SECONDS_MAX, read_worker_settings
 from quorker.worker.backlog import PREFETCH_MAX, RecentJobs
 from quorker_core.counts import LABELS_MAX, OTHER, SLOW, Histograms, Labels
 from quorker_core.errors import InvalidInput
@@ -64,6 +64,13 @@ async def test_queues_and_their_weights():
         settings(1, [*names, "more"])
     with pytest.raises(InvalidInput, match=str(bounds.WEIGHT_MAX)):
         settings(1, {"q": bounds.WEIGHT_MAX + 1})
+
+
+@reaches("Grace period of a sync task", GRACE_SECONDS_MAX)
+def test_grace_period():
+    assert read_worker_settings(1, None, 0, grace_period="20s").grace_seconds == GRACE_SECONDS_MAX
+    with pytest.raises(InvalidInput, match=f"at most {GRACE_SECONDS_MAX} s"):
+        read_worker_settings(1, None, 0, grace_period=GRACE_SECONDS_MAX + 0.1)
 
 
 @reaches("Durable tasks of a worker", bounds.TASK_NAMES_MAX)

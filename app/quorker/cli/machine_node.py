@@ -17,10 +17,19 @@ if TYPE_CHECKING:
 
 async def run_machine(machine: type[StateMachine], options: NodeOptions) -> None:
     """Run a member until a signal stops it."""
-    for name in ("workers", "queues", "lease", "preload", "dashboard", "record"):
+    for name in (
+        "workers",
+        "queues",
+        "lease",
+        "preload",
+        "grace_period",
+        "keep_processes",
+        "dashboard",
+        "record",
+    ):
         if getattr(options, name):
             raise ConfigurationError(
-                f"--{name} is for job stores, and {machine.__name__} is a state machine: leave it out"
+                f"--{name.replace('_', '-')} is for job stores, and {machine.__name__} is a state machine: leave it out"
             )
     member = open_member(
         machine,

@@ -23,7 +23,9 @@ from quorker.cli.options import (
     VARIABLE_PREFIX,
     ClusterNameOption,
     ConfigFile,
+    GraceOption,
     HttpOption,
+    KeepProcessesOption,
     LeaseOption,
     PreloadOption,
     QueuesOption,
@@ -110,6 +112,8 @@ class NodeOptions:
     shutdown_timeout: ShutdownOption = 15.0
     lease: LeaseOption = None
     preload: PreloadOption = False
+    grace_period: GraceOption = 0.0
+    keep_processes: KeepProcessesOption = 0
     http: HttpOption = None
     dashboard: Annotated[
         str | None,
@@ -193,6 +197,8 @@ async def _run_member(app: App, options: NodeOptions, opened: list[OpenConnectio
         shutdown_timeout=options.shutdown_timeout,
         lease=options.lease,
         preload=options.preload,
+        grace_period=options.grace_period,
+        keep_processes=options.keep_processes,
         record=options.record,
         shared=False,
         http=options.http,

@@ -71,6 +71,10 @@ QueuesOption: TypeAlias = Annotated[
 PreloadOption: TypeAlias = Annotated[
     bool, option("Fork worker processes from a process that has imported the app.")
 ]
+GraceOption: TypeAlias = Annotated[
+    float, option("Time for a sync task to clean up at a cancel, timeout or shutdown: 5, 10s."), AS_DURATION
+]
+KeepProcessesOption: TypeAlias = Annotated[int, option("Keep so many idle worker processes alive.")]
 ShutdownOption: TypeAlias = Annotated[
     float, option("Time for running jobs to finish on shutdown: 15, 90s, 2m."), AS_DURATION
 ]

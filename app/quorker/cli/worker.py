@@ -25,7 +25,9 @@ from quorker.cli.options import (
     VARIABLE_PREFIX,
     ClusterNameOption,
     ConfigFile,
+    GraceOption,
     HttpOption,
+    KeepProcessesOption,
     LeaseOption,
     PreloadOption,
     QueuesOption,
@@ -78,6 +80,8 @@ class WorkerOptions:
     shutdown_timeout: ShutdownOption = 15.0
     lease: LeaseOption = None
     preload: PreloadOption = False
+    grace_period: GraceOption = 0.0
+    keep_processes: KeepProcessesOption = 0
     max_jobs_per_process: Annotated[
         int | None, option("Replace a worker process after about so many jobs.")
     ] = None
@@ -129,7 +133,14 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
     workers, queues = read_workers(options.workers), read_queues(options.queues)
     limits = ProcessLimits(options.max_jobs_per_process, options.max_memory_per_process)
     plan = replace(
-        read_worker_settings(workers, queues, options.shutdown_timeout, preload=options.preload),
+        read_worker_settings(
+            workers,
+            queues,
+            options.shutdown_timeout,
+            preload=options.preload,
+            grace_period=options.grace_period,
+            keep_processes=options.keep_processes,
+        ),
         process_limits=limits,
     )
     if options.exit_when_empty and not plan.slots:

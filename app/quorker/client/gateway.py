@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.body_scope import current_body
 from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock, why_lost
+from quorker.context import sole_job
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
 from quorker.runtime.late_imports import asyncio, in_trio_run, trio
@@ -135,8 +136,8 @@ class Gateway(Protocol):
         ...
 
     def request_blocking(self, request: Request, /) -> Decoded:
-        """Return the result of a request to sync code. The caller checks that no event loop runs in
-        this thread."""
+        """Return the result of a request to sync code. The caller calls `refuse_blocking`
+        first."""
         ...
 
     def now_wt(self) -> int:
@@ -255,13 +256,18 @@ def async_library() -> str | None:
 
 def refuse_blocking(instead: str) -> None:
     """Raise `BlockingCall` if an event loop runs in this thread. The message suggests the code in
-    `instead`."""
+    `instead`.
+
+    A sync task may block any loop of its worker process, because no other job runs there. Libraries
+    such as Scrapy and Playwright run a loop under the sync code of their users.
+    """
     library = async_library()
     if library is not None:
         problem = f"this call would block the {library} event loop: use `{instead}`"
         if (body := current_body.get()) is not None:
             body.misuse(problem)
-        raise BlockingCall(problem)
+        if not _inherited and sole_job.job is None:
+            raise BlockingCall(problem)
 
 
 class OpensClients(Protocol):
@@ -339,6 +345,10 @@ class LoopGateway:
         return perform(self.connection, request)
 
     def request_blocking(self, request: LoopRequest) -> Decoded:
+        if (_inherited or sole_job.job) and self.is_loop_of_caller():  # `refuse_blocking` has let it pass.
+            raise BlockingCall(
+                "this call would block the trio event loop of its connection: await its async form"
+            )
         if self._direct is None or type(request) is not SubmitOne:
             return self._from_thread(request)
         answer = self._direct.submit(request.command, self._timeout_of(request))

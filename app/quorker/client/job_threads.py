@@ -1,4 +1,5 @@
-"""Knows which threads are at work for a job, because only an idle job lends its place.
+"""Knows which threads are at work for a job, because only an idle job lends its place, and because
+the threads of a sync task can use `current_job`.
 
 A thread does not say who has started it. So a worker wraps `Thread.start` and
 `ThreadPoolExecutor.submit`, as tracing libraries do. The wrappers only note the job of the caller.
@@ -14,16 +15,13 @@ from functools import cache, partial
 from traceback import walk_stack
 from types import FrameType
 from typing import Any, Final
-from weakref import WeakKeyDictionary
 
-from quorker.context import in_job
+from quorker.context import in_job, jobs_of_threads
 from quorker.values.aliases import UserFunction
 
 _SHARED_THREADS: Final = ("concurrent.futures.thread", "anyio.", "trio._core._thread_cache")
 """The threads that these modules run serve all jobs. Their work is noted when it is submitted, or
 an async task awaits it, and is busy meanwhile."""
-
-_jobs: Final[WeakKeyDictionary[threading.Thread | Future[Any], object]] = WeakKeyDictionary()
 
 
 @cache
@@ -33,7 +31,7 @@ def note_threads_of_jobs() -> None:
 
     def start_thread(thread: threading.Thread) -> None:
         if job := _job_of_caller():
-            _jobs[thread] = job
+            jobs_of_threads[thread] = job
         start(thread)
 
     def submit_work(
@@ -43,7 +41,7 @@ def note_threads_of_jobs() -> None:
             call = partial(_work_for, job, call)
         ended: Future[Any] = submit(pool, call, *args, **kwargs)
         if job:
-            _jobs[ended] = job
+            jobs_of_threads[ended] = job
         return ended
 
     threading.Thread.start = start_thread  # type: ignore[method-assign, assignment]
@@ -51,16 +49,16 @@ def note_threads_of_jobs() -> None:
 
 
 def _job_of_caller() -> object:
-    return in_job() or _jobs.get(threading.current_thread())
+    return in_job() or jobs_of_threads.get(threading.current_thread())
 
 
 def _work_for(job: object, call: UserFunction, /, *args: object, **kwargs: object) -> object:
     """Let a thread of a pool belong to the job during a call, and with it what the call starts."""
-    _jobs[thread := threading.current_thread()] = job
+    jobs_of_threads[thread := threading.current_thread()] = job
     try:
         return call(*args, **kwargs)
     finally:
-        _jobs.pop(thread, None)
+        jobs_of_threads.pop(thread, None)
 
 
 def shares_objects(pool: object) -> bool:
@@ -73,8 +71,8 @@ def shares_objects(pool: object) -> bool:
 def why_threads_are_busy() -> str:
     """Say which thread may be at work for the current job, or return ""."""
     frames = sys._current_frames()  # pyright: ignore[reportPrivateUsage]  # It is documented, despite its underscore.
-    for reference in _jobs.keyrefs():
-        if (work := reference()) is None or _jobs.get(work) != in_job():
+    for reference in jobs_of_threads.keyrefs():
+        if (work := reference()) is None or jobs_of_threads.get(work) != in_job():
             continue
         if isinstance(work, Future) and not work.done():
             return "a thread pool is working for it"

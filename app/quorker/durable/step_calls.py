@@ -309,9 +309,15 @@ _protected: Final[set[CodeType]] = set()
 
 
 def not_interrupted(function: Function) -> Function:
-    """Postpone the timeout of a step while this function runs. Its callees are not protected."""
+    """Postpone interrupts, such as the timeout of a step, while this function runs. Its callees are
+    not protected."""
     _protected.add(function.__code__)
     return function
+
+
+def is_protected(frame: FrameType | None) -> bool:
+    """Return whether a signal handler that has interrupted this frame must not raise."""
+    return frame is not None and frame.f_code in _protected
 
 
 async def await_within(seconds: float, start: Callable[[], Awaitable[T]], late: TimeoutError) -> T:
@@ -345,7 +351,7 @@ def call_interrupted(seconds: float, start: Callable[[], T], late: TimeoutError)
     """
 
     def interrupt(_: int, frame: FrameType | None) -> None:
-        if frame is None or frame.f_code not in _protected:
+        if not is_protected(frame):
             raise _TimeIsUp
         signal.setitimer(signal.ITIMER_REAL, _POSTPONE_SECONDS)
 

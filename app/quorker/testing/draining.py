@@ -9,8 +9,10 @@ or an asyncio job for a socket, the clock moves no faster than real time.
 from __future__ import annotations
 
 import math
+import threading
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Generator, Sequence
+from contextlib import contextmanager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from typing import Final
@@ -20,7 +22,7 @@ from trio.testing import MockClock, active_thread_count, wait_all_tasks_blocked
 
 from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import in_virtual_time
-from quorker.context import enter_job
+from quorker.context import enter_job, in_job, sole_job
 from quorker.durable.runner import durable_function
 from quorker.options import WorkerSettings
 from quorker.runtime.django_connections import connections_of_thread, with_own_connections
@@ -260,7 +262,7 @@ class InlineExecutor:
                 # uncommitted data.
                 of_test = connections_of_thread()
                 return await self.run_on_asyncio(partial(with_own_connections, task.name, call, of_test))
-            with outside_of_loops():
+            with outside_of_loops(), _as_sole_job() if task.runs_in == "process" else nullcontext():
                 return call()
         except KeyboardInterrupt as interrupt:  # Ctrl-C ends the whole test, not only the task.
             self._stop(interrupt)
@@ -278,3 +280,14 @@ class InlineExecutor:
             f"{self._attempts_max} attempts were made, more are to come, and the clock has not moved ({counted}): does a "
             f"task enqueue itself again? Give it a delay, or allow more with limit=..."
         )
+
+
+@contextmanager
+def _as_sole_job() -> Generator[None]:
+    """Let the current job have the process to itself during the block, as in a worker process."""
+    before = sole_job.job, sole_job.thread
+    sole_job.job, sole_job.thread = in_job(), threading.current_thread()
+    try:
+        yield
+    finally:
+        sole_job.job, sole_job.thread = before

@@ -28,5 +28,6 @@ Sync tasks run in worker processes, because only a process can be stopped at a t
 
 A worker process loads the app once (`app_loading.py`), is reset after each job (`reset.py`), and
 reaches the cluster through its worker (`other_apps.py`). The watchdog kills it at the timeout of
-its job or at the end of the lease, even if the worker is frozen (guarantee T3).
+its job or at the end of the lease, even if the worker is frozen (guarantee T3). With a grace
+period, the task is interrupted before the kill (`interrupts.py`, `grace.py`).
 """

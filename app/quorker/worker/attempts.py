@@ -54,6 +54,7 @@ from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.executor import RunsAttempts, load_arguments
 from quorker.worker.large_values import store_result
+from quorker.worker.pool import Interrupted, StillLoading
 from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.reports import POSTPONE_MS, is_closing
 from quorker.worker.scopes import ReusedScope
@@ -169,7 +170,9 @@ class Attempts:
         the error that ends the worker."""
         if isinstance(error, Postponed):
             job.postpone_ms = job.postpone_ms or _postpone_ms(job.grant)
-        if isinstance(error, LeaseOver | Postponed):
+        if isinstance(error, Interrupted):
+            return None
+        if isinstance(error, LeaseOver | Postponed | StillLoading):
             stop_running(job, str(error))
             return None
         if (ends_worker := part_for_worker(error)) is not None:
@@ -218,9 +221,9 @@ class Attempts:
         return await store_result(self._gateway, url, job, outcome.packed)
 
 
-def stop_running(job: GrantedJob, reason: str) -> None:
+def stop_running(job: GrantedJob, reason: str, *, with_grace: bool = False) -> None:
     """Stop a job that has started, and log why."""
-    job.stop(reason or "no longer ours")
+    job.stop(reason or "no longer ours", with_grace=with_grace)
     logger.warning("stopping job %s (%s): %s", job.grant.job_id, job.grant.task, printable(abridged(reason)))
 
 

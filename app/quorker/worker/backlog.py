@@ -20,6 +20,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from typing import Final
 
+import trio
+
 from quorker.context import JobContext
 from quorker.worker.scopes import ReusedScope
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
@@ -45,6 +47,7 @@ class GrantedJob:
     began: float | None = None
     ended: float | None = None  # Set if the outcome has waited in the pipe of a worker process.
     scope: ReusedScope | None = None  # Set while the attempt runs.
+    interrupt: trio.CancelScope | None = None  # Set while a task runs that can get a grace period.
     stop_reason: str = ""
     has_lost_lease: bool = False
     postpone_ms: int = 0
@@ -68,10 +71,13 @@ class GrantedJob:
     def on_time_up(self) -> None:
         self.knows_time_is_up = True
 
-    def stop(self, reason: str) -> None:
-        """Cancel the attempt. If this is called twice, the first reason is kept."""
+    def stop(self, reason: str, *, with_grace: bool = False) -> None:
+        """Cancel the attempt, or with `with_grace` begin its grace period if it can have one. If
+        this is called twice, the first reason is kept."""
         self.stop_reason = self.stop_reason or reason
-        if self.scope is not None:
+        if with_grace and self.interrupt is not None:
+            self.interrupt.cancel()
+        elif self.scope is not None:
             self.scope.cancel()
 
 

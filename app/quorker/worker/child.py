@@ -25,7 +25,7 @@ from quorker.client.gateway import Request, SubmitOne, TakeLock, inherit_gateway
 from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
-from quorker.context import JobContext, JobLogWriter, enter_job, job_context
+from quorker.context import JobContext, JobLogWriter, enter_job, job_context, sole_job
 from quorker.durable.run import BodyCode
 from quorker.durable.runner import RunEnded, body_function
 from quorker.durable.step_calls import not_interrupted
@@ -81,6 +81,7 @@ from quorker.worker.child_protocol import (
 )
 from quorker.worker.databases import prepare_fork, watch_transactions
 from quorker.worker.fork_server import Descriptors, serve_forks
+from quorker.worker.interrupts import Interrupts
 from quorker.worker.log_forwarding import follow_loggers
 from quorker.worker.reset import Reset
 from quorker.worker.stacks import STACK_SIGNAL
@@ -120,6 +121,7 @@ class WorkerPipe:
         self._answers: dict[int, Callable[[object], None]] = {}
         self._numbers = itertools.count()
         self._is_closed = False
+        self.interrupts = Interrupts()
         self.is_busy = False
         self.is_gathering = False
 
@@ -213,6 +215,8 @@ class WorkerPipe:
             for frame in reader.feed(data):
                 if frame[0] == "answer":
                     self._answers.pop(frame[1])(frame[2])
+                elif frame[0] == "interrupt":
+                    self.interrupts.request(frame[1])
                 else:
                     self._arrived.put(frame)
                 if frame[0] == "fork":
@@ -277,12 +281,13 @@ class PipeGateway:
 class WorkerShutdown:
     """Asks the worker at most ten times a second whether it is shutting down.
 
-    It never reports a cancelled job: the worker kills this process then.
+    It reports a cancelled job only during a grace period. Otherwise the worker kills this process.
     """
 
-    is_cancelled = has_lost_lease = False
+    has_lost_lease = False
 
-    def __init__(self, gateway: PipeGateway) -> None:
+    def __init__(self, gateway: PipeGateway, interrupts: Interrupts) -> None:
+        self._interrupts = interrupts
         self.knows_time_is_up = False
         self._gateway = gateway
         self._is_shutting_down = False
@@ -290,6 +295,10 @@ class WorkerShutdown:
 
     def on_time_up(self) -> None:
         self.knows_time_is_up = True
+
+    @property
+    def is_cancelled(self) -> bool:
+        return bool(self._interrupts.reason)
 
     @property
     def is_shutting_down(self) -> bool:
@@ -419,6 +428,7 @@ class WorkerProcess:
             try:
                 return self._attempt(call, grant, job_log)
             finally:
+                sole_job.job = None
                 job_log.close()
 
     def _prepare(self, call: ChildCall, name: str) -> tuple[ChildCall, UserFunction, ReadResult]:
@@ -436,14 +446,13 @@ class WorkerProcess:
         """Return a function that makes the context of a job on first use, as most jobs never read
         it."""
         began = time.monotonic()
-        made: JobContext | None = None
+        made: list[JobContext] = []  # If several threads make a context at once, all use the first.
 
         def context() -> JobContext:
-            nonlocal made
-            if made is None:
+            if not made:
                 parent = Parent(grant, self._gateway, read_result)
-                made = job_context(grant, job_log.open(), parent, stopping, began)
-            return made
+                made.append(job_context(grant, job_log.open(), parent, stopping, began))
+            return made[0]
 
         return context
 
@@ -467,23 +476,29 @@ class WorkerProcess:
         return body_function(self._app, code, grant, self._gateway)
 
     def _attempt(self, call: ChildCall, grant: JobGrant, job_log: PipeJobLog) -> Frame:
-        stopping = WorkerShutdown(self._gateway)
+        interrupts = self._pipe.interrupts
+        stopping = WorkerShutdown(self._gateway, interrupts)
         try:
             _, task, read_result = self._prepare(call, grant.task)
             packed = _load_arguments(grant) if grant.args[:1] == MARK else grant.args
             args, kwargs = job_arguments(task, packed)
-            enter_job(self._context_of(grant, job_log, stopping, read_result))
+            sole_job.job = context = self._context_of(grant, job_log, stopping, read_result)
+            enter_job(context)
             function = (
                 self._durable(task, call, grant) if call.step_bytes_max else with_job_hooks(self._app, task)
             )
-            value = function(*args, **kwargs)
+            try:
+                interrupts.is_in_task = True
+                value = function(*args, **kwargs)
+            finally:
+                interrupts.is_in_task = False
             result = NO_RESULT if value is None else packed_result(task, value, call.result_bytes_max)
             frame: Frame = "done", result
         except RunEnded as ended:
             frame = "suspended", encode(ended.report)
         except BaseException as error:  # noqa: BLE001  # whatever a task raises is an outcome
             failure = raised_failure(error)
-            is_reported = not _is_postponed(error, grant) and sentry.report(failure)
+            is_reported = not interrupts.reason and not _is_postponed(error, grant) and sentry.report(failure)
             return "failed", *failure_to_wire(failure, is_reported=is_reported)
         # A task or a step that has noticed its timeout may have returned an incomplete result.
         if stopping.knows_time_is_up:
@@ -501,27 +516,35 @@ def _load_arguments(grant: JobGrant) -> bytes:
         return reading.result()
 
 
-def _take_over_stdio() -> tuple[int, int]:
-    """Return the descriptors of the pipe, and hide it from tasks: their output goes to stderr, and
-    their stdin is empty."""
-    read_fd, write_fd = os.dup(0), os.dup(1)
-    empty = os.open(os.devnull, os.O_RDONLY)
+def _take_over_stdio(replies_fd: int) -> tuple[int, int]:
+    """Return the descriptors of the pipe, and hide it from tasks: their stdin is empty."""
+    stdout = sys.__stdout__
+    write_fd = os.dup(1) if replies_fd == 1 else replies_fd
+    os.set_inheritable(write_fd, False)
+    if replies_fd == 1 or stdout is None:  # There is no standard output to share with the worker.
+        os.dup2(2, 1)
+        sys.stdout = sys.stderr
+    else:  # As on standard error, a kill loses no printed line, and no character fails a job.
+        stdout.reconfigure(line_buffering=True, errors="backslashreplace")
+    ignore_closed_output()
+    read_fd, empty = os.dup(0), os.open(os.devnull, os.O_RDONLY)
     os.dup2(empty, 0)
     os.close(empty)
-    os.dup2(2, 1)
-    ignore_closed_output()
-    sys.stdout = sys.stderr
     return read_fd, write_fd
 
 
-def main(log_level: int = 0, log_format: LogFormat = "text", bell_fd: int | None = None) -> None:
+def main(
+    log_level: int = 0, log_format: LogFormat = "text", bell_fd: int | None = None, replies_fd: int = 1
+) -> None:
     """Serve calls until the worker closes the pipe. The first two arguments come from the worker's
     `task_log_options`.
 
-    There is no bell if quorker was upgraded under a running worker of 0.4.0, which does not let
-    outcomes gather.
+    The defaults of the descriptors apply if quorker was upgraded under a running worker. A worker
+    of 0.4.0 has no bell, and workers up to 0.5.0 read the replies from standard output.
     """
-    pipe = WorkerPipe(*_take_over_stdio(), bell_fd)
+    pipe = WorkerPipe(*_take_over_stdio(replies_fd), bell_fd)
+    pipe.interrupts.prepare()
+    sole_job.thread = threading.current_thread()
     if log_level:
         log_tasks(log_level, log_format)
     process = WorkerProcess(pipe)

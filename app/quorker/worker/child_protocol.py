@@ -9,6 +9,7 @@ Frames carry only data, never code. The worker sends:
     ["run", call, following, start_by]
                                   Run a job (`ChildCall`), then the jobs of the following grants.
                                   Start none of those after the time `start_by`.
+    ["interrupt", reason]         Raise `JobInterrupted` in the running task. A kill follows.
     ["answer", number, reply]     This is the reply to a request.
 
 A worker process sends:

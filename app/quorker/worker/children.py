@@ -60,7 +60,7 @@ _STARTER: Final = (
     "import sys; sys.path[:] = filter(None, sys.path); "
     "import json, signal; signal.signal(signal.SIGTERM, lambda *_: None); "
     "path = json.loads(sys.argv[1]); sys.path += path; from quorker.worker.child import main; "
-    "sys.path[:] = path; main(int(sys.argv[2]), sys.argv[3], int(sys.argv[4]))"
+    "sys.path[:] = path; main(int(sys.argv[2]), sys.argv[3], *map(int, sys.argv[4:]))"
 )
 _EXIT_SECONDS: Final = 1.0
 STACK_SECONDS: Final = 0.5  # A process answers at once, unless it gets no CPU or blocks the signal.
@@ -114,12 +114,15 @@ class ChildOrder:
     clock_offset: float = 0.0  # the job clock minus `now()`
     may_start_more: bool = True  # False once the pipe has been read after `start_by`.
     is_overdue: bool = False  # True once the pipe has been read after `timeout_at`.
+    kill_at: float = math.inf  # A grace period ends at this time at the latest, on trio's clock.
 
 
 class Child:
     """One worker process and its pipe. Its requests are answered in the nursery of its pool."""
 
-    def __init__(self, process: trio.Process | ForkedProcess, bell: FdStream, nursery: trio.Nursery) -> None:
+    def __init__(
+        self, process: trio.Process | ForkedProcess, replies: FdStream, bell: FdStream, nursery: trio.Nursery
+    ) -> None:
         self.is_spent = False  # True if the process was killed, or a job has changed it permanently.
         self.was_signalled = False  # True if a stop signal arrived during its latest job
         self.jobs = 0  # how many jobs it has run
@@ -127,7 +130,7 @@ class Child:
         self.loaded: set[tuple[str, str]] = set()  # (name, file) of each module that it has loaded
         self._process = process
         self._to_child = cast("FdStream", process.stdin)
-        self._from_child = cast("FdStream", process.stdout)
+        self._from_child = replies
         self._bell = bell
         self._reader = PipeFrameReader()
         self._frames: deque[Frame] = deque()
@@ -147,34 +150,32 @@ class Child:
         entries: list[object] = [*sys.path]
         path = json.dumps([each for each in entries if isinstance(each, str)])  # Imports use only strings.
         command = [python_executable(), "-c", _STARTER, path, *map(str, task_log_options())]
-        with _open_bell() as (bell, theirs):
-            pipes: Any = {
-                "stdin": subprocess.PIPE,
-                "stdout": subprocess.PIPE,
-                "pass_fds": [*pass_fds, theirs],
-            }
-            command.append(str(theirs))
+        with _open_pipe() as (bell, their_bell), _open_pipe() as (replies, their_replies):
+            pipes: Any = {"stdin": subprocess.PIPE, "pass_fds": [*pass_fds, their_bell, their_replies]}
+            command += [str(their_bell), str(their_replies)]
             start = partial(trio.lowlevel.open_process, command, start_new_session=True, **pipes)
             # Trio needs a thread to start a process, and the app may occupy all threads of this
             # loop.
             process = await in_thread(trio.run, start)
-        return await cls(process, bell, nursery)._wait_ready(f"with {command[0]} (from sys.executable)")
+        return await cls(process, replies, bell, nursery)._wait_ready(
+            f"with {command[0]} (from sys.executable)"
+        )
 
     @classmethod
     async def fork(cls, nursery: trio.Nursery, requests: socket.socket) -> Child:
         """Get a process from the fork server, and wait until it is ready. Raises `OSError`."""
-        with _open_bell() as (bell, theirs):
+        with _open_pipe() as (bell, theirs):
             process = await request_fork(requests, theirs)
-        return await cls(process, bell, nursery)._wait_ready("after the fork")
+        return await cls(process, process.stdout, bell, nursery)._wait_ready("after the fork")
 
     async def _wait_ready(self, origin: str) -> Child:
         try:
             if await self._receive() != ["ready"]:
                 how = _manner_of_death(await self._exit_code())
                 raise ChildProcessError(f"{origin}, it {how} while it started")
-        except ProtocolError:
+        except ProtocolError as error:
             await self.kill()
-            raise ChildProcessError("something printed to its standard output while it started") from None
+            raise ChildProcessError(f"{origin}, it sent {error}") from None
         except BaseException:
             await self.kill()
             raise
@@ -198,6 +199,16 @@ class Child:
                 os.read(self._bell.fileno(), _BELL_BYTES)  # It still has the ring of the last run.
         with suppress(trio.BrokenResourceError):
             await self._send(frame)
+
+    def grace_left(self) -> float:
+        """Return the most seconds that a grace period of the current job may take from now."""
+        return max(0.0, self._order.kill_at - trio.current_time())
+
+    async def interrupt(self, reason: str, seconds: float) -> None:
+        """Raise `JobInterrupted` in the running task. `next_outcome` then waits for this long. Kill
+        the process afterwards."""
+        order = ChildOrder(trio.current_time() + seconds, start_by=self._order.start_by)
+        await self.send_order(pack_frame("interrupt", reason), order)
 
     async def next_outcome(
         self, answer_request: AnswerRequest, on_notes: OnNotes
@@ -400,15 +411,15 @@ class Child:
 
 
 @contextmanager
-def _open_bell() -> Generator[tuple[FdStream, int]]:
-    """Provide the worker's end of a new bell, and the descriptor for the process that the block
+def _open_pipe() -> Generator[tuple[FdStream, int]]:
+    """Provide the worker's end of a new pipe, and the descriptor for the process that the block
     starts. The worker's end stays open unless the block raises."""
     own, theirs = os.pipe()
-    bell = FdStream(own)
+    stream = FdStream(own)
     try:
-        yield bell, theirs
+        yield stream, theirs
     except BaseException:
-        bell.close()
+        stream.close()
         raise
     finally:
         os.close(theirs)

@@ -89,7 +89,7 @@ class Executor:
                 ended: Done | Failure = await run_watched(partial(self._body_in_process, task, job, run), job)
             else:
                 call, answer = self._child_call(task, job.grant), partial(self._answer_child, job)
-                ended = await self._pool.run(call, answer, partial(_add_notes, job), run)
+                ended = await self._pool.run(call, answer, partial(_add_notes, job), run, job)
             if isinstance(ended, Failure) and ended.kind == qualified_name(ArgumentsUnavailable):
                 raise ArgumentsUnavailable(ended.message)
             job.ended = ended.ended if isinstance(ended, Done) else None
@@ -125,7 +125,9 @@ class Executor:
         call = self._child_call(task, job.grant)._replace(
             durable=task.options.durable, lost=[(*key, tuple(failure)) for key, failure in lost.items()]
         )
-        return await self._pool.run(call, partial(self._answer_child, job), on_notes, None if lost else run)
+        return await self._pool.run(
+            call, partial(self._answer_child, job), on_notes, None if lost else run, job
+        )
 
     async def _body_in_thread(
         self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost

@@ -119,7 +119,8 @@ def _watch_exits(stack: ExitStack) -> int:
 def _fork_once(
     requests: socket.socket, statuses: dict[int, int], fork: Callable[[], int]
 ) -> Descriptors | None:
-    sys.stderr.flush()  # Otherwise each new process would print the buffered text again.
+    for stream in (sys.stdout, sys.stderr):
+        stream.flush()  # Otherwise each new process would print the buffered text again.
     message, received, _, _ = socket.recv_fds(requests, 1, len(Descriptors._fields))
     if not message:
         os._exit(0)

@@ -15,6 +15,10 @@ long as they are successes with small results. The worker waits for a second pip
 reads the first every `GATHER_SECONDS`. The process rings the bell before it sends anything else,
 including the outcome of the last job. For the rest of that run, the worker reads each frame at
 once. The process still writes each outcome before it starts the next job, so a crash loses none.
+
+The store fails a job that is not reported within its timeout plus half a minute. Waiting for a
+process and the grace period must fit into that half minute. So if a process takes long to load the
+app, its job returns to the queue, and the process continues to load (decision 110).
 """
 
 from __future__ import annotations
@@ -26,6 +30,7 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, Callable, Sequence
 from concurrent.futures import Future
 from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
 from typing import Final
 
 import trio
@@ -36,16 +41,17 @@ from quorker.options import ProcessLimits
 from quorker.runtime.importing import CodeChanged, ModuleLocation, Postponed, is_unfinished_change
 from quorker.values.failure import Failure, one_line, qualified_name, timed_out
 from quorker.worker.app_loading import AppSetup
-from quorker.worker.backlog import PrefetchRun
+from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.child_protocol import ChildCall, pack_frame
 from quorker.worker.children import STACK_SECONDS, AnswerRequest, Child, ChildOrder, Done, NoOutcome, OnNotes
 from quorker.worker.databases import SharedConnections
 from quorker.worker.step_watch import PROCESS_DIED
-from quorker.worker.watchdog import Watchdog
+from quorker.worker.watchdog import LeaseOver, Watchdog
 from quorker.worker.watchdog_process import now
 from quorker_core.frozen import record
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.descriptors import is_exhausted
+from quorker_transport.machine import this_machine
 from quorker_transport.resident_memory import resident_mib
 
 logger = logging.getLogger("quorker.worker")
@@ -57,11 +63,39 @@ RUN_TIMEOUT_SECONDS_MIN: Final = 1.0
 can lengthen a timeout by `RUN_SECONDS`."""
 PRELOAD_SECONDS_MAX: Final = 120.0
 IDLE_SECONDS_MAX: Final = 300.0
+SPARE_SECONDS: Final = 25.0
+"""A job with a timeout has this long for the wait for its process and its grace period together.
+The rest of the store's `timeout_grace_ms` is left for the report."""
+LOAD_SECONDS_MAX: Final = 600.0
+"""A process that loads for a job with a timeout is killed this long after that timeout."""
+_LOADING: Final = "loading the app and running its on_process_start hooks"
 INTERRUPTIONS_MAX: Final = 5
 """A job returns to its queue at most this often because of a stop signal. The limit is needed
 because the task itself may send the signal."""
 SPREAD: Final = 0.1  # The job limit of each process is lowered by a random share of up to this much.
 NO_LIMITS: Final = ProcessLimits()
+
+
+class StillLoading(Exception):
+    """No worker process is ready for the job yet, so the job must return to its queue."""
+
+    def __init__(self) -> None:
+        super().__init__(f"its worker process is still {_LOADING}. The job returns to its queue meanwhile")
+
+
+class Interrupted(Exception):
+    """The worker has stopped the job, and its grace period is over."""
+
+
+@dataclass(slots=True, eq=False)
+class SlowLoad:
+    """A process that still loads a module after its job has returned to the queue. While
+    `is_awaited` is true, a job waits for the process."""
+
+    module: tuple[str, str]
+    ended: trio.Event = field(default_factory=trio.Event)
+    failure: Failure | None = None
+    is_awaited: bool = False
 
 
 @record
@@ -80,14 +114,18 @@ async def open_child_pool(
     limits: ProcessLimits = NO_LIMITS,
     describe_app: Callable[[], AppSetup | None] = lambda: None,
     preload: Preload | None = None,
+    *,
+    grace_seconds: float = 0.0,
+    keep_processes: int = 0,
 ) -> AsyncGenerator[ChildPool]:
     """Provide worker processes while the block runs, and end all of them afterwards.
 
     `lease_seconds` returns for how long the leases of the jobs are certain to last. No task runs
     beyond that time. `describe_app` returns the app that each process loads before its first job.
+    A task gets `grace_seconds` to clean up, and `keep_processes` idle processes are never ended.
     """
     watchdog = Watchdog(lease_seconds)
-    pool = ChildPool(processes_max, watchdog, limits, describe_app, preload)
+    pool = ChildPool(processes_max, watchdog, limits, describe_app, preload, grace_seconds, keep_processes)
     try:
         async with trio.open_nursery() as pool.nursery:
             pool.nursery.start_soon(watchdog.renew)
@@ -118,11 +156,17 @@ class ChildPool:
         limits: ProcessLimits,
         describe_app: Callable[[], AppSetup | None],
         preload: Preload | None,
+        grace_seconds: float,
+        keep_processes: int,
     ) -> None:
         self.starter = ProcessStarter(describe_app, preload)
         self._in_run: dict[PrefetchRun | None, Child] = {}
         self._describe_app = describe_app
         self._limits = limits
+        self._grace_seconds = grace_seconds
+        self._keep_processes = keep_processes
+        self._clock = this_machine().job_clock
+        self._slow_loads: list[SlowLoad] = []
         self._watchdog = watchdog
         self._processes_max = processes_max
         self._processes = 0
@@ -139,28 +183,45 @@ class ChildPool:
         answer_request: AnswerRequest,
         on_notes: OnNotes,
         run: PrefetchRun | None = None,
+        job: GrantedJob | None = None,
     ) -> Done | Failure:
         """Run one attempt. Cancelling this call kills the process, even if it is in C code.
 
         The pool may add jobs to `run`. The caller must then end those whose outcomes are in
         `run.gathered`, and call this method for the next one. The death of the process is returned
         as a `Failure`. Raises `LeaseOver` if the lease was not renewed in time, and `Postponed` if
-        the job should be tried later.
+        the job should be tried later. With `job`, it may also raise `StillLoading` and
+        `Interrupted`.
         """
+        # By this time on the job clock, the task must start to have all of its grace period.
+        ready_by = job.arrived + SPARE_SECONDS - self._grace_seconds if job and call.timeout else math.inf
+        # A durable task gets no grace period, because it could record steps while it unwinds.
+        graced = job if self._grace_seconds and not call.step_bytes_max else None
         outcome: Done | Failure | None = None
         while outcome is None:
             is_handed_over = run in self._in_run
+            if (
+                self._slow_loads
+                and not is_handed_over
+                and (failure := await self._await_load(call, ready_by))
+            ):
+                return failure
             try:
-                child = self._in_run.pop(run) if is_handed_over else await self._take()
+                child = self._in_run.pop(run) if is_handed_over else await self._take(ready_by)
             except OSError as error:
                 return _cannot_start(error)
             try:
-                outcome = (
-                    None
-                    if is_handed_over
-                    else await self._hand_over(child, call, answer_request, on_notes, run)
+                if (call.module_name, call.module_file) not in child.loaded:
+                    outcome = await self._load(child, call, answer_request, ready_by)
+                if outcome is None and not is_handed_over:
+                    await self._hand_over(child, call, run, ready_by if graced else -math.inf)
+                outcome = outcome or await (
+                    self._outcome(child, call, answer_request, on_notes)
+                    if graced is None
+                    else self._outcome_with_grace(child, call, answer_request, on_notes, graced)
                 )
-                outcome = outcome or await self._outcome(child, call, answer_request, on_notes)
+            except StillLoading:
+                raise
             except BaseException:
                 await self._kill(child, run)
                 raise
@@ -169,26 +230,90 @@ class ChildPool:
                 _postpone_if_interrupted(call, outcome)
         return outcome
 
-    async def _hand_over(
-        self,
-        child: Child,
-        call: ChildCall,
-        answer_request: AnswerRequest,
-        on_notes: OnNotes,
-        run: PrefetchRun | None,
-    ) -> Failure | None:
-        """Send the job, and the jobs that can follow it, to the process. Return a failure if the
-        import fails.
+    def _until(self, instant: float) -> trio.CancelScope:
+        """Return a scope that ends at this time of the job clock."""
+        return trio.move_on_after(max(0.0, instant - self._clock.monotonic()))
 
-        The timeout counts from the end of the import. If an import never ends, the store stops the
-        job half a minute after its timeout.
-        """
-        if (module := (call.module_name, call.module_file)) not in child.loaded:
-            self._watchdog.watch(child.group, math.inf)
-            await child.send_order(pack_frame("load", module, self._describe_app()), ChildOrder())
-            if isinstance(loaded := await self._outcome(child, call, answer_request, on_notes), Failure):
-                return _import_failed(call, loaded) if child.is_alive else loaded
-            child.loaded.add(module)
+    # ---------------------------------------- loading
+
+    async def _load(
+        self, child: Child, call: ChildCall, answer_request: AnswerRequest, ready_by: float
+    ) -> Failure | None:
+        """Let the process load the task's module, and return the failure if it cannot. At
+        `ready_by`, raise `StillLoading`, and take care of the process from then on."""
+        module = call.module_name, call.module_file
+        self._watchdog.watch(child.group, math.inf)
+        order = ChildOrder(trio.current_time() + (call.timeout or math.inf) + LOAD_SECONDS_MAX)
+        await child.send_order(pack_frame("load", module, self._describe_app()), order)
+        while ready_by == math.inf:
+            with trio.move_on_after(LOAD_SECONDS_MAX):
+                return await self._loaded(child, call, answer_request)
+            logger.warning("job %s waits for a worker process that is still %s", call.grant[0], _LOADING)
+        with self._until(ready_by):
+            return await self._loaded(child, call, answer_request)
+        self._slow_loads.append(load := SlowLoad(module))
+        self.nursery.start_soon(self._finish_load, load, child, call, answer_request)
+        raise StillLoading
+
+    async def _loaded(self, child: Child, call: ChildCall, answer_request: AnswerRequest) -> Failure | None:
+        outcome = await self._outcome(child, call, answer_request, lambda _: None)
+        if not isinstance(outcome, Failure):
+            child.loaded.add((call.module_name, call.module_file))
+            return None
+        if child.is_alive:
+            return _import_failed(call, outcome)
+        if outcome.kind != "JobTimeout":
+            return outcome
+        seconds = (call.timeout or 0) + LOAD_SECONDS_MAX
+        return outcome._replace(message=f"the worker process was killed after {seconds:g} s of {_LOADING}")
+
+    async def _finish_load(
+        self, load: SlowLoad, child: Child, call: ChildCall, answer_request: AnswerRequest
+    ) -> None:
+        """Add the process to the pool when it has loaded, or end it if it cannot."""
+        why = ""
+        try:
+            load.failure = await self._loaded(child, call, answer_request)
+        except (Postponed, LeaseOver) as error:
+            why = str(error)
+        except BaseException:
+            await self._kill(child, None)
+            raise
+        finally:
+            self._slow_loads.remove(load)
+        if why := why or (load.failure and one_line(load.failure)) or "":
+            logger.error("a worker process did not get ready: %s", why)
+            await self._kill(child, None)
+        else:
+            self._watchdog.unwatch(child.group)
+            self._give(child)
+        load.ended.set()
+
+    async def _await_load(self, call: ChildCall, ready_by: float) -> Failure | None:
+        """If a process is already loading the task's module for nobody, wait for that process
+        instead of starting another one. Return its failure, or raise `StillLoading`."""
+        module = call.module_name, call.module_file
+        load = next(
+            (each for each in self._slow_loads if each.module == module and not each.is_awaited), None
+        )
+        if load is None or self._idle or ready_by == math.inf:
+            return None
+        load.is_awaited = True
+        try:
+            with self._until(ready_by):
+                await load.ended.wait()
+                return load.failure
+        finally:
+            load.is_awaited = False
+        raise StillLoading
+
+    # ---------------------------------------- a job
+
+    async def _hand_over(
+        self, child: Child, call: ChildCall, run: PrefetchRun | None, ready_by: float
+    ) -> None:
+        """Send the job, and the jobs that can follow it, to the process. The timeout counts from
+        now. The time since `ready_by` is taken from the grace period."""
         await trio.lowlevel.checkpoint_if_cancelled()
         timeout = call.timeout or math.inf
         count_max = (
@@ -198,9 +323,12 @@ class ChildPool:
         timeout += RUN_SECONDS if following else 0.0
         is_gathering = bool(following and call.gathered_bytes_max)
         order = ChildOrder(trio.current_time() + timeout, run, now() + RUN_SECONDS, is_gathering)
+        if self._grace_seconds:
+            late = max(0.0, self._clock.monotonic() - ready_by)
+            timeout += max(0.0, self._grace_seconds - late)
+            order.kill_at = trio.current_time() + timeout
         self._watchdog.watch(child.group, timeout)
         await child.send_order(pack_frame("run", call, following, order.start_by), order)
-        return None
 
     async def _outcome(
         self, child: Child, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes
@@ -208,15 +336,44 @@ class ChildPool:
         """Return the outcome of the current job, or None if the worker process skipped it because
         its time to start had passed."""
         outcome = await child.next_outcome(answer_request, on_notes)
-        if not isinstance(outcome, NoOutcome):
-            return outcome
+        return await self._explain(child, call, outcome) if isinstance(outcome, NoOutcome) else outcome
+
+    async def _outcome_with_grace(
+        self, child: Child, call: ChildCall, answer_request: AnswerRequest, on_notes: OnNotes, job: GrantedJob
+    ) -> Done | Failure | None:
+        """Like `_outcome`, but at the timeout, or when `job.interrupt` is cancelled, let the task
+        clean up first. Its result is then dropped, and its process is killed."""
+        outcome: Done | Failure | NoOutcome = NoOutcome.TIMED_OUT
+        try:
+            with trio.CancelScope() as job.interrupt:
+                outcome = await child.next_outcome(answer_request, on_notes)
+            if not isinstance(outcome, NoOutcome):
+                return outcome
+            if outcome is not NoOutcome.TIMED_OUT and not job.stop_reason:
+                return await self._explain(child, call, outcome)
+            if outcome is NoOutcome.TIMED_OUT:
+                seconds = min(self._grace_seconds, child.grace_left())
+                self._watchdog.watch(child.group, seconds)
+                await child.interrupt(job.stop_reason or "timeout", seconds)
+                outcome = await child.next_outcome(answer_request, on_notes)
+        finally:
+            job.interrupt = None
+        if job.stop_reason:
+            raise Interrupted
+        if outcome is NoOutcome.TIMED_OUT or outcome is NoOutcome.SKIPPED:
+            return await self._explain(child, call, outcome)
+        return await self._time_out(child, call, outcome.trace if isinstance(outcome, Failure) else "")
+
+    async def _explain(self, child: Child, call: ChildCall, outcome: NoOutcome) -> Failure | None:
         if outcome is NoOutcome.SKIPPED:
             return None
         if outcome is NoOutcome.DIED:
             self._watchdog.unwatch(child.group)
             return await child.post_mortem(call, self._watchdog.kill_reason(child.group))
         self._watchdog.watch(child.group, STACK_SECONDS)
-        stack = await child.stack()
+        return await self._time_out(child, call, await child.stack())
+
+    async def _time_out(self, child: Child, call: ChildCall, stack: str) -> Failure:
         self._watchdog.unwatch(child.group)
         await child.kill()
         return timed_out(JobGrant(*call.grant).task, call.timeout)._replace(trace=stack)
@@ -277,6 +434,8 @@ class ChildPool:
         )
         return True
 
+    # ---------------------------------------- the processes
+
     async def dismiss_idle(self) -> None:
         """End the idle processes. Cancelling `run` ends the busy ones."""
         idle, self._idle = self._idle, []
@@ -284,7 +443,7 @@ class ChildPool:
             for child, _ in idle:
                 nursery.start_soon(child.dismiss)
 
-    async def _take(self) -> Child:
+    async def _take(self, ready_by: float) -> Child:
         self._watchdog.start()
         while self._idle:
             child, _ = self._idle.pop()
@@ -295,8 +454,10 @@ class ChildPool:
         self._waiting.append(waiting)
         self._grow_if_needed()
         try:
-            return await wait_for(waiting)
-        except trio.Cancelled:
+            with self._until(ready_by):
+                return await wait_for(waiting)
+            raise StillLoading
+        except (trio.Cancelled, StillLoading):
             if waiting.cancel():
                 self._waiting.remove(waiting)
             elif waiting.exception() is None:
@@ -309,7 +470,8 @@ class ChildPool:
             self._waiting.popleft().set_result(child)
         else:
             self._idle.append((child, trio.current_time()))
-            self._has_idle.set()
+            if len(self._idle) > self._keep_processes:
+                self._has_idle.set()
 
     def _grow_if_needed(self) -> None:
         if self._waiting and not self._growing and self._processes < self._processes_max:
@@ -336,17 +498,19 @@ class ChildPool:
         self.nursery.start_soon(child.dismiss)
 
     async def retire_idle(self) -> None:
-        """End each process that has been idle for `IDLE_SECONDS_MAX`. Runs as long as the pool."""
+        """End each process that has been idle for `IDLE_SECONDS_MAX`, except those that are to be
+        kept. Runs as long as the pool."""
         while True:
             self._has_idle = trio.Event()
-            if not self._idle:
+            if len(self._idle) <= self._keep_processes:
                 await self._has_idle.wait()
             if self._idle:
                 await trio.sleep_until(self._idle[0][1] + IDLE_SECONDS_MAX)
             self._retire_old()
 
     def _retire_old(self) -> None:
-        while self._idle and self._idle[0][1] + IDLE_SECONDS_MAX <= trio.current_time():
+        instant = trio.current_time()
+        while len(self._idle) > self._keep_processes and self._idle[0][1] + IDLE_SECONDS_MAX <= instant:
             child, _ = self._idle.pop(0)
             self._remove("idle")
             self._dismiss(child)

@@ -28,10 +28,11 @@ from quorker.telemetry.messaging import WorkerCounts
 from quorker.values.printable import printable
 from quorker.worker.app_loading import describe_app, locate_task
 from quorker.worker.async_hooks import open_hook_tasks, with_asyncio_hooks
-from quorker.worker.attempts import Attempts, stop_running
+from quorker.worker.attempts import Attempts
 from quorker.worker.backlog import Backlog, GrantedJob, PrefetchRun, RecentJobs
 from quorker.worker.children import Done
 from quorker.worker.executor import Executor, RunsAttempts
+from quorker.worker.grace import CancelledJobs
 from quorker.worker.large_values import sweep_regularly
 from quorker.worker.loops import CLEAN_UP_SECONDS, open_asyncio_loop, open_loose_nursery, watch_for_blocking
 from quorker.worker.other_apps import RequestRouter
@@ -71,6 +72,8 @@ async def open_worker(
         settings.process_limits,
         partial(describe_app, app),
         Preload(_sync_modules(app), answer) if settings.preload else None,
+        grace_seconds=settings.grace_seconds,
+        keep_processes=settings.keep_processes,
     )
     async with (
         open_asyncio_loop() as asyncio_loop,
@@ -164,6 +167,8 @@ class Worker:
         self._attempts = Attempts(gateway, app, executor, is_alone=settings.is_alone)
         self._variables = copy_context()  # Each job gets a copy of these context variables.
         self._jobs: dict[int, GrantedJob] = {}  # the jobs that have not ended, by token
+        self._cancelled = CancelledJobs(gateway, self._jobs, settings)
+        self._grace_seconds = settings.grace_seconds
         self._backlog = Backlog(settings.slots)
         self._recent = RecentJobs(settings.slots)
         self._idle_runners = trio.lowlevel.ParkingLot()
@@ -208,11 +213,11 @@ class Worker:
             job.stop(reason or "no longer ours")
             self._release_held()
         else:
-            stop_running(job, reason)
+            self._cancelled.stop(job, self._tasks.get(job.grant.task), reason, self._nursery)
 
     async def shut_down(self, grace: float, report_within: float) -> None:
         """Take no more jobs. Running jobs get `grace` seconds to finish, then they are stopped and
-        returned to their queues.
+        returned to their queues. Sync tasks first get their grace period.
 
         Stopping and reporting get `report_within` seconds each: a task may ignore its cancellation,
         and without a majority the store does not answer.
@@ -226,8 +231,9 @@ class Worker:
         with trio.move_on_after(grace):
             await self._wait_idle()
         for job in list(self._jobs.values()):
-            job.stop("the worker shuts down")
-        with trio.move_on_after(report_within):
+            job.stop("the worker shuts down", with_grace=True)
+        is_cleaning_up = any(job.interrupt for job in self._jobs.values())
+        with trio.move_on_after(report_within + self._grace_seconds * is_cleaning_up):
             await self._wait_idle()
         for grant in self.running:
             logger.warning(
@@ -385,8 +391,10 @@ class Worker:
         """Take a job through the steps of one attempt."""
         grant, attempts = job.grant, self._attempts
         self.counts.started += 1
-        job.began = job.began or self._clock.monotonic()  # A job of a run may have begun already.
         try:
+            if self._cancelled.cleaning_up:
+                await self._cancelled.wait_for_slot(job)
+            job.began = job.began or self._clock.monotonic()  # A job of a run may have begun already.
             ended = await attempts.call_task(job, task, chain, scope, run)
             if type(ended) is Done and ended.report is not None:
                 self._reports.suspend(grant, ended.report)

@@ -152,6 +152,7 @@ def exit_at_once(code: int) -> None:
 
 def print_and_read() -> str:
     print("x" * 200_000)
+    print("\udc80")
     os.write(1, b"straight to the descriptor\n")
     return sys.stdin.read()
 

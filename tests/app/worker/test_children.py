@@ -200,13 +200,13 @@ async def test_subprocesses_of_a_task_are_killed_when_its_worker_process_dies(al
 
 
 @pytest.mark.slow
-async def test_prints_go_to_stderr_and_stdin_is_empty(capfd: pytest.CaptureFixture[str]) -> None:
+async def test_prints_go_to_stdout_at_once_and_stdin_is_empty(capfd, monkeypatch) -> None:
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     async with open_child_pool(2) as pool:
         assert await result(pool, call("print_and_read")) == ""
-    out, err = capfd.readouterr()
-    assert out == ""
-    assert len(err) > 200_000
-    assert "straight to the descriptor" in err
+        out, err = capfd.readouterr()
+    assert err == ""
+    assert out == "x" * 200_000 + "\n\\udc80\nstraight to the descriptor\n"
 
 
 @pytest.mark.slow
@@ -337,15 +337,12 @@ async def test_processes_that_cannot_start_fail_the_job(
         assert await result(pool, call("add", 1, 1)) == 2
 
 
-async def test_job_fails_if_its_worker_process_prints_to_stdout_during_startup(
+async def test_worker_process_may_print_to_stdout_during_startup(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     (tmp_path / "sitecustomize.py").write_text("print('hello', flush=True)")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     async with open_child_pool(1) as pool:
-        with monkeypatch.context() as patched:
-            patched.setenv("PYTHONPATH", str(tmp_path))
-            failed = await failure(pool, call("add", 1, 1))
-            assert failed.message.endswith("something printed to its standard output while it started")
         assert await result(pool, call("add", 1, 1)) == 2
 
 

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 import trio
+from trio.testing import wait_all_tasks_blocked
 
 from quorker.options import ProcessLimits
 from quorker.runtime.importing import Postponed
@@ -83,6 +84,14 @@ async def test_idle_worker_process_is_ended_after_the_idle_time_limit(monkeypatc
         first = await result(pool, call("process_id"))
         await trio.to_thread.run_sync(until, lambda: pool.ended["idle"], "the process ends")
         assert await result(pool, call("process_id")) != first
+
+
+async def test_idle_worker_process_is_kept_on_request(monkeypatch):
+    monkeypatch.setattr("quorker.worker.pool.IDLE_SECONDS_MAX", 0)
+    async with open_child_pool(1, keep_processes=1) as pool:
+        first = await result(pool, call("process_id"))
+        await wait_all_tasks_blocked(0.01)
+        assert await result(pool, call("process_id")) == first
 
 
 @pytest.mark.slow

@@ -1,0 +1,53 @@
+"""In a worker process: raises `JobInterrupted` in the task when its grace period begins.
+
+Only a signal handler can raise in code that waits in a system call. The worker does not send that
+signal itself, because the kernel could give it to any thread. It sends a frame, and a thread of
+this process signals the main thread until the handler has raised. The worker kills the process
+afterwards, so an interrupt never reaches a later job.
+"""
+
+from __future__ import annotations
+
+import signal
+import threading
+import time
+from types import FrameType
+from typing import Final
+
+from quorker.durable.step_calls import is_protected
+from quorker.errors import JobInterrupted
+
+INTERRUPT_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", signal.SIGUSR2 + 1) - 1
+"""Tasks are unlikely to use this signal. It is SIGUSR2 on systems without real-time signals."""
+_REPEAT_SECONDS: Final = 0.05
+
+
+class Interrupts:
+    """Interrupts the main thread once, while `is_in_task` is true. `reason` is "" until the worker
+    asks for that."""
+
+    def __init__(self) -> None:
+        self.reason = ""
+        self.is_in_task = False
+        self._has_raised = False
+
+    def prepare(self) -> None:
+        """Install the signal handler. Call this in the main thread."""
+        signal.signal(INTERRUPT_SIGNAL, self._raise)
+
+    def request(self, reason: str) -> None:
+        """Interrupt the task as soon as possible. Any thread may call this."""
+        self.reason = reason
+        threading.Thread(target=self._signal_until_raised, name="quorker-interrupt", daemon=True).start()
+
+    def _signal_until_raised(self) -> None:
+        main = threading.main_thread().ident
+        assert main is not None
+        while not self._has_raised:
+            signal.pthread_kill(main, INTERRUPT_SIGNAL)
+            time.sleep(_REPEAT_SECONDS)
+
+    def _raise(self, _: int, frame: FrameType | None) -> None:
+        if self.reason and self.is_in_task and not self._has_raised and not is_protected(frame):
+            self._has_raised = True
+            raise JobInterrupted(self.reason)

@@ -102,6 +102,7 @@ class BaseOutbox(ABC):
         self.name = name
         self.poll_seconds = read_waiting_time(poll, "Outbox(poll)")
         self.has_added = False  # A test uses only the databases to which it has added a row.
+        self.has_one_connection = False  # If true, a relay could commit the program's transaction.
         self._app = app
         self._remember_ms = round(read_waiting_time(remember, "Outbox(remember)") * 1000)
         if self._remember_ms < REMEMBER_SECONDS_MIN * 1000:

@@ -56,6 +56,7 @@ class Outbox(BaseOutbox):
         if not isinstance(metadata, sa.MetaData):  # pyright: ignore[reportUnnecessaryIsInstance]  # Callers can pass anything.
             raise InvalidInput(f"Outbox(metadata) is {metadata!r}: give a MetaData, such as Base.metadata")
         super().__init__(app, name, poll, remember)
+        self.has_one_connection = isinstance(engine.pool, sa.StaticPool)
         self._engine = engine
         self.table = sa.Table(
             name,

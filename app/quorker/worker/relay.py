@@ -181,6 +181,9 @@ class RelayThread(threading.Thread):
         self._warning_due: dict[str, float] = {}
 
     def run(self) -> None:
+        if self._outbox.has_one_connection:
+            self._warn("pool", "its engine has only one connection: use a database file, or app.testing()")
+            return
         while not self.stopping.is_set():
             try:
                 with self._outbox.open_table() as table:

@@ -429,3 +429,16 @@ async def test_database_that_hangs_blocks_neither_jobs_nor_the_shutdown(
         await until(asked.is_set)
         await (await note.aenqueue(1)).aresult()
     answers.set()
+
+
+@pytest.mark.trio
+async def test_worker_does_not_use_the_only_connection_of_the_program(app, note, serve, memory, caplog):
+    engine = sa.create_engine("sqlite://", poolclass=sa.StaticPool, connect_args={"check_same_thread": False})
+    outbox = Outbox(app, engine, metadata := sa.MetaData())
+    metadata.create_all(engine)
+    with Session(engine) as session:
+        outbox.add(session, note, "never committed")
+        async with serve(app):
+            await until(lambda: "only one connection" in caplog.text or memory.store.jobs)
+    engine.dispose()
+    assert not memory.store.jobs

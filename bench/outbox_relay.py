@@ -21,7 +21,7 @@ from quorker.contrib.sqlalchemy import Outbox
 from quorker.jobs import Call
 from quorker_jepsen_like.waiting import until
 
-ROWS: Final = 10_000
+ROWS: Final = 5_000
 SAMPLES: Final = 20
 
 app = App("bench")

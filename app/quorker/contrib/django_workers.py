@@ -63,12 +63,13 @@ def _import_tasks_of(config: AppConfig) -> None:
         if not module_has_submodule(config.module, "tasks"):
             return
         remedy = f"If the module has no tasks for quorker, add {config.name!r} to the setting {SKIP_SETTING}"
+        cause = error.__cause__ if isinstance(error, ConfigurationError) else None
         if package := _foreign_package(module):
             logger.warning(
-                "cannot import %s of the package %s, so its tasks will not run: %s: %s. %s",
-                *(module, package, type(error).__name__, error, remedy),
+                "cannot import %s of the package %s, so its tasks will not run: %r. %s",
+                *(module, package, cause or error, remedy),
             )
-        elif isinstance(error, ConfigurationError) and isinstance(error.__cause__, ModuleNotFoundError):
+        elif isinstance(cause, ModuleNotFoundError):
             raise ConfigurationError(f"{error}. {remedy}") from error
         else:
             raise

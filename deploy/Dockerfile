@@ -4,7 +4,7 @@ ARG PYTHON=python:3.13-slim
 
 FROM $PYTHON AS build
 WORKDIR /quorker
-COPY pyproject.toml constraints.txt README.md LICENSE ./
+COPY pyproject.toml constraints.txt README.md LICENSE NOTICE ./
 COPY core core
 COPY transport transport
 COPY sim sim

@@ -1,5 +1,6 @@
 """`make release`: builds the wheel and the source distribution in `dist/`, and tests both as users
-install them, on each Python that users may have.
+install them, on each Python that users may have. `test_installed.py` also checks the text that
+PyPI shows.
 
 The last lines say how each one ended, and which Python was not found.
 """
@@ -7,10 +8,27 @@ The last lines say how each one ended, and which Python was not found.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
+import tarfile
+from pathlib import Path
 
 from other_versions import ROOT, installed_pythons
+
+NEEDED = ("LICENSE", "NOTICE", "SECURITY.md", "Makefile", "constraints.txt", "mkdocs.yml", "docs/index.md")
+RELATIVE_LINK = re.compile(r"\]\(([\w./-]+?)/?(?:#[\w-]+)?\)")
+
+
+def flaws_of(sdist: Path) -> list[str]:
+    """Return the wheels in the source distribution, and what it lacks of the files that the README
+    links to or that `make` needs."""
+    with tarfile.open(sdist) as archive:
+        files = [Path(*Path(name).parts[1:]) for name in archive.getnames()]
+    present = {path for file in files for path in (file, *file.parents)}
+    needed = {*NEEDED, *RELATIVE_LINK.findall((ROOT / "README.md").read_text())}
+    lacking = [f"lacks {name}" for name in sorted(needed) if Path(name) not in present]
+    return lacking + [f"contains {file}" for file in files if file.suffix == ".whl"]
 
 
 def main() -> int:
@@ -19,6 +37,10 @@ def main() -> int:
         former.unlink()
     subprocess.run([sys.executable, "-m", "build", "--outdir", dist, ROOT], check=True)
     built = sorted(dist.glob("quorker-*"))
+    (sdist,) = dist.glob("quorker-*.tar.gz")
+    if flaws := flaws_of(sdist):
+        print(*(f"{sdist.name} {flaw}" for flaw in flaws), sep="\n")
+        return 1
     results: dict[str, str] = {}
     for version, python in installed_pythons(results):
         for file in built:

@@ -208,7 +208,7 @@ def prepare(session: Session, page: Path) -> None:
     for name in ("core", "transport", "sim", "app", "jepsen_like", "examples"):
         ignored = shutil.ignore_patterns("__pycache__", ".*", "shop.db")
         shutil.copytree(DOCS.parent / name, clone / name, ignore=ignored)
-    for name in ("pyproject.toml", "README.md", "LICENSE"):
+    for name in ("pyproject.toml", "README.md", "LICENSE", "NOTICE"):
         shutil.copy(DOCS.parent / name, clone)
     web = clone / "examples/shop/shop/web.py"
     web.write_text(session.in_this_run(web.read_text()))

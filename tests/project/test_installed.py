@@ -7,6 +7,7 @@ import os
 import re
 import subprocess
 import sys
+from importlib.metadata import Distribution
 from pathlib import Path
 
 import pytest
@@ -61,7 +62,7 @@ def python(tmp_path_factory):
     folder = tmp_path_factory.mktemp("installed")
     run(PYTHON, "-m", "venv", "--without-pip", "env", cwd=folder)
     python = folder / "env/bin/python"
-    source = f"{FILE or build_wheel(folder)}[cli,sim]"
+    source = f"{FILE or build_wheel(folder)}[sim]"
     install = ("install", "--quiet", "--disable-pip-version-check", "--no-compile")
     run(sys.executable, "-m", "pip", "--python", python, *install, source, cwd=folder)
     return python
@@ -80,6 +81,14 @@ def test_installed_package_runs_first_job_and_is_typed(python, tmp_path):
     run(sys.executable, "-m", "mypy", "--strict", "--python-executable", python, *files, cwd=tmp_path)
     (tmp_path / "pyrightconfig.json").write_text('{"typeCheckingMode": "strict"}')
     run(sys.executable, "-m", "pyright", "--pythonpath", python, *files, cwd=tmp_path)
+
+
+def test_package_has_its_notice_and_a_description_that_works_on_pypi(python):
+    (folder,) = python.parents[1].glob("lib/*/site-packages/quorker-*.dist-info")
+    assert sorted(path.name for path in (folder / "licenses").iterdir()) == ["LICENSE", "NOTICE"]
+    description = Distribution.at(folder).metadata["Description"]
+    assert 'pip install "quorker[' in description
+    assert re.findall(r"\]\((?!https://).*|\]: (?!https://).*|(?:src|href)=.*|not on PyPI", description) == []
 
 
 @pytest.mark.skipif(FILE is None, reason="tests/app/demo/test_demo.py has it; make release runs it installed")

@@ -2,7 +2,7 @@
 FROM localhost/python
 RUN apt-get update -q && apt-get install --yes -q --no-install-recommends dbus openssl systemd
 WORKDIR /quorker
-COPY pyproject.toml README.md LICENSE ./
+COPY pyproject.toml README.md LICENSE NOTICE ./
 COPY core core
 COPY transport transport
 COPY sim sim

@@ -1,0 +1,45 @@
+# Runs .ci/run on Linux, and a short tour of what the manual promises for macOS and Windows.
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+jobs:
+  linux:
+    runs-on: ubuntu-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          # The last one is the default. `make test-newest` finds the other on the PATH.
+          python-version: |
+            3.15
+            3.11
+      - run: .ci/run
+
+  other-systems:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.12"
+      - run: python -m pip install -c constraints.txt ".[celery,cli,dashboard,dramatiq,sim]"
+      - run: python tests/platforms/tour.py
+      - run: make demo
+        if: runner.os == 'macOS'

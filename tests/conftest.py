@@ -92,6 +92,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 def pytest_itemcollected(item: pytest.Item) -> None:
     if item.get_closest_marker("sim_self_test"):
         item.add_marker(pytest.mark.slow)
+    if sys.platform != "linux" and item.get_closest_marker("linux"):
+        item.add_marker(pytest.mark.skip(reason="needs Linux"))
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:

@@ -39,8 +39,6 @@ from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection, Status
 from quorker_transport.machine import this_machine
 from quorker_transport.member.config import NodeConfig
-from quorker_transport.member.node import Node
-from quorker_transport.member.start import open_node
 from quorker_transport.network.tls import TlsPaths
 
 __all__ = [
@@ -196,6 +194,8 @@ class MachineConnection:
         raise TimeoutError(f"no other answer arrived within {seconds:g} s")
 
     async def _wait_for_leadership(self, *, leads: bool) -> None:
+        from quorker_transport.member.node import Node  # Clients load no server code.
+
         if not isinstance(node := self._connection, Node):
             raise InvalidInput("a client never leads: use the connection of open_member")
         while node.is_leader != leads:
@@ -317,6 +317,8 @@ def open_member(
     addresses = members or {}
 
     def open_connection() -> AbstractAsyncContextManager[Connection]:
+        from quorker_transport.member.start import open_node  # Clients load no server code.
+
         check_machine(machine)
         config = NodeConfig(
             machine=machine,

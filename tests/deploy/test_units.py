@@ -56,6 +56,7 @@ def started(unit, machine):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("unit", ["quorker.service", "quorker-worker.service"])
+@pytest.mark.linux
 def test_systemd_unit_is_ready_before_there_is_a_majority(unit, machine):
     """Otherwise the first member would never count as started, and the others would wait for it."""
     with started(unit, machine) as (process, manager):

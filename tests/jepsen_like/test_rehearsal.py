@@ -84,7 +84,7 @@ def test_printed_addresses_become_those_of_the_cluster_or_are_refused(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(1800)
-@pytest.mark.skipif(sys.platform != "linux", reason="the hosts are several addresses of the loopback network")
+@pytest.mark.linux  # the hosts are several addresses of the loopback network
 def test_short_rehearsal_passes():
     command = [sys.executable, "-m", "quorker_jepsen_like.rehearsal.run", "--short"]
     ran = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -23,12 +23,11 @@ from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.queries.rows import Fields, LogEntryRow, MemberReportRow, ReplyRow
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.findings import FINDINGS_QUERY, Finding, merge_findings
+from quorker_transport.client.operator_requests import LOG_QUERY, check_change
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Status
 from quorker_transport.member.events import QUERY, MemberEvent
 from quorker_transport.member.health import status_findings
-from quorker_transport.member.membership import check_change
-from quorker_transport.member.node import LOG_QUERY
 
 DONE: Final = {
     Action.ADD: "added",

@@ -18,6 +18,7 @@ from quorker_core.history.ranges import union
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import Backup, Origin, open_backup
 from quorker_transport.member.backup import Write, new_file, open_stopped_member
+from quorker_transport.syncs import sync_file
 
 DASH: Final = Path("-")
 
@@ -80,7 +81,7 @@ def _stream(descriptor: int, name: str) -> Generator[Write]:
 
     yield write
     if stat.S_ISREG(os.fstat(descriptor).st_mode):
-        os.fsync(descriptor)
+        sync_file(descriptor)
 
 
 class Contents(NamedTuple):

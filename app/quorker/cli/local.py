@@ -26,6 +26,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput, QuorkerErro
 from quorker_transport.directory.disk import LOCK, lock_directory
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.systems import refuse_windows
 
 NODES_MAX: Final = 9
 FIRST_PORT: Final = 7701
@@ -55,6 +56,7 @@ async def dev(app: str, *, options: DevOptions = DevOptions()) -> None:
     Data is kept in .quorker/dev-1, or dev-3 for three members. Ctrl-C stops. In production use
     `quorker node`.
     """
+    refuse_windows("`quorker dev`")
     from quorker.members.dev_server import DevMembers, DevServer  # Only this command needs it.
 
     check_range("--nodes", options.nodes, 1, NODES_MAX)
@@ -124,6 +126,7 @@ async def demo(*, options: DemoOptions = DemoOptions()) -> int:
     Three members run on this machine for less than a minute. Exit code 1 means that an acknowledged
     job was lost, is stuck or completed twice.
     """
+    refuse_windows("`quorker demo`")
     from quorker.demo.story import Demo, Script  # Only this command needs it.
 
     if options.jobs < 1 or options.kills < 0:
@@ -147,6 +150,7 @@ def describe(
 
     Exit code 3 means damage: the message names file and offset.
     """
+    refuse_windows("`quorker wal`")
     with errors_naming(str(data)):
         is_there = (data / LOCK).is_file()
     if not is_there:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import json
 import os
 import re
-import resource
 import shlex
 import tempfile
 import time
@@ -22,8 +21,10 @@ from quorker_core.errors import InvalidInput
 from quorker_core.wire.frames import WireLimits
 from quorker_transport.directory.disk import read_lock
 from quorker_transport.member.config import LOW_BYTES
-from quorker_transport.member.start import FILES_WANTED
 from quorker_transport.network.endpoint import parse_endpoint
+from quorker_transport.open_files import FILES_WANTED, file_limit_max
+from quorker_transport.syncs import sync_data, sync_file
+from quorker_transport.systems import refuse_windows
 
 WRITES: Final = 200
 WRITE_BYTES: Final = 4096
@@ -48,6 +49,7 @@ _FILES: Final = re.compile(r"^Max open files +(\d+|unlimited)", re.MULTILINE)
 def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
     """Check the machine of the data directory `data`, which need not exist yet. Without `secret`,
     check the secret file that the member last used."""
+    refuse_windows("`quorker doctor --data`")
     directory = next((each for each in (data, *data.absolute().parents) if each.is_dir()), None)
     if directory is None or not os.access(directory, os.W_OK):
         raise InvalidInput(f"cannot write in {data}: run this as the user of the member")
@@ -83,17 +85,16 @@ def _member(data: Path) -> tuple[int | None, Mapping[str, object]]:
 
 def sync_times(directory: Path) -> list[float]:
     """Measure writes with their fsync, and return the seconds in ascending order."""
-    sync = getattr(os, "fdatasync", os.fsync)
     seconds: list[float] = []
     with tempfile.TemporaryFile(dir=directory) as file:
         number, block = file.fileno(), bytes(WRITE_BYTES)
         # Preallocate the file by filling it with zeros, as a member does for its log.
         os.pwrite(number, bytes(WRITES * WRITE_BYTES), 0)
-        os.fsync(number)
+        sync_file(number)
         for place in range(WRITES):
             began = time.perf_counter()
             os.pwrite(number, block, place * WRITE_BYTES)
-            sync(number)
+            sync_data(number)
             seconds.append(time.perf_counter() - began)
     return sorted(seconds)
 
@@ -108,8 +109,7 @@ def judge_syncs(seconds: list[float], directory: Path) -> CheckResult:
 def check_files(process: int | None) -> CheckResult:
     """Check the limit of open files. A member raises its soft limit when it starts, so the hard
     limit is checked if no member is running."""
-    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
-    files = FILES_WANTED if hard == resource.RLIM_INFINITY else min(hard, FILES_WANTED)
+    files = file_limit_max()
     with suppress(OSError):
         if process is not None and (found := _FILES.search(Path(f"/proc/{process}/limits").read_text())):
             files = FILES_WANTED if found[1] == "unlimited" else int(found[1])

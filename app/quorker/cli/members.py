@@ -14,8 +14,8 @@ from quorker.cli.values import AS_DURATION, option, read_members, waiting_time
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_TIMEOUT, InvalidInput, Rejected
 from quorker_core.member.changes import Action, MemberChange
 from quorker_transport.client.client import Client
+from quorker_transport.client.operator_requests import check_change
 from quorker_transport.connection import Connection, Status
-from quorker_transport.member.membership import check_change
 
 POLL_SECONDS: Final = 0.1
 ROLES: Final = {"leader": "leads", "voter": "votes", "learner": "has no vote"}

@@ -23,19 +23,20 @@ from quorker.connection_context import OpenConnection
 from quorker.options import QueueChoice, WorkerSettings, WorkerSlots
 from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.loop_choice import enter_internal_loop
+from quorker.runtime.unsupported import refuse_members_and_workers
 from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
 from quorker_transport.client.client import Client
+from quorker_transport.systems import IS_WINDOWS
 
 logger = logging.getLogger("quorker.cli")
 
 _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
-PASSED_ON: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
-
 
 def prepare_process(log_level: str, log_format: LogFormat) -> None:
     """Set up the process of a member or worker. Call this before the app is imported."""
+    refuse_members_and_workers()
     _continue_in_child()
     ignore_closed_output()
     log_tasks(logging.getLevelNamesMapping()[log_level.upper()], log_format)
@@ -87,7 +88,7 @@ async def _stop_on_signal(who: str, stop: trio.Event) -> None:
     SIGHUP never counts toward these two signals: a closed terminal sends it twice, and systemd can
     send it together with SIGTERM. Under `nohup` it stays ignored.
     """
-    hang_up = () if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
+    hang_up = () if IS_WINDOWS or signal.getsignal(signal.SIGHUP) is signal.SIG_IGN else (signal.SIGHUP,)
     is_second = is_announced = False
     with trio.open_signal_receiver(*_STOP_SIGNALS, *hang_up) as signals:
         async for number in signals:
@@ -112,7 +113,7 @@ def notify_ready() -> None:
     path = os.environ.get("NOTIFY_SOCKET")
     if not path:
         return
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as service_manager:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as service_manager:
         try:
             service_manager.connect(f"\0{path[1:]}" if path.startswith("@") else path)
             service_manager.send(b"READY=1")
@@ -175,14 +176,15 @@ def _continue_in_child() -> None:
     """
     if os.getpid() != 1:
         return
-    signal.pthread_sigmask(signal.SIG_BLOCK, PASSED_ON)
+    passed_on = (*_STOP_SIGNALS, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+    signal.pthread_sigmask(signal.SIG_BLOCK, passed_on)
     child = os.fork()
     if child:
-        for number in PASSED_ON:
+        for number in passed_on:
             signal.signal(number, lambda number, _: os.kill(child, number))
     else:
         os.setsid()  # Otherwise Ctrl-C would arrive twice: directly, and through process 1.
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, PASSED_ON)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, passed_on)
     if child:
         os._exit(_reap_until_end_of(child))
 

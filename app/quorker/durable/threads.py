@@ -41,7 +41,8 @@ THREAD_SECONDS: Final = 10.0
 DAEMON_SECONDS: Final = 1.0
 """A body that has ended waits `THREAD_SECONDS` for its threads, but only `DAEMON_SECONDS` for
 daemon threads, because the daemon threads of libraries may never end."""
-INTERRUPT: Final = signal.SIGURG  # Processes ignore this signal by default, and hardly any program uses it.
+INTERRUPT: Final[int] = getattr(signal, "SIGURG", 0)
+"""Processes ignore this signal by default, and hardly any program uses it. Windows lacks it."""
 
 
 class ThreadWork(NamedTuple):
@@ -145,7 +146,7 @@ def wait_for_threads(works: list[ThreadWork]) -> list[ThreadWork]:
 
 def allow_interrupts() -> bool:
     """Prepare the calling thread for `interrupt_body`, and return whether that is possible."""
-    if threading.current_thread() is not threading.main_thread():
+    if not INTERRUPT or threading.current_thread() is not threading.main_thread():
         return False
     if signal.getsignal(INTERRUPT) == signal.SIG_DFL:
         signal.signal(INTERRUPT, _on_interrupt)

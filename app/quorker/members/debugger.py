@@ -6,7 +6,6 @@ Tasks run in members and worker processes, whose input is empty and whose output
 
 from __future__ import annotations
 
-import fcntl
 import inspect
 import os
 import pdb  # noqa: T100
@@ -14,6 +13,8 @@ import sys
 from collections.abc import Mapping
 from functools import cache
 from typing import Any, Final, TextIO
+
+from quorker_transport.file_locks import lock_file
 
 _TERMINAL: Final = "_QUORKER_TERMINAL"
 
@@ -35,7 +36,7 @@ class TerminalDebugger(pdb.Pdb):
 
     def interaction(self, *args: Any, **kwargs: Any) -> None:
         with _open(self._path, "r") as lock:
-            fcntl.flock(lock, fcntl.LOCK_EX)
+            lock_file(lock.fileno(), wait=True)
             super().interaction(*args, **kwargs)
 
 

@@ -8,6 +8,7 @@ from functools import cache
 from typing import Final
 
 from quorker_core.errors import ConfigurationError
+from quorker_transport.systems import refuse_windows
 
 logger = logging.getLogger("quorker.worker")
 
@@ -42,15 +43,16 @@ def refuse_green_threads() -> None:
         raise ConfigurationError(problem)
 
 
+def refuse_members_and_workers() -> None:
+    """Raise `ConfigurationError` on a system that cannot store or run jobs."""
+    refuse_windows("a member or worker", "run it there, and connect from here with app.connect(address)")
+
+
 def refuse_system() -> None:
     """Raise `ConfigurationError` on a system that cannot run jobs, and warn on an untested one."""
+    refuse_members_and_workers()
     import platform  # Imported here, because importing it is slow.
 
-    if platform.system() == "Windows":
-        raise ConfigurationError(
-            "members and workers do not run on Windows: run them on Linux, in WSL or in a container, and connect from "
-            "here with app.connect(address)"
-        )
     if platform.system() == "Darwin":
         _warn_of_macos()
     if not getattr(sys.modules.get("uwsgi"), "has_threads", True):

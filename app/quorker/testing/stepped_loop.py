@@ -58,6 +58,24 @@ class _PollingSelector(selectors.DefaultSelector):
         self.on_poll(0 if ready else math.inf if timeout is None else timeout)
         return ready
 
+    async def wait_until_ready(self) -> None:
+        """Wait in trio until `select` has something to report."""
+        if fileno := getattr(self, "fileno", None):
+            await trio.lowlevel.wait_readable(fileno())
+            return
+
+        # The selector of Windows has no descriptor of its own, so trio waits for each socket.
+        async def wait_for(wait: Callable[[int], Awaitable[None]], handle: int) -> None:
+            await wait(handle)
+            nursery.cancel_scope.cancel()
+
+        async with trio.open_nursery() as nursery:
+            for key in self.get_map().values():
+                if key.events & selectors.EVENT_READ:
+                    nursery.start_soon(wait_for, trio.lowlevel.wait_readable, key.fd)
+                if key.events & selectors.EVENT_WRITE:
+                    nursery.start_soon(wait_for, trio.lowlevel.wait_writable, key.fd)
+
 
 class SteppedLoop(asyncio.SelectorEventLoop):
     """An asyncio loop that a trio task drives. `open_stepped_loop` creates it."""
@@ -102,7 +120,7 @@ class SteppedLoop(asyncio.SelectorEventLoop):
                 await trio.lowlevel.checkpoint()
                 continue
             with trio.move_on_after(self._idle_seconds):
-                await trio.lowlevel.wait_readable(self._polling.fileno())
+                await self._polling.wait_until_ready()
 
     async def wait_in_trio(self, wait: Callable[[], Awaitable[T]]) -> T:
         """Await trio code from a task of this loop."""

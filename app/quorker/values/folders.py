@@ -19,6 +19,8 @@ from typing import Any, Final, TypeVar
 
 from quorker.values.references import LargeValue, Reference, reference_in
 from quorker_core.errors import ConfigurationError, InvalidInput, abridged
+from quorker_transport.syncs import sync_directory, sync_file
+from quorker_transport.systems import IS_WINDOWS
 
 logger = logging.getLogger("quorker.tasks")
 T = TypeVar("T")
@@ -53,14 +55,15 @@ def write(url: str, path: str, data: bytes) -> Reference:
     """Write a new file durably. No job refers to it yet, so nobody reads a partial file."""
     with _open(url) as (files, root):
         name = f"{root}/{path}"
-        if root.startswith("/"):
+        if root.startswith("/") or os.path.isabs(root):
             files.makedirs(name.rpartition("/")[0], exist_ok=True)
             files.pipe_file(name, data)
         else:
             _write_to_bucket(files, name, data)
         if getattr(files, "local_file", False):
-            for levels in range(path.count("/") + 2):
-                _fsync(name.rsplit("/", levels)[0])
+            _sync(name)
+            for levels in range(1, path.count("/") + 2):
+                sync_directory(name.rsplit("/", levels)[0])
     return Reference(path, len(data), _checksum(data))
 
 
@@ -180,9 +183,9 @@ def _checksum(data: bytes) -> str:
     return hashlib.sha256(data).hexdigest()
 
 
-def _fsync(name: str) -> None:
-    handle = os.open(name, os.O_RDONLY)
+def _sync(name: str) -> None:
+    handle = os.open(name, os.O_RDWR if IS_WINDOWS else os.O_RDONLY)  # Windows syncs only for writers.
     try:
-        os.fsync(handle)
+        sync_file(handle)
     finally:
         os.close(handle)

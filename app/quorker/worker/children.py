@@ -20,7 +20,6 @@ from functools import partial
 from typing import Any, Final, TypeAlias, cast
 
 import trio
-from trio.lowlevel import FdStream
 
 from quorker.body_scope import StepTry
 from quorker.context import Notes
@@ -75,7 +74,9 @@ _CAUSES: Final = {
     "SIGXCPU": " (it reached the limit on CPU time of `ulimit -t`)",
     "SIGALRM": " (an alarm of the task had no handler)",
 }
-_CRASHES: Final = (signal.SIGSEGV, signal.SIGBUS, signal.SIGABRT, signal.SIGFPE, signal.SIGILL)
+_CRASHES: Final = tuple(
+    each for each in signal.Signals if each.name in ("SIGSEGV", "SIGBUS", "SIGABRT", "SIGFPE", "SIGILL")
+)
 
 AnswerRequest: TypeAlias = Callable[[Decoded], Awaitable[object]]
 """Carries out a request of the task in the worker process; takes and returns the wire form."""
@@ -121,7 +122,11 @@ class Child:
     """One worker process and its pipe. Its requests are answered in the nursery of its pool."""
 
     def __init__(
-        self, process: trio.Process | ForkedProcess, replies: FdStream, bell: FdStream, nursery: trio.Nursery
+        self,
+        process: trio.Process | ForkedProcess,
+        replies: trio.lowlevel.FdStream,
+        bell: trio.lowlevel.FdStream,
+        nursery: trio.Nursery,
     ) -> None:
         self.is_spent = False  # True if the process was killed, or a job has changed it permanently.
         self.was_signalled = False  # True if a stop signal arrived during its latest job
@@ -129,7 +134,7 @@ class Child:
         self.jitter = random.random()
         self.loaded: set[tuple[str, str]] = set()  # (name, file) of each module that it has loaded
         self._process = process
-        self._to_child = cast("FdStream", process.stdin)
+        self._to_child = cast("trio.lowlevel.FdStream", process.stdin)
         self._from_child = replies
         self._bell = bell
         self._reader = PipeFrameReader()
@@ -411,11 +416,11 @@ class Child:
 
 
 @contextmanager
-def _open_pipe() -> Generator[tuple[FdStream, int]]:
+def _open_pipe() -> Generator[tuple[trio.lowlevel.FdStream, int]]:
     """Provide the worker's end of a new pipe, and the descriptor for the process that the block
     starts. The worker's end stays open unless the block raises."""
     own, theirs = os.pipe()
-    stream = FdStream(own)
+    stream = trio.lowlevel.FdStream(own)
     try:
         yield stream, theirs
     except BaseException:

@@ -22,7 +22,6 @@ from contextlib import ExitStack, suppress
 from typing import Final, NamedTuple
 
 import trio
-from trio.lowlevel import FdStream
 
 _NUMBER: Final = struct.Struct("=i")
 UNKNOWN_EXIT_CODE: Final = 255  # The fork server died before the process did.
@@ -41,7 +40,13 @@ class ForkedProcess:
     """The worker's handle of a forked process, with the attributes and methods of `trio.Process`
     that the worker uses."""
 
-    def __init__(self, pid: int, stdin: FdStream, stdout: FdStream, status: FdStream) -> None:
+    def __init__(
+        self,
+        pid: int,
+        stdin: trio.lowlevel.FdStream,
+        stdout: trio.lowlevel.FdStream,
+        status: trio.lowlevel.FdStream,
+    ) -> None:
         self.pid = pid
         self.stdin = stdin
         self.stdout = stdout
@@ -77,7 +82,12 @@ async def request_fork(requests: socket.socket, bell: int) -> ForkedProcess:
         if not data:
             raise ChildProcessError("the fork server has ended")
         own.pop_all()
-    return ForkedProcess(_NUMBER.unpack(data)[0], FdStream(stdin), FdStream(stdout), FdStream(status))
+    return ForkedProcess(
+        _NUMBER.unpack(data)[0],
+        trio.lowlevel.FdStream(stdin),
+        trio.lowlevel.FdStream(stdout),
+        trio.lowlevel.FdStream(status),
+    )
 
 
 def _open_pipe(closes_reader: ExitStack, closes_writer: ExitStack) -> tuple[int, int]:

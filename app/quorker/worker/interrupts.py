@@ -17,8 +17,9 @@ from typing import Final
 from quorker.durable.step_calls import is_protected
 from quorker.errors import JobInterrupted
 
-INTERRUPT_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", signal.SIGUSR2 + 1) - 1
-"""Tasks are unlikely to use this signal. It is SIGUSR2 on systems without real-time signals."""
+INTERRUPT_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", getattr(signal, "SIGUSR2", 0) + 1) - 1
+"""Tasks are unlikely to use this signal. It is SIGUSR2 on systems without real-time signals.
+Windows has neither, and no worker processes."""
 _REPEAT_SECONDS: Final = 0.05
 
 

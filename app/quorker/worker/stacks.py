@@ -7,6 +7,7 @@ process prints its stack with `faulthandler`, which works even while C code keep
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import sys
@@ -20,8 +21,9 @@ from typing import Final, TypeAlias, cast
 
 from quorker.values.failure import TRACE_BYTES_MAX
 
-STACK_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", None) or signal.Signals["SIGINFO"]
-"""A worker process prints its stack at this signal, which tasks are unlikely to use."""
+STACK_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", getattr(signal, "SIGINFO", 0))
+"""A worker process prints its stack at this signal, which tasks are unlikely to use. Windows has
+neither signal, and no worker processes."""
 FRAMES_MAX: Final = 100
 _HEADING: Final = "The task was here when it was stopped (most recent call last):\n"
 _DUMP_HEADING: Final = b"(most recent call first):\n"
@@ -29,8 +31,8 @@ _DUMP_LINE: Final = re.compile(r'  File "(.*)", line (\d+) in (.*)\n')
 _DUMP_END: Final = re.compile(rb'  File "<string>", line \d+ in <module>\n$|  \.\.\.\n$')
 # `faulthandler` writes only ASCII.
 _ESCAPE: Final = re.compile(r"\\(?:x([0-9a-f]{2})|u([0-9a-f]{4})|U([0-9a-f]{8}))")
-_OWN_FOLDER: Final = f"{Path(__file__).parents[1]}/"
-_RUNNER_FILE: Final = re.compile(r"^<|/(trio|outcome|asyncio)/|/(threading|contextlib)\.py$")
+_OWN_FOLDER: Final = f"{Path(__file__).parents[1]}{os.sep}"
+_RUNNER_FILE: Final = re.compile(r"^<|[/\\]((trio|outcome|asyncio)[/\\]|(threading|contextlib)\.py$)")
 
 Place: TypeAlias = tuple[str, int, str]  # the file, line and function of a frame
 

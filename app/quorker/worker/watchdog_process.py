@@ -28,7 +28,7 @@ IDLE: Final = 0.0
 STEP_SECONDS: Final = 0.05
 _SEARCHES_MAX: Final = 100  # A process that cannot be stopped may start new processes forever.
 _READ_BYTES: Final = 4096 * ORDER.size
-_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_CLOCK: Final[int] = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", 0))  # unused on Windows
 
 
 def now() -> float:

@@ -67,7 +67,7 @@ def code_hash() -> str:
     digest = blake2b(digest_size=6)
     for folder in (Path(__file__).parents[1], *map(Path, quorker_core.__path__)):
         for path in sorted(folder.rglob("*.py")):
-            digest.update(str(path.relative_to(folder)).encode() + b"\0")
+            digest.update(path.relative_to(folder).as_posix().encode() + b"\0")
             digest.update(path.read_bytes().replace(b"\r\n", b"\n") + b"\0")
     return digest.hexdigest()
 

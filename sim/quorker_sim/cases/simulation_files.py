@@ -22,7 +22,10 @@ def split(reference: str) -> tuple[Path, str]:
 def reference_to(file: Path, name: str, folder: Path = Path()) -> str:
     """Return the shortest reference (`FILE.py` or `FILE.py:NAME`) to the variable `name` in `file`,
     relative to `folder`."""
-    path = Path(os.path.relpath(file, folder)).as_posix()
+    try:
+        path = Path(os.path.relpath(file, folder)).as_posix()
+    except ValueError:  # On Windows, no relative path leads to another drive.
+        path = file.absolute().as_posix()
     return path if name == DEFAULT_NAME else f"{path}:{name}"
 
 

@@ -47,6 +47,7 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
+from quorker_transport.systems import refuse_windows
 
 HOST_NAME: Final = re.compile(rf"(?!([ncd]\d+|localhost|{RUN}|{LOG}|{NEMESIS})$)[a-z][a-z0-9._-]*")
 STARTUP_NS: Final = 100 * MS  # for servers to begin to listen
@@ -81,6 +82,7 @@ class Programs(Subject):
         workers_on: Sequence[str] = (),
         expected_errors: ExpectedErrors = (),
     ) -> None:
+        refuse_windows("a simulation of Programs")
         _refuse_unusable(hosts)
         if runs_in not in ("asyncio", "trio"):
             raise InvalidInput(f'runs_in is {runs_in!r}: it must be "asyncio" or "trio"')

@@ -130,6 +130,7 @@ def open_path() -> Iterator[Path]:
         yield path
 
 
+@pytest.mark.linux
 async def test_unwritable_data_directory_is_refused(open_path: Path) -> None:
     if os.geteuid() != ROOT:
         pytest.skip("only root can become another user")

@@ -122,6 +122,7 @@ def test_unsafe_file_systems_are_found(kind, result):
         ({"cpu.max": "max 100000", "cpu.stat": "nr_throttled 0"}, None),
     ],
 )
+@pytest.mark.linux
 def test_processor_quota_is_found(tmp_path, files, said):
     """The quota is read from the files of cgroups version 2 and version 1."""
     for root in (tmp_path / "2", tmp_path / "1/cpu"):
@@ -219,6 +220,7 @@ def test_doctor_reports_an_error_if_no_member_answers(doctor):
     assert (code, found["members"][0][0]) == (EXIT_REFUSED, "error")
 
 
+@pytest.mark.linux
 def test_doctor_refuses_a_data_directory_that_it_cannot_write_to(capsys):
     assert main(["doctor", "--data", "/proc/self/n1"]) == EXIT_USAGE
     assert "cannot write in /proc/self/n1: run this as the user of the member" in capsys.readouterr().err

@@ -66,12 +66,14 @@ def contained(directory, *words):
             process.kill()
 
 
+@pytest.mark.linux
 def test_node_reaps_orphans_when_it_is_process_1(directory):
     node = "node", "contained:app", "--listen", "127.0.0.1:0", "--data", "data"
     with contained(directory, *node) as up, app.connect(up.split(", ")[1]):
         leave_orphan.enqueue().result(timeout=60)
 
 
+@pytest.mark.linux
 def test_worker_reaps_orphans_when_it_is_process_1(directory):
     with (
         app.node(directory / "data", workers=0) as member,

@@ -55,7 +55,7 @@ def test_task_is_killed_within_50_ms_of_the_death_of_its_worker(monkeypatch):
     assert killed_at <= 1.06
 
 
-@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="only Linux has a clock that would stop")
+@pytest.mark.linux  # only Linux has a clock that would stop
 def test_clock_of_the_watchdog_counts_while_the_machine_is_suspended(monkeypatch):
     monkeypatch.setattr(watchdog_process, "time", Mock(clock_gettime=lambda clock: clock))
     assert watchdog_process.now() == time.CLOCK_BOOTTIME

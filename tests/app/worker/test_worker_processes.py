@@ -21,7 +21,6 @@ from tests.app.worker import test_children
 from tests.app.worker.test_children import Alive, failure, no_requests, result
 
 pytestmark = pytest.mark.trio
-needs_proc = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 
 
 def call(qualname, *args):
@@ -95,7 +94,7 @@ async def test_idle_worker_process_is_kept_on_request(monkeypatch):
 
 
 @pytest.mark.slow
-@needs_proc
+@pytest.mark.linux
 async def test_memory_limit_that_is_too_low_for_a_single_job_causes_only_one_warning(caplog):
     async with open_child_pool(1, limits=ProcessLimits(memory_mib=1)) as pool:
         for _ in range(2):
@@ -110,7 +109,7 @@ async def test_forking_twice_in_a_task_closes_none_of_its_files_and_blocks_no_si
     assert (tmp_path / "file").read_text() == "blocked: 0"
 
 
-@needs_proc
+@pytest.mark.linux
 @pytest.mark.parametrize("end", ["cancelled", "watchdog", "died"])
 async def test_subprocesses_in_their_own_process_group_or_session_end_with_the_job(tmp_path, end):
     alive, lease_seconds = Alive(tmp_path / "alive"), 600
@@ -133,7 +132,7 @@ async def test_subprocesses_in_their_own_process_group_or_session_end_with_the_j
     await alive.wait_gone()
 
 
-@needs_proc
+@pytest.mark.linux
 @pytest.mark.slow
 async def test_each_way_for_a_process_to_die_has_a_message(capfd):
     unnamed = signal.SIGRTMIN + 3

@@ -118,6 +118,7 @@ def synced(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return seen
 
 
+@pytest.mark.linux
 def test_new_directories_are_synced_so_that_they_survive_a_power_cut(
     tmp_path: Path, identity: Identity, synced: list[str]
 ) -> None:
@@ -125,6 +126,7 @@ def test_new_directories_are_synced_so_that_they_survive_a_power_cut(
     assert synced[:3] == [f"{tmp_path}: a", f"{tmp_path}/a: b", f"{tmp_path}/a/b: data"]
 
 
+@pytest.mark.linux
 def test_parent_of_an_existing_data_directory_is_synced_at_each_start(
     tmp_path: Path, identity: Identity, synced: list[str]
 ) -> None:
@@ -296,6 +298,7 @@ def test_device_error_while_opening_raises_storage_failed(
 
 
 @pytest.mark.parametrize("call", ["posix_fallocate", "ftruncate"])
+@pytest.mark.linux
 def test_error_says_that_the_disk_has_too_little_space_for_the_first_start(
     call: str, data_dir: Path, reopen: Callable[[], Disk], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -445,6 +448,7 @@ def test_corruption_error_names_the_full_path_of_the_file(data_dir: Path, reopen
 
 
 @pytest.mark.parametrize("code", [errno.ENOSPC, errno.EDQUOT])
+@pytest.mark.linux
 def test_full_device_or_quota_raises_disk_full(
     code: int, reopen: Callable[[], Disk], data_dir: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -488,6 +492,7 @@ def test_closing_a_directory_seals_its_log(reopen, monkeypatch):
     seal.assert_called_once()
 
 
+@pytest.mark.linux
 def test_name_of_a_new_log_file_is_synced(data_dir, reopen, synced):
     reopen().close()
     (segment,) = (data_dir / "wal").iterdir()
@@ -503,7 +508,7 @@ def test_failed_fdatasync_refuses_all_later_calls(
         raise OSError(errno.EIO, "injected")
 
     with monkeypatch.context() as patch:
-        patch.setattr(os, "fdatasync", failing)
+        patch.setattr("quorker_transport.directory.disk.sync_data", failing)
         with pytest.raises(StorageFailed, match="fdatasync"):
             disk.write([Persist(1, HardState(2, 1))])
     with pytest.raises(StorageFailed, match="must end"):

@@ -174,7 +174,7 @@ async def test_backup_syncs_in_small_chunks(tmp_path, monkeypatch):
         unsynced.append(size - synced[-1])
         synced.append(size)
 
-    monkeypatch.setattr(os, "fsync", sync)
+    monkeypatch.setattr("quorker_transport.member.backup.sync_file", sync)
     with new_file(tmp_path / "backup") as write:
         for _ in range(40):
             write(bytes(1 << 18))

@@ -151,6 +151,7 @@ async def test_leader_hands_over_if_only_its_disk_is_full(tmp_path: Path, small_
 
 
 @pytest.mark.parametrize("code", [errno.EOPNOTSUPP, errno.EINVAL])
+@pytest.mark.linux
 async def test_reserve_file_is_written_in_full_if_the_file_system_cannot_preallocate(
     tmp_path, monkeypatch, code
 ):

@@ -176,6 +176,6 @@ async def test_lease_counts_from_when_another_thread_sent_its_command(autojump_c
         assert holder.client.lease_seconds == pytest.approx(7.5, abs=0.002)
 
 
-@pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="only Linux has a clock that would stop")
+@pytest.mark.linux  # only Linux has a clock that would stop
 async def test_clock_of_leases_counts_while_the_machine_is_suspended():
     assert REAL.monotonic_ns.args == (time.CLOCK_BOOTTIME,)

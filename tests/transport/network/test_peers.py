@@ -228,6 +228,7 @@ class Names(trio.abc.HostnameResolver):
         raise NotImplementedError
 
 
+@pytest.mark.linux
 async def test_host_names_are_resolved_again_at_each_connection_attempt(nursery: trio.Nursery) -> None:
     """A member that moves keeps its name: first unknown, then at two addresses in turn."""
     names, doors = Names(), [ListeningNode(SECRET), ListeningNode(SECRET)]

@@ -110,6 +110,16 @@ async def test_socket_is_created_in_a_private_directory_if_the_data_path_is_too_
     assert find_unix_socket(data_dir) is None
 
 
+async def test_socket_is_created_in_tmp_if_the_temporary_path_is_too_long_too(tmp_path, monkeypatch) -> None:
+    data_dir = deep(tmp_path, UNIX_PATH_MAX)
+    monkeypatch.setattr("tempfile.tempdir", str(data_dir))
+    with unix_socket_path(data_dir) as path:
+        assert mode(path.parent) == 0o700
+        await exchange(path)
+    assert not path.parent.exists()
+    assert names_in(data_dir) == []
+
+
 async def test_socket_of_a_dead_process_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / UNIX_NAME
     dead = await open_unix(path)
@@ -124,7 +134,7 @@ async def test_missing_directory_is_reported(tmp_path: Path) -> None:
 
 
 async def test_dialling_a_long_path_raises_os_error() -> None:
-    with pytest.raises(OSError, match="at most 107 bytes"):
+    with pytest.raises(OSError, match=f"at most {UNIX_PATH_MAX} bytes"):
         await dial_unix(Path("/" + "x" * UNIX_PATH_MAX))
 
 

@@ -6,7 +6,6 @@ The simulator's counterpart is `quorker_sim.disks.crash_states`.
 from __future__ import annotations
 
 import errno
-import fcntl
 import os
 import socket
 import stat
@@ -30,8 +29,10 @@ from quorker_core.errors import ConfigurationError
 from quorker_core.raft.messages import SnapshotMeta
 from quorker_transport.descriptors import SpareDescriptors
 from quorker_transport.directory.errors import NO_SPACE, advising, errors_naming, explained
+from quorker_transport.file_locks import lock_file
 from quorker_transport.forks import call_in_forked_child
 from quorker_transport.machine import LockedDirectory, this_machine
+from quorker_transport.syncs import opened_directory, sync_data, sync_directory, sync_file
 
 LOCK: Final = "LOCK"
 LOCK_BYTES_MAX: Final = 1 << 16
@@ -48,7 +49,6 @@ SYNCED_BYTES: Final = 1 << 20
 # later fsync would have to visit a whole large chunk.
 _ZEROS: Final = bytes(1 << 18)
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
-_IS_LINUX: Final = hasattr(os, "fdatasync")  # macOS has neither this nor posix_fallocate
 T = TypeVar("T")
 _open_here: weakref.WeakSet[RealFileSystem] = weakref.WeakSet()
 
@@ -229,10 +229,11 @@ class RealFileSystem:
     def _preallocate(self, handle: int, size: int) -> bool:
         """Reserve space without writing it. Return False if the file system cannot do that."""
         self._open_handle(handle)
-        if not _IS_LINUX:
+        allocate = getattr(os, "posix_fallocate", None)  # macOS lacks it.
+        if allocate is None:
             return False
         try:
-            os.posix_fallocate(handle, 0, size)
+            allocate(handle, 0, size)
         except OSError as error:
             if error.errno in _NO_PREALLOCATION:
                 return False
@@ -242,10 +243,7 @@ class RealFileSystem:
     def fdatasync(self, handle: int) -> None:
         if handle not in self._handles:
             self._open_handle(handle)
-        if _IS_LINUX:
-            os.fdatasync(handle)
-        else:
-            os.fsync(handle)
+        sync_data(handle)
 
     def rename(self, source: str, target: str) -> None:
         os.rename(self._path(source), self._path(target))
@@ -279,7 +277,7 @@ class RealFileSystem:
                     return
                 for size in reversed(range(0, found.st_size, SYNCED_BYTES)):
                     os.ftruncate(handle, size)
-                    os.fsync(handle)
+                    os.fsync(handle)  # This only paces the work, so no data depends on it.
                     time.sleep(FREE_PAUSE_SECONDS)
         finally:
             self.removed.discard(handle)
@@ -287,7 +285,7 @@ class RealFileSystem:
 
     def fsync_dir(self, directory: str) -> None:
         path = self._path(directory)
-        self._opening(lambda: fsync_directory(path))
+        self._opening(lambda: sync_directory(path))
 
     def free_bytes(self) -> int:
         found = os.statvfs(self.root)
@@ -347,7 +345,7 @@ def lock_directory(root: str, terms: str = "") -> LockedDirectory:
 def _take_lock(root: str, lock: int, terms: str) -> bytes:
     """Lock and write the lock file; returns its previous contents."""
     try:
-        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock_file(lock)
     except BlockingIOError as error:
         raise DirectoryInUse(root, *_read_lock(lock)) from error
     former = os.pread(lock, LOCK_BYTES_MAX, 0)
@@ -381,7 +379,7 @@ def _make_directory(root: str) -> None:
     if not os.path.isdir(root):
         _make_durably(root, DIRECTORY_MODE)
     try:  # Always sync: an earlier start may have been killed before its sync.
-        fsync_directory(os.path.dirname(os.path.realpath(root)))
+        sync_directory(os.path.dirname(os.path.realpath(root)))
     except OSError as error:
         if error.errno not in _NOT_OURS_TO_SYNC:
             raise
@@ -392,13 +390,13 @@ def _make_durably(path: str, mode: int) -> None:
     if not os.path.isdir(parent):
         _make_durably(parent, PARENT_MODE)
     # Open the parent first, so that no directory is created if the parent cannot be synced.
-    with _opened_directory(parent) as handle:
+    with opened_directory(parent) as handle:
         try:
             os.mkdir(path, mode)
         except FileExistsError:
             if not os.path.isdir(path):  # another process may have created it
                 raise
-        os.fsync(handle)
+        sync_file(handle)
 
 
 def _require_private(root: str) -> str:
@@ -430,20 +428,6 @@ def _this_process() -> str:
     except OSError:
         boot = "unknown"
     return f"process {os.getpid()} on {socket.gethostname()} (boot {boot})"
-
-
-def fsync_directory(path: str) -> None:
-    with _opened_directory(path) as handle:
-        os.fsync(handle)
-
-
-@contextmanager
-def _opened_directory(path: str) -> Generator[int]:
-    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        yield handle
-    finally:
-        os.close(handle)
 
 
 def _translated(error: OSError) -> Exception:

@@ -16,8 +16,8 @@ from quorker_core.history.ranges import Ranges, count_of, union, without
 from quorker_core.member.backup import Backup
 from quorker_core.wire.requests import unpack_answer
 from quorker_transport.client.client import Client
-from quorker_transport.directory.disk import fsync_directory
 from quorker_transport.history.sqlite import SqliteDatabase
+from quorker_transport.syncs import sync_directory
 
 
 class MemberHistory:
@@ -100,7 +100,7 @@ def new_database(path: Path) -> Generator[SqliteDatabase]:
             Path(directory, "partial").replace(path)
     except HistoryUnavailable as error:
         raise InvalidInput(f"the history cannot be copied to {path}: {error}") from error
-    fsync_directory(str(path.parent))
+    sync_directory(str(path.parent))
 
 
 def read_member_history(path: Path) -> Iterator[Copy]:

@@ -28,6 +28,7 @@ ROWS_AT_ONCE: Final = 256
 VERSION_MIN: Final = (3, 15, 0)  # the first version with row values
 _DAMAGE: Final = (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_CONSTRAINT)
 _SETUP: Final = """
+PRAGMA fullfsync = ON;
 PRAGMA locking_mode = EXCLUSIVE;
 PRAGMA auto_vacuum = FULL;
 PRAGMA journal_mode = WAL;

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 import signal
 import threading
 from collections.abc import Callable, Generator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import IO, Final, TypeAlias
@@ -31,15 +30,17 @@ from quorker_transport.directory.disk import (
     DIRECTORY_MODE,
     DirectoryInUse,
     Disk,
-    fsync_directory,
     lock_directory,
 )
 from quorker_transport.directory.errors import errors_naming
 from quorker_transport.directory.snapshots import BOOTSTRAP_INDEX
+from quorker_transport.file_locks import lock_file
 from quorker_transport.history.backup import new_database, read_member_history
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.member.sharing_terms import last_cluster
 from quorker_transport.network.address_book import AddressBook
+from quorker_transport.syncs import sync_directory, sync_file
+from quorker_transport.systems import IS_WINDOWS, refuse_windows
 
 FIRST_TERM: Final = 1
 PARTIAL_PREFIX: Final = ".quorker-partial-"
@@ -62,7 +63,7 @@ class Draft:
 
     def sync(self) -> None:
         self._file.flush()
-        os.fsync(self._file.fileno())
+        sync_file(self._file.fileno())
         self._unsynced = 0
 
 
@@ -83,17 +84,18 @@ def new_file(path: Path) -> Generator[Draft]:
     ):
         # Failing to lock is harmless: `_remove_partial_files` removes only files that it can lock.
         with suppress(OSError):
-            fcntl.flock(file, fcntl.LOCK_EX)
+            lock_file(file.fileno(), wait=True)
         draft = Draft(file)
         try:
-            yield draft
-            draft.sync()
+            with closing(file) if IS_WINDOWS else nullcontext():  # Windows renames no open file.
+                yield draft
+                draft.sync()
             os.replace(file.name, target)
         except BaseException:
             with suppress(FileNotFoundError):
                 os.unlink(file.name)
             raise
-    fsync_directory(str(target.parent))
+    sync_directory(str(target.parent))
 
 
 @contextmanager
@@ -121,7 +123,7 @@ def _remove_partial_files(directory: Path) -> None:
     because it is locked before anything is written to it."""
     for path in directory.glob(f"{PARTIAL_PREFIX}*"):
         with suppress(OSError), path.open("r+b") as file:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(file.fileno())
             if path.stat().st_size:
                 path.unlink()
 
@@ -134,6 +136,7 @@ def open_stopped_member(directory: Path, cluster: str | None = None) -> Generato
     Like a stale backup, the state includes entries that the member does not know to be committed.
     `cluster` is needed only if the lock file of the directory no longer has the cluster's name.
     """
+    refuse_windows("reading a data directory")
     if not (directory / IDENT).is_file():
         raise InvalidInput(f"{directory} is not a data directory: give the --data of a stopped member")
     cluster = cluster or last_cluster(directory)

@@ -17,7 +17,6 @@ import trio
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import ReleaseDue
 from quorker_core.member.changes import (
-    MEMBER_ID_MAX,
     Action,
     ClusterView,
     MemberChange,
@@ -32,6 +31,7 @@ from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.wire.records import INT_MAX
 from quorker_core.wire.roster import Roster
 from quorker_transport.client.client import open_client
+from quorker_transport.client.operator_requests import check_change
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.driver import Driver
@@ -44,14 +44,6 @@ log = logging.getLogger("quorker.transport.node")
 
 CHECK_SECONDS: Final = 0.1  # how often to check whether a learner has caught up
 UNDER_WAY_SECONDS: Final = 1.0  # how long to wait for another membership change to finish
-
-
-def check_change(asked: MemberChange) -> None:
-    """Raise `InvalidInput` for a change that is invalid in any cluster."""
-    if not 1 <= asked.node_id <= MEMBER_ID_MAX:
-        raise InvalidInput(f"node id {asked.node_id} is outside 1..{MEMBER_ID_MAX}: give each member its own")
-    if asked.action in (Action.ADD, Action.UPDATE):
-        parse_endpoint(asked.address, what=f"address of node {asked.node_id}")
 
 
 class Membership:

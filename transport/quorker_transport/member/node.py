@@ -39,6 +39,7 @@ from quorker_core.session import SessionConfig
 from quorker_core.session_terms import Resolve
 from quorker_core.version import VERSION
 from quorker_core.wire.requests import ProposeRefused
+from quorker_transport.client.operator_requests import LOG_QUERY
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms, wall_ms
 from quorker_transport.connection import Consistency, QueryResult, Status
@@ -65,7 +66,6 @@ from quorker_transport.status_log import StatusLog
 
 log = logging.getLogger("quorker.transport.node")
 
-LOG_QUERY: Final = "log_entries"
 # At most this many groups of commands wait to share a later log entry. One more group causes all of
 # them to be submitted.
 KEPT_MAX: Final = 8

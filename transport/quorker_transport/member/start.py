@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import logging
 import os
-import resource
 import shlex
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Sequence
-from contextlib import ExitStack, asynccontextmanager, nullcontext, suppress
+from contextlib import ExitStack, asynccontextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -81,6 +80,8 @@ from quorker_transport.network.peers import PeerLinks
 from quorker_transport.network.reachability import naming_this_side
 from quorker_transport.network.sockets import open_tcp, open_unix, own_socket_path, unix_socket_path
 from quorker_transport.network.tls import Tls
+from quorker_transport.open_files import raise_file_limit
+from quorker_transport.systems import refuse_windows
 from quorker_transport.threads import in_thread
 
 log = logging.getLogger("quorker.transport.node")
@@ -91,7 +92,6 @@ ANSWER_SECONDS: Final = 5.0
 SHUTDOWN_POLL_SECONDS: Final = 0.005
 # Users' code diverges more often than the job store, so its results are compared more often.
 MACHINE_CLAIM_ENTRIES: Final = 4
-FILES_WANTED: Final = 65_536
 Found: TypeAlias = list[tuple[DurableState, JobStore]]
 """Holds the recovered log and store as its only item. The reader pops the item, so that no variable
 keeps them in memory after the start."""
@@ -123,7 +123,9 @@ async def open_node(config: NodeConfig) -> AsyncGenerator[Node]:
         parse_endpoint(text, what=f"address of node {number}")
     for text in config.join:
         parse_endpoint(text, what="address to join")
-    _raise_limit()
+    if this_machine().devices is None:
+        refuse_windows("a member", "run it there, and connect to it from here")
+    raise_file_limit()
     async with _observed_disk(config) as (settled, book, disk, found, on_node):
         addresses = [*map(parse_endpoint, settled.join)]
         prepared = _Prepared(settled, endpoint, addresses, book, disk, *found.pop())
@@ -204,15 +206,6 @@ def _log_recovery_notes(config: NodeConfig, disk: Disk) -> None:
             config.node_id,
             forgotten.name.lower(),
         )
-
-
-def _raise_limit() -> None:
-    """Let this process open as many files as the system allows it, up to `FILES_WANTED`."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = FILES_WANTED if hard == resource.RLIM_INFINITY else min(FILES_WANTED, hard)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
-        with suppress(OSError, ValueError):  # macOS has a lower limit, which it does not report
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
 def _identity_of(config: NodeConfig) -> Identity:

@@ -8,7 +8,6 @@ restore clears it.
 
 from __future__ import annotations
 
-import fcntl
 import os
 import shutil
 from collections.abc import Collection, Generator
@@ -21,9 +20,12 @@ from quorker_core.disk.recovery import WAL_DIRECTORY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import CorruptionError, InvalidInput
-from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, fsync_directory
+from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK
+from quorker_transport.file_locks import lock_file
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.network.address_book import PEERS
+from quorker_transport.syncs import sync_directory
+from quorker_transport.systems import refuse_windows
 
 UNFINISHED: Final = "unfinished-restore"
 LOST_AND_FOUND: Final = "lost+found"  # a new ext4 volume has this directory
@@ -43,6 +45,7 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
 
     Raises `InvalidInput` unless the directory is new, is empty, or holds an incomplete restore.
     """
+    refuse_windows("a restore")
     is_new, aside = not directory.exists(), directory / UNFINISHED
     directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
     with ExitStack() as locks:
@@ -53,7 +56,7 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
         aside.mkdir(DIRECTORY_MODE, exist_ok=True)
         for path in (directory.resolve().parent, directory):
             with suppress(OSError):  # The user may not be allowed to read the parent directory.
-                fsync_directory(str(path))
+                sync_directory(str(path))
         _remove(*leftovers, *aside.iterdir())
         try:
             yield aside
@@ -66,7 +69,7 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
         for names in ({*os.listdir(aside)} - {IDENT}, {IDENT}):
             for name in names:
                 (aside / name).rename(directory / name)
-            fsync_directory(str(directory))
+            sync_directory(str(directory))
         aside.rmdir()
 
 
@@ -90,7 +93,7 @@ def _locked(path: Path, directory: Path) -> Generator[None]:
     handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            lock_file(handle)
         except BlockingIOError:
             raise InvalidInput(f"a member or another restore uses {directory}: stop it first") from None
         except OSError:

@@ -8,7 +8,6 @@ is ahead of this node's log is reached at the address that it announces when it 
 from __future__ import annotations
 
 import logging
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,6 +17,7 @@ from quorker_core.disk.filesystem import TEMPORARY
 from quorker_core.member.changes import MemberEntry, MemberTable
 from quorker_core.raft.messages import NodeId
 from quorker_transport.machine import this_machine
+from quorker_transport.syncs import sync_file
 
 log = logging.getLogger("quorker.transport.node")
 
@@ -169,5 +169,5 @@ def replace_hints(path: Path, data: bytes) -> None:
     with new.open("wb") as file:
         file.write(data)
         file.flush()
-        os.fsync(file.fileno())
+        sync_file(file.fileno())
     new.replace(path)

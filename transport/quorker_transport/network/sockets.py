@@ -1,8 +1,8 @@
 """Opens and dials TCP sockets, and the unix socket in a member's data directory.
 
 The file mode of the unix socket is its authentication. The path of a unix socket has at most 107
-bytes: under a longer path, the socket is in a private temporary directory, and a file in the data
-directory names it.
+bytes, or 103 on macOS: under a longer path, the socket is in a private temporary directory, and a
+file in the data directory names it.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ import errno
 import os
 import shutil
 import socket
+import sys
 import tempfile
 import weakref
 from collections.abc import Generator, Sequence
@@ -24,10 +25,11 @@ from quorker_core.errors import ConfigurationError
 from quorker_transport.forks import call_in_forked_child
 from quorker_transport.machine import this_machine
 from quorker_transport.network.endpoint import Endpoint
+from quorker_transport.systems import refuse_windows
 from quorker_transport.threads import in_thread, look_up_in_own_threads
 
 BACKLOG: Final = 256
-UNIX_PATH_MAX: Final = 107
+UNIX_PATH_MAX: Final = 107 if sys.platform == "linux" else 103
 UNIX_NAME: Final = "quorker.sock"
 POINTER_NAME: Final = "quorker.sock.path"
 _NEW: Final = ".new"
@@ -91,8 +93,8 @@ def unix_socket_path(data_dir: Path) -> Generator[Path]:
     path, pointer = data_dir / UNIX_NAME, data_dir / POINTER_NAME
     private: str | None = None
     _remove_private(pointer)
-    if len(os.fsencode(path)) + len(_NEW) > UNIX_PATH_MAX:
-        private = tempfile.mkdtemp(prefix=_PRIVATE_PREFIX)  # mode 0700
+    if not _has_room(data_dir):
+        private = _private_directory()
         path = Path(private) / UNIX_NAME
         pointer.write_bytes(os.fsencode(path))
     try:
@@ -102,6 +104,19 @@ def unix_socket_path(data_dir: Path) -> Generator[Path]:
         if private is not None:
             pointer.unlink(missing_ok=True)
             shutil.rmtree(private, ignore_errors=True)
+
+
+def _has_room(directory: Path) -> bool:
+    return len(os.fsencode(directory / UNIX_NAME)) + len(_NEW) <= UNIX_PATH_MAX
+
+
+def _private_directory() -> str:
+    """Create a directory with mode 0700 in TMPDIR, or in /tmp if the path of TMPDIR is too long."""
+    private = tempfile.mkdtemp(prefix=_PRIVATE_PREFIX)
+    if _has_room(Path(private)):
+        return private
+    os.rmdir(private)
+    return tempfile.mkdtemp(prefix=_PRIVATE_PREFIX, dir="/tmp")
 
 
 @contextmanager
@@ -171,6 +186,7 @@ def _socket_at(path: Path) -> Path:
 
 async def dial_unix(path: Path) -> trio.SocketStream:
     """Connect to a socket, or to the one of a data directory. Raises OSError."""
+    refuse_windows(f"the address unix:{path}", "give the member's host:port instead")
     path = _socket_at(path)
     if len(os.fsencode(path)) > UNIX_PATH_MAX:
         raise OSError(

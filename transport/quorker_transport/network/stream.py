@@ -22,6 +22,7 @@ from quorker_core.wire.handshake import Established
 from quorker_core.wire.requests import Ping, Pong
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.network.certificates import Lifetime
+from quorker_transport.systems import IS_WINDOWS
 
 READ_BYTES: Final = 64 << 10
 WRITE_BYTES: Final = 256 << 10
@@ -29,6 +30,20 @@ BEHIND_BYTES: Final = 1 << 20  # with this many bytes in its send queue, a conne
 _PONG: Final = requests.encode(Pong(0, 0, 0))[0]
 _OF_PINGS: Final = frozenset({requests.PING, _PONG})
 _KIND: Final = itemgetter(0)
+_NO_SIGNAL: Final[int] = getattr(socket, "MSG_NOSIGNAL", 0)  # Windows and some builds for macOS lack it.
+
+
+def _receive(handle: int, size: int) -> bytes:
+    """Do what `os.read` does. On Windows, that function cannot read from a socket."""
+    borrowed = socket.socket(fileno=handle)
+    try:
+        borrowed.setblocking(False)
+        return borrowed.recv(size)
+    finally:
+        borrowed.detach()
+
+
+_read: Final = _receive if IS_WINDOWS else os.read
 
 
 class ConnectionLost(Exception):
@@ -77,7 +92,7 @@ class SocketPipe:
             while True:
                 await trio.lowlevel.wait_readable(self._socket)
                 try:
-                    return os.read(self._socket.fileno(), READ_BYTES)
+                    return _read(self._socket.fileno(), READ_BYTES)
                 except BlockingIOError:
                     continue  # the socket was reported as readable, but has no data
         except (OSError, ValueError, trio.ClosedResourceError) as error:  # ValueError: closed descriptor
@@ -85,8 +100,8 @@ class SocketPipe:
 
     def read_some(self) -> bytes:
         try:
-            return os.read(self._socket.fileno(), READ_BYTES)
-        except OSError:
+            return _read(self._socket.fileno(), READ_BYTES)
+        except (OSError, ValueError):
             return b""
 
     def encode(self, data: bytes) -> bytes:
@@ -99,7 +114,7 @@ class SocketPipe:
             self._raw = socket.socket(fileno=self._socket.fileno())
             self._raw.setblocking(False)
         try:
-            return self._raw.send(data, socket.MSG_NOSIGNAL)
+            return self._raw.send(data, _NO_SIGNAL)
         except BlockingIOError:
             return 0
         except OSError as error:
@@ -109,7 +124,7 @@ class SocketPipe:
         rest = memoryview(data)
         try:
             while rest:
-                rest = rest[await self._socket.send(rest, socket.MSG_NOSIGNAL) :]
+                rest = rest[await self._socket.send(rest, _NO_SIGNAL) :]
         except (OSError, trio.ClosedResourceError) as error:
             raise ConnectionLost(str(error)) from error
 

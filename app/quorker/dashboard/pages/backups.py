@@ -25,7 +25,6 @@ from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_transport.client.client import Client
 from quorker_transport.client.route import text_of
 from quorker_transport.connection import Connection
-from quorker_transport.member.node import Node
 
 logger = logging.getLogger("quorker.dashboard")
 
@@ -79,7 +78,7 @@ def _addresses_of(connection: Connection) -> Sequence[str]:
     connection, because the member of a one-member cluster may advertise no address."""
     if isinstance(connection, Client):
         return [*map(text_of, connection.route.addresses)]
-    return [connection.address] if isinstance(connection, Node) else []
+    return [address] if (address := getattr(connection, "address", "")) else []  # that of a member
 
 
 class _Download(Response):

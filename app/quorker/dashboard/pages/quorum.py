@@ -8,8 +8,8 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.member.changes import Action, MemberChange
+from quorker_transport.client.operator_requests import check_change
 from quorker_transport.connection import Status
-from quorker_transport.member.membership import check_change
 
 STEPS: Final = {"add": Action.ADD, "remove": Action.REMOVE, "lead": Action.LEAD}
 """Maps the name of each membership change in the dashboard's URLs to its action."""

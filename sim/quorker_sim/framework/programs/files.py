@@ -45,6 +45,7 @@ FLAGS: Final = {
 SYNCING: Final[int] = getattr(os, "O_DSYNC", 0)  # O_SYNC includes this bit
 LOCK_SHARED, LOCK_NOT_WAITING, UNLOCK = 1, 4, 8  # as in the module `fcntl`, which Windows lacks
 GET_INHERITANCE, SET_INHERITANCE, GET_FLAGS, SET_FLAGS = 1, 2, 3, 4
+FULL_SYNC: Final = 51  # `F_FULLFSYNC` of macOS
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
 
 
@@ -385,8 +386,11 @@ def _on_descriptor(method: str, real: Any, file: Any, *args: Any) -> Any:
 
 
 def _control(real: Any, file: Any, command: int, flags: Any = 0, /) -> Any:
-    """Replace `fcntl.fcntl`, with which some servers make a socket non-blocking."""
+    """Replace `fcntl.fcntl`, with which some servers make a socket non-blocking, and with which
+    programs sync on macOS."""
     found = here().descriptors.get(file if isinstance(file, int) else file.fileno())
+    if found is not None and command == FULL_SYNC:
+        return _on_descriptor("fsync", real, file) or 0
     if found is not None and command in (GET_INHERITANCE, SET_INHERITANCE):
         return 0
     if not isinstance(found, socket.socket) or command not in (GET_FLAGS, SET_FLAGS):

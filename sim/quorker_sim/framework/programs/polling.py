@@ -15,7 +15,7 @@ from quorker_sim.framework.programs.process import block, here, refuse
 from quorker_sim.framework.programs.sockets import ProgramSocket, socket_of
 from quorker_sim.framework.programs.tcp import error_of
 
-ALL_EVENTS: Final = select.POLLIN | select.POLLPRI | select.POLLOUT
+ALL_EVENTS: Final[int] = sum(getattr(select, f"POLL{name}", 0) for name in ("IN", "PRI", "OUT"))
 
 
 def _wait(is_ready: Callable[[], object], sockets: Sequence[ProgramSocket], seconds: float | None) -> None:
@@ -49,7 +49,7 @@ def _number_of(file: Any) -> int:
 class Poll:
     """Replaces `select.poll`, with which HTTP clients check their idle connections."""
 
-    _for_closed = select.POLLNVAL
+    _for_closed: int = getattr(select, "POLLNVAL", 0)
 
     def __init__(self) -> None:
         self._watched: dict[int, tuple[ProgramSocket, int]] = {}

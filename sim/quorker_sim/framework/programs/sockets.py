@@ -43,7 +43,7 @@ ALIASES: Final = {"": ANY, ANY: ANY, "localhost": LOOPBACK, LOOPBACK: LOOPBACK}
 UNNAMED: Final = ("", 0)  # the address of both ends of a socket pair
 EPHEMERAL_PORTS: Final = range(32_768, 61_000)
 SERVICES: Final = {"http": 80, "https": 443}
-KNOWN_FLAGS: Final = int(socket.MSG_PEEK | socket.MSG_DONTWAIT | getattr(socket, "MSG_NOSIGNAL", 0))
+KNOWN_FLAGS: Final = sum(getattr(socket, name, 0) for name in ("MSG_PEEK", "MSG_DONTWAIT", "MSG_NOSIGNAL"))
 USE_A_FAKE: Final = "replace it with a fake, or with a program on another host"
 
 

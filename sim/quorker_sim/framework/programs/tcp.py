@@ -30,8 +30,8 @@ Options: TypeAlias = dict[tuple[int, int], Any]
 KEEPALIVE: Final = (socket.SOL_SOCKET, socket.SO_KEEPALIVE)
 LINGER: Final = (socket.SOL_SOCKET, socket.SO_LINGER)
 IDLE: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_KEEPALIVE", 0)))
-INTERVAL: Final = (socket.IPPROTO_TCP, socket.TCP_KEEPINTVL)
-PROBES: Final = (socket.IPPROTO_TCP, socket.TCP_KEEPCNT)
+INTERVAL: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPINTVL", -1))
+PROBES: Final = (socket.IPPROTO_TCP, getattr(socket, "TCP_KEEPCNT", -2))
 DEFAULTS: Final[Options] = {KEEPALIVE: 0, LINGER: bytes(8), IDLE: 7_200, INTERVAL: 75, PROBES: 9}  # of Linux
 
 

@@ -23,6 +23,7 @@ from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.selftest.score.mutations import Mutation, Switches, switchable
 from quorker_sim.selftest.score.verdicts import MutantVerdict, Result
+from quorker_transport.systems import refuse_windows
 
 RAFT_RUNS: Final = 10
 """Profiles without a job store run this many times more seeds, because their runs are short."""
@@ -147,6 +148,7 @@ def in_forks(work: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[
     Yield each item with its result, or with None if its process died. A pool would not do, because
     a mutant can damage the caches of its process, or never return.
     """
+    refuse_windows("measuring the simulator")
     context, waiting = get_context("fork"), iter(items)
     running: dict[Any, tuple[T, BaseProcess]] = {}
     try:

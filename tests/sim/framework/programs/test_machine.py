@@ -189,6 +189,22 @@ def test_disk_fault_interrupts_the_write_and_the_program_restarts(library, fault
     assert any(event.text.startswith(end) for event in run.story.events)
 
 
+def test_full_sync_of_macos_is_a_sync():
+    def call():
+        with Path("/data/file").open("wb") as file:
+            return fcntl.fcntl(file, getattr(fcntl, "F_FULLFSYNC", 51))
+
+    async def main():
+        assert call() == 0
+        await asyncio.sleep(60)
+
+    def script(cluster, client):
+        yield cluster.sleep(100)
+
+    run = run_script(script, {"server": main}).check()
+    assert "syncs file" in [event.text for event in run.story.events]
+
+
 def test_clocks_follow_the_host():
     async def call():
         class Order(pydantic.BaseModel):

@@ -5,7 +5,6 @@ import select
 import selectors
 import socket
 import struct
-import sys
 from contextlib import ExitStack
 from functools import partial
 
@@ -105,7 +104,7 @@ def socket_pair(*_):
         return one.send(b"x"), other.recv(1), one.close(), other.recv(1)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="the simulator follows Linux")
+@pytest.mark.linux  # the simulator follows Linux
 @pytest.mark.parametrize(
     "function",
     [

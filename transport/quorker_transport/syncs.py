@@ -1,0 +1,55 @@
+"""Makes files and their names survive a power cut.
+
+On macOS, `fsync` only hands the data to the drive, which may keep it in its cache and write it in
+any order. `F_FULLFSYNC` also flushes that cache (see Apple's manual pages fsync(2) and fcntl(2)).
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import sys
+from collections.abc import Callable, Generator
+from contextlib import contextmanager
+from typing import Final
+
+from quorker_transport.systems import IS_WINDOWS
+
+_NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
+"""File systems without `F_FULLFSYNC`, such as SMB and WebDAV, answer with one of these errors."""
+
+
+def sync_file(handle: int) -> None:
+    """Make the contents and the metadata of an open file or directory durable."""
+    if sys.platform == "darwin":
+        import fcntl  # Windows lacks this module.
+
+        try:
+            fcntl.fcntl(handle, fcntl.F_FULLFSYNC)
+            return
+        except OSError as error:
+            if error.errno not in _NO_FULL_SYNC:
+                raise  # After a failed sync, another one could succeed although the data is lost.
+    os.fsync(handle)
+
+
+sync_data: Final[Callable[[int], None]] = (
+    sync_file if sys.platform == "darwin" else getattr(os, "fdatasync", sync_file)
+)
+"""Makes the contents and the size of an open file durable, but perhaps not its times."""
+
+
+def sync_directory(path: str) -> None:
+    """Make the names in a directory durable. Windows has no call for that."""
+    if not IS_WINDOWS:
+        with opened_directory(path) as handle:
+            sync_file(handle)
+
+
+@contextmanager
+def opened_directory(path: str) -> Generator[int]:
+    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        yield handle
+    finally:
+        os.close(handle)

@@ -140,6 +140,7 @@ async def test_only_the_leader_exports_the_numbers_of_stored_jobs(tmp_path: Path
     shown = {name for each in found for name in each.families}
     wanted = {each.name.removesuffix("_total") for each in EVERY_METRIC}
     # A healthy cluster has no subjects, and this one has no TLS.
+    wanted = {name for name in wanted if "outbox" not in name}  # This app has no outbox.
     assert wanted - {"quorker_finding_subjects", "quorker_certificate_expiry_timestamp_seconds"} <= shown
 
 

@@ -25,9 +25,17 @@ from quorker_transport.systems import IS_WINDOWS
 ROOT = Path(__file__).absolute().parents[2]
 CLIENTS = "machines contrib.celery.transport contrib.dramatiq cli.status cli.jobs cli.members cli.dashboard"
 SERVERS = ("quorker.worker", "quorker.members", "quorker_transport.directory")
-NOT_LOADED = r"__main__|django|flask|opentelemetry|pictures|sqlalchemy|tracing"
+NOT_LOADED = r"__main__|django|figures|flask|opentelemetry|pictures|sqlalchemy|tracing"
 """These modules run when they are imported, or only adapt a library that is slow to import."""
-OF_OTHER_EXTRAS = ("greenback", "greenlet", "prometheus_client", "watchfiles")
+OF_OTHER_EXTRAS = (
+    "greenback",
+    "greenlet",
+    "ipywidgets",
+    "IPython",
+    "matplotlib",
+    "prometheus_client",
+    "watchfiles",
+)
 ONLY_ELSEWHERE = ("node", "worker tasks:app", "dev tasks:app", "demo", "wal data", "restore file data",
                   "doctor --data data", "backup file --data data", "status --address unix:data")  # fmt: skip
 REFUSAL = "needs Linux, macOS or WSL"

@@ -49,7 +49,7 @@ _FILES: Final = re.compile(r"^Max open files +(\d+|unlimited)", re.MULTILINE)
 def check_machine(data: Path, secret: Path | None) -> Iterator[CheckResult]:
     """Check the machine of the data directory `data`, which need not exist yet. Without `secret`,
     check the secret file that the member last used."""
-    refuse_windows("`quorker doctor --data`")
+    refuse_windows("checking the machine of a member")
     directory = next((each for each in (data, *data.absolute().parents) if each.is_dir()), None)
     if directory is None or not os.access(directory, os.W_OK):
         raise InvalidInput(f"cannot write in {data}: run this as the user of the member")

@@ -12,7 +12,8 @@ from contextlib import suppress
 def usable_cpus(root: str = "") -> int:
     """Return the lowest of the CPU affinity and the CPU quotas of the process's cgroups, rounded
     up."""
-    cpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    allowed = getattr(os, "sched_getaffinity", None)  # Only Linux has it.
+    cpus = len(allowed(0)) if allowed else os.cpu_count() or 1
     quotas = [quota for folder in _cgroup_folders(root) if (quota := _quota(folder)) > 0]
     return math.ceil(min([cpus, *quotas]))
 

@@ -15,9 +15,9 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Generator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Final, NoReturn
 
@@ -517,16 +517,18 @@ def _load_arguments(grant: JobGrant) -> bytes:
 
 
 def _take_over_stdio(replies_fd: int) -> tuple[int, int]:
-    """Return the descriptors of the pipe, and hide it from tasks: their stdin is empty."""
-    stdout = sys.__stdout__
+    """Return the descriptors of the pipe, and hide it from tasks: their output goes to stderr, and
+    their stdin is empty. Only `sys.__stdout__` leads to the worker's standard output."""
     write_fd = os.dup(1) if replies_fd == 1 else replies_fd
     os.set_inheritable(write_fd, False)
-    if replies_fd == 1 or stdout is None:  # There is no standard output to share with the worker.
-        os.dup2(2, 1)
+    if replies_fd == 1 or sys.__stdout__ is None:  # There is no standard output to share with the worker.
         sys.stdout = sys.stderr
-    else:  # As on standard error, a kill loses no printed line, and no character fails a job.
-        stdout.reconfigure(line_buffering=True, errors="backslashreplace")
+    else:  # As on standard error, a kill loses no line, and no character fails a job.
+        encoding = sys.__stdout__.encoding
+        sys.stdout = open(os.dup(1), "w", 1, encoding, "backslashreplace", closefd=False)  # noqa: SIM115  # It stays open.
+    os.dup2(2, 1)
     ignore_closed_output()
+    sys.__stdout__, sys.stdout = sys.stdout, sys.stderr  # type: ignore[misc, assignment]  # Only the type stubs forbid this.
     read_fd, empty = os.dup(0), os.open(os.devnull, os.O_RDONLY)
     os.dup2(empty, 0)
     os.close(empty)
@@ -571,10 +573,26 @@ def main(
 def _load(process: WorkerProcess, frame: Frame) -> Frame:
     kind, modules, described = frame
     setup = described and AppSetup(*described)
-    with app_may_configure_logging():
+    with _real_stdout(), app_may_configure_logging():
         if kind == "preload":
             return process.preload([ModuleLocation(*each) for each in modules], setup, forks=True)
         return process.load(ModuleLocation(*modules), setup)
+
+
+@contextmanager
+def _real_stdout() -> Generator[None]:
+    """Let `sys.stdout` be the worker's standard output during the block, so that the log handlers
+    which the app creates write there. A stream that the app installs itself stays."""
+    before, real = sys.stdout, sys.__stdout__ or sys.stdout
+    if before is sys.stderr:
+        sys.stdout = real
+    try:
+        yield
+    finally:
+        if sys.stdout is real and before is not real:
+            sys.stdout = before
+            with suppress(OSError, ValueError):
+                real.flush()  # Otherwise each fork would print the buffered text again.
 
 
 def _serve_run(

@@ -125,9 +125,10 @@ class Executor:
         call = self._child_call(task, job.grant)._replace(
             durable=task.options.durable, lost=[(*key, tuple(failure)) for key, failure in lost.items()]
         )
-        return await self._pool.run(
-            call, partial(self._answer_child, job), on_notes, None if lost else run, job
-        )
+        answer = partial(self._answer_child, job)
+        if lost:  # The job must not return to its queue now, because only this worker knows `lost`.
+            return await self._pool.run(call, answer, on_notes)
+        return await self._pool.run(call, answer, on_notes, run, job)
 
     async def _body_in_thread(
         self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost

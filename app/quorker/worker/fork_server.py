@@ -129,8 +129,7 @@ def _watch_exits(stack: ExitStack) -> int:
 def _fork_once(
     requests: socket.socket, statuses: dict[int, int], fork: Callable[[], int]
 ) -> Descriptors | None:
-    for stream in (sys.stdout, sys.stderr):
-        stream.flush()  # Otherwise each new process would print the buffered text again.
+    sys.stderr.flush()  # Otherwise each new process would print the buffered text again.
     message, received, _, _ = socket.recv_fds(requests, 1, len(Descriptors._fields))
     if not message:
         os._exit(0)

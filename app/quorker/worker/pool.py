@@ -193,8 +193,12 @@ class ChildPool:
         the job should be tried later. With `job`, it may also raise `StillLoading` and
         `Interrupted`.
         """
-        # By this time on the job clock, the task must start to have all of its grace period.
-        ready_by = job.arrived + SPARE_SECONDS - self._grace_seconds if job and call.timeout else math.inf
+        # On the job clock: the wait for a process ends at `ready_by`, and a task that starts after
+        # `late_from` has a shorter grace period. They differ by the time that filters have taken.
+        ready_by = late_from = math.inf
+        if job is not None and call.timeout:
+            spare = SPARE_SECONDS - self._grace_seconds
+            ready_by, late_from = self._clock.monotonic() + spare, job.arrived + spare
         # A durable task gets no grace period, because it could record steps while it unwinds.
         graced = job if self._grace_seconds and not call.step_bytes_max else None
         outcome: Done | Failure | None = None
@@ -214,7 +218,7 @@ class ChildPool:
                 if (call.module_name, call.module_file) not in child.loaded:
                     outcome = await self._load(child, call, answer_request, ready_by)
                 if outcome is None and not is_handed_over:
-                    await self._hand_over(child, call, run, ready_by if graced else -math.inf)
+                    await self._hand_over(child, call, run, late_from if graced else -math.inf)
                 outcome = outcome or await (
                     self._outcome(child, call, answer_request, on_notes)
                     if graced is None
@@ -310,10 +314,10 @@ class ChildPool:
     # ---------------------------------------- a job
 
     async def _hand_over(
-        self, child: Child, call: ChildCall, run: PrefetchRun | None, ready_by: float
+        self, child: Child, call: ChildCall, run: PrefetchRun | None, late_from: float
     ) -> None:
         """Send the job, and the jobs that can follow it, to the process. The timeout counts from
-        now. The time since `ready_by` is taken from the grace period."""
+        now. The time since `late_from` is taken from the grace period."""
         await trio.lowlevel.checkpoint_if_cancelled()
         timeout = call.timeout or math.inf
         count_max = (
@@ -324,7 +328,7 @@ class ChildPool:
         is_gathering = bool(following and call.gathered_bytes_max)
         order = ChildOrder(trio.current_time() + timeout, run, now() + RUN_SECONDS, is_gathering)
         if self._grace_seconds:
-            late = max(0.0, self._clock.monotonic() - ready_by)
+            late = max(0.0, self._clock.monotonic() - late_from)
             timeout += max(0.0, self._grace_seconds - late)
             order.kill_at = trio.current_time() + timeout
         self._watchdog.watch(child.group, timeout)

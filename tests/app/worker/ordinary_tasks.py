@@ -8,11 +8,12 @@ import queue
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from pathlib import Path
 
 import trio
 
-from quorker import NO_RETRY, App, JobInterrupted, NotInJob, current_job
+from quorker import NO_RETRY, App, JobInterrupted, NotInJob, StepFailed, current_job
 
 app = App("ordinary")
 shared_pool = ThreadPoolExecutor(1)
@@ -51,6 +52,17 @@ def convert_alone(file):
 @app.task(durable=True)
 def convert_durably(file):
     convert(file)
+
+
+@app.task(durable=True, timeout=600)
+def survive_crash(file):
+    @app.step(retry=NO_RETRY)
+    def crash():
+        note(file, "crashed")
+        os._exit(1)
+
+    with suppress(StepFailed):
+        crash()
 
 
 def whose():

@@ -10,6 +10,7 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -200,13 +201,28 @@ async def test_subprocesses_of_a_task_are_killed_when_its_worker_process_dies(al
 
 
 @pytest.mark.slow
-async def test_prints_go_to_stdout_at_once_and_stdin_is_empty(capfd, monkeypatch) -> None:
-    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+async def test_prints_go_to_stderr_and_stdin_is_empty(capfd) -> None:
     async with open_child_pool(2) as pool:
         assert await result(pool, call("print_and_read")) == ""
-        out, err = capfd.readouterr()
-    assert err == ""
-    assert out == "x" * 200_000 + "\n\\udc80\nstraight to the descriptor\n"
+    out, err = capfd.readouterr()
+    assert out == ""
+    assert err == "x" * 200_000 + "\n\\udc80\nstraight to the descriptor\n"
+
+
+@pytest.mark.slow
+async def test_stdout_that_a_module_takes_at_its_import_is_the_real_one(capfd, tmp_path, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    modules = {
+        "logs": "log = logging.Logger('own'); log.addHandler(logging.StreamHandler(sys.stdout))\n"
+        "def say(): log.error('logged'); print('printed')",
+        "rewraps": "sys.stdout = io.TextIOWrapper(sys.stdout.buffer, 'utf-8')\n"
+        "def say(): print('rewrapped', flush=True)",
+    }
+    async with open_child_pool(1) as pool:
+        for name, code in modules.items():
+            (file := tmp_path / f"{name}.py").write_text(f"import io, logging, sys\n{code}")
+            await result(pool, call("say")._replace(module_name=name, module_file=str(file)))
+        assert capfd.readouterr() == ("logged\nrewrapped\n", "printed\n")
 
 
 @pytest.mark.slow
@@ -335,6 +351,13 @@ async def test_processes_that_cannot_start_fail_the_job(
             failed = await failure(pool, call("add", 1, 1))
             assert failed.message.endswith("it ended with exit code 1 while it started")
         assert await result(pool, call("add", 1, 1)) == 2
+
+
+async def test_time_in_filters_does_not_count_as_a_wait_for_a_process() -> None:
+    job = SimpleNamespace(arrived=-math.inf)
+    async with open_child_pool(1) as pool:
+        outcome = await pool.run(call("add", 1, 1)._replace(timeout=60), no_requests, notes.append, None, job)
+    assert isinstance(outcome, Done)
 
 
 async def test_worker_process_may_print_to_stdout_during_startup(

@@ -148,6 +148,17 @@ async def test_hook_that_hangs_is_killed_and_named(tasks, work, events, monkeypa
         await job.aresult()
 
 
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_crash_of_a_step_is_recorded_however_long_the_next_process_takes(
+    tasks, work, events, monkeypatch
+):
+    monkeypatch.setattr("quorker.worker.pool.SPARE_SECONDS", 0.01)
+    async with work():
+        await (await tasks.survive_crash.aenqueue(events.file)).aresult()
+    assert events.read() == ["crashed"]
+
+
 # ---------------------------------------- the grace period
 
 

@@ -24,6 +24,7 @@ from django.utils.log import RequireDebugTrue
 from django.utils.module_loading import module_has_submodule
 
 from quorker.runtime.importing import import_or_explain
+from quorker.telemetry.task_logging import enable_own_loggers, is_console
 from quorker_core.errors import ConfigurationError
 
 logger = logging.getLogger("quorker.worker")
@@ -108,7 +109,7 @@ def _is_not_printed_by_root(record: logging.LogRecord) -> bool:
 
 
 def _prints(handler: logging.Handler, record: logging.LogRecord) -> bool:
-    return handler.level <= record.levelno and getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
+    return handler.level <= record.levelno and is_console(handler)
 
 
 def _print_log_lines_once() -> None:
@@ -123,6 +124,7 @@ def _print_log_lines_once() -> None:
 if not apps.ready:
     _require_settings()
     django.setup()
+enable_own_loggers()  # The setting LOGGING may have disabled them, which would hide the warnings below.
 _print_log_lines_once()
 _import_task_modules()
 _import_urlconf()

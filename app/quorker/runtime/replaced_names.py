@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import inspect
 from contextlib import suppress
-from types import CodeType
+from types import CodeType, FunctionType
 from typing import NamedTuple
 
 from quorker.runtime.app_origin import top_level_frame
@@ -67,11 +67,28 @@ def _is_module_run_again(old: _Claim, new: _Claim) -> bool:
     return old.module == new.module or old.run.co_filename == new.run.co_filename
 
 
-def _has_other_values(one: UserFunction, other: UserFunction) -> bool:
+def _has_other_values(one: UserFunction, other: UserFunction, outer: tuple[UserFunction, ...] = ()) -> bool:
+    """`outer` has the functions that are being compared already, because they may refer to each
+    other."""
     ours, theirs = _values_of(one), _values_of(other)
     with suppress(Exception):  # Some values, such as arrays, cannot be compared.
-        return any(ours[key] is not theirs[key] and ours[key] != theirs[key] for key in ours.keys() & theirs)
+        return any(_differ(ours[key], theirs[key], (*outer, one)) for key in ours.keys() & theirs)
     return True
+
+
+def _differ(one: object, other: object, outer: tuple[UserFunction, ...]) -> bool:
+    """A factory also makes its helper functions, tasks and steps again. They differ only if their
+    values do."""
+    if one is other:
+        return False
+    first, second = getattr(one, "function", one), getattr(other, "function", other)
+    if (
+        isinstance(first, FunctionType)
+        and isinstance(second, FunctionType)
+        and first.__code__ is second.__code__
+    ):
+        return first not in outer and _has_other_values(first, second, outer)
+    return one != other
 
 
 def _values_of(function: UserFunction) -> dict[str | int, object]:

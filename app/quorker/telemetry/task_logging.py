@@ -123,7 +123,7 @@ class DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # `Strea
         logger = logging.getLogger(record.name)
         while logger.parent is not None:
             if any(
-                _is_console(each) and record.levelno >= each.level and each.filter(record)
+                is_console(each) and record.levelno >= each.level and each.filter(record)
                 for each in logger.handlers
             ):
                 return False
@@ -131,7 +131,7 @@ class DefaultHandler(logging.StreamHandler):  # type: ignore[type-arg]  # `Strea
         return bool(super().filter(record))
 
 
-def _is_console(handler: logging.Handler) -> bool:
+def is_console(handler: logging.Handler) -> bool:
     return getattr(handler, "stream", False) in (sys.stderr, sys.stdout, sys.__stderr__, sys.__stdout__)
 
 
@@ -198,7 +198,7 @@ def _complete_configuration() -> None:
     if _level != DEFAULT_LEVEL:
         logging.root.setLevel(_level)
     for logger in (logging.root, *all_loggers()) if _format == "json" else ():
-        for handler in filter(_is_console, logger.handlers):
+        for handler in filter(is_console, logger.handlers):
             handler.setFormatter(JsonFormatter())
 
 

@@ -20,6 +20,20 @@ def exporter(region, decorate=app.task):
     async def export():
         return region, export
 
+def with_helpers(region):
+    def helper():
+        return region, helper
+
+    @app.task(name=f"send_{region}")
+    async def send(): ...
+
+    @app.step
+    def fetch(): ...
+
+    @app.task
+    async def export():
+        return helper, send, fetch
+
 def logged(function, label=None):
     @wraps(function)
     async def wrapper():
@@ -51,6 +65,7 @@ def write(tmp_path, monkeypatch):
     [
         ("exporter('eu'); exporter('us')", "two tasks are called 'export', and the second replaces"),
         ("exporter('eu', group.task); exporter('us', group.task)", "made twice with different values"),
+        ("with_helpers('eu'); with_helpers('us')", "made twice with different values"),
         ("exporter(Unequal()); exporter(Unequal())", "made twice with different values"),
         ("for n in 1, 2:\n @app.task\n async def export(n=n): ...", "made twice with different values"),
         ("for n in 1, 2: app.task(logged(plain, n))", "made twice with different values"),
@@ -76,6 +91,7 @@ def test_replaced_function_causes_one_warning(write, caplog, code, said):
         "exporter(object())",
         "exporter(object(), group.task)",
         "exporter(['eu']); exporter(['eu'])",
+        "with_helpers('eu'); with_helpers('eu')",
         "app.task(plain); app.task(plain)",
     ],
 )

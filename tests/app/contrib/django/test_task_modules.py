@@ -8,6 +8,7 @@ from quorker.runtime.distributions import foreign_distribution
 
 BROKEN = "import another_queue_library\n"
 START = """
+import logging
 from importlib import import_module
 
 import django
@@ -15,6 +16,7 @@ from django.conf import settings
 
 from quorker.errors import ConfigurationError
 
+logging.getLogger("quorker.worker")  # LOGGING disables the loggers that exist.
 django.setup()
 try:
     import_module("quorker.contrib.django_workers")
@@ -58,7 +60,7 @@ def test_only_a_module_of_another_distribution_is_foreign(tmp_path, monkeypatch,
 def test_worker_stops_only_for_the_own_module_of_a_project_in_site_packages(tmp_path, run):
     site = tmp_path / "site-packages"
     install(site, "chat", {"chat/tasks.py": BROKEN})
-    settings = 'INSTALLED_APPS = ["chat", "shop", "orders", "mail"]'
+    settings = 'INSTALLED_APPS = ["chat", "shop", "orders", "mail"]; LOGGING = {"version": 1}'
     install(
         site,
         "shop",

@@ -153,6 +153,11 @@ def _remedy(store: JobStore, limit: str) -> str:
         return _REMEDIES[limit]
     retention = ", lower --keep-at-least" if least_retention_ms(store) else ""
     purge = f"delete a queue's waiting jobs with `quorker queue purge QUEUE`, {kinds.DELETES_MORE}"
+    if limit == "bytes" and store.unique_keys.size() > store.state_bytes // 2:
+        return (
+            f"{_REMEDIES[limit]}, and shorten `unique_for` or the `remember` of an outbox, because most of "
+            f"the store holds {len(store.unique_keys):,} unique keys, which stay until their time is over"
+        )
     return f"{_REMEDIES[limit]}{retention}, or {purge}"
 
 
@@ -168,6 +173,7 @@ def _job_usage(store: JobStore) -> Iterator[Usage]:
         samples = chain.from_iterable(sample_jobs(store, state) for state in store.index.states)
         kept = [(job, count) for job, count in samples if not _is_disposable(store, job)]
         overhead = store.collections.size() - _disposable_result_bytes(store) + store.queues.size()
+        overhead += store.unique_keys.size()  # A key with `unique_for` stays when its job is evicted.
         jobs = sum(count for _, count in kept)
         size = min(size, max(0, overhead) + sum(job.size * count for job, count in kept))
     yield Usage("jobs", jobs, jobs_max, refuses and jobs >= jobs_max)

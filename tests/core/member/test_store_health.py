@@ -79,6 +79,17 @@ def test_succeeded_jobs_under_minimum_retention_cause_a_nearly_full_warning():
     assert keys(lone) == []
 
 
+def test_unique_keys_of_evicted_jobs_cause_a_nearly_full_warning_that_names_them():
+    lone = limited(max_state_bytes=20_000)
+    worker = lone.worker("default")
+    while lone.store.unique_keys.size() < 16_100:
+        lone.enqueue(NewJob("t", unique_key=str(len(lone.store.unique_keys)), unique_ms=10**6))
+        grant = lone.take_grant()
+        lone.do(CompleteJob(grant.job_id, grant.token, b""), worker)
+    (found,) = store_findings(lone.store, lone.wt)
+    assert (found.code, "`remember` of an outbox" in found.remedy) == ("store_nearly_full", True)
+
+
 def test_queue_limit_is_reported_and_only_the_longest_queues_are_listed():
     lone = limited(max_queues=30)
     lone.enqueue(*(NewJob("t", queue=f"q{number}") for number in (*range(30), 29)))

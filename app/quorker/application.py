@@ -180,6 +180,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self.stored_schedules: Container[str] | None = None
         self.on_declared: Callable[[], None] | None = None
         self.outboxes: list[BaseOutbox] = []
+        self.has_started_relays = False
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 

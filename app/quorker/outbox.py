@@ -21,10 +21,12 @@ from uuid import uuid4
 from quorker.client.enqueueing import require_whole_chain, through_filters
 from quorker.client.gateway import Gateway
 from quorker.client.operations import Operation, run_operation, run_operation_sync
+from quorker.context import current_job
 from quorker.jobs import Call, jobs_of
 from quorker.options import read_waiting_time
 from quorker.tasks import AppHost
 from quorker.values.checks import Duration
+from quorker.values.differences import warn_once
 from quorker.values.references import refuse_large
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.new_job import NewJob, new_jobs_from_wire, new_jobs_to_wire
@@ -37,7 +39,9 @@ A relay leaves rows of a higher version in the table, and must go on reading all
 TABLE_NAME: Final = "quorker_outbox"
 KEY_PREFIX: Final = "outbox:"
 POLL_SECONDS: Final = 0.2
-REMEMBER_SECONDS: Final = 86_400
+REMEMBER_SECONDS: Final = 3600
+"""A full store cannot evict keys, and then refuses the jobs of all producers. With a day, 75 rows
+per second would fill the default store."""
 REMEMBER_SECONDS_MIN: Final = 600
 _NO_CLUSTER: Final = cast("Gateway", None)  # Making a row only calls filters, and sends no request.
 
@@ -109,6 +113,12 @@ class BaseOutbox(ABC):
             raise InvalidInput(
                 f"Outbox(remember) is {remember!r}: give at least 10 minutes, so that a row that is sent "
                 f"again after a crash does not become a second job"
+            )
+        if app.has_started_relays or current_job.get() is not None:
+            warn_once(
+                f"the outbox {name} was created after the start of the worker, so this worker does not relay "
+                f"its rows: create the Outbox in a module that the worker imports at its start, for example "
+                f"with App(imports=[...])"
             )
         app.outboxes.append(self)
 

@@ -63,6 +63,7 @@ class AppHost(OperationHost, Protocol):
     enqueue_seconds: float | None
     loop_choice: LoopChoice
     outboxes: list[BaseOutbox]
+    has_started_relays: bool  # is true while a worker runs, which relays no outbox that is added later
     # A worker process uses the following attributes to build the same App.
     identity: AppIdentity
     imports: Sequence[str]

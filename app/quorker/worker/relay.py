@@ -15,6 +15,7 @@ which renews the leases, nor a slot.
 from __future__ import annotations
 
 import logging
+import sys
 import threading
 import time
 from collections.abc import AsyncGenerator, Sequence
@@ -38,6 +39,7 @@ from quorker_transport.threads import in_thread
 
 if TYPE_CHECKING:
     from quorker.outbox import BaseOutbox, OutboxTable, Row
+    from quorker.tasks import AppHost
 
 logger = logging.getLogger("quorker.outbox")
 
@@ -58,29 +60,37 @@ class _Decoded(NamedTuple):
 
 
 class Relay:
-    """Moves rows from an open table to the cluster."""
+    """Moves rows from an open table to the cluster.
 
-    def __init__(self, name: str, table: OutboxTable, gateway: Gateway) -> None:
+    `undeleted` has the rows that are jobs already, and is kept when the table is opened again. They
+    are deleted before anything is read, because the store may have forgotten their keys by then.
+    """
+
+    def __init__(self, name: str, table: OutboxTable, gateway: Gateway, undeleted: list[Row]) -> None:
         self.over_quota: dict[str, Rejected] = {}  # The rows of these tenants are passed over.
         self.has_rival = False  # whether another relay was the first to send the last page
         self.moved = 0
         self._name = name
         self._table = table
         self._gateway = gateway
-        self._sent: list[Row] = []
+        self._undeleted = undeleted
+        self._moved_before_page = 0
 
     def move_page(self) -> int:
         """Enqueue the jobs of the first rows, and return how many rows were read. Raises `Rejected`
         if all rows must wait, and the errors of the connection and of the database."""
-        self.has_rival, self._sent = False, []
+        self._delete()
+        self.has_rival, self._moved_before_page = False, self.moved
         rows = self._table.read(PAGE_ROWS, self.over_quota.keys())
-        try:
-            self._send([decoded for row in rows if (decoded := self._decode(row))])
-        finally:
-            if self._sent:
-                self._table.delete(self._sent)
-                self.moved += len(self._sent)
+        self._send([decoded for row in rows if (decoded := self._decode(row))])
         return len(rows)
+
+    def _delete(self, *sent: Row) -> None:
+        self._undeleted.extend(sent)
+        if self._undeleted:
+            self._table.delete(self._undeleted)
+            self.moved += len(self._undeleted)
+            self._undeleted.clear()
 
     def _decode(self, row: Row) -> _Decoded | None:
         try:
@@ -99,7 +109,7 @@ class Relay:
         if len(rows) == 1 or fits_one_command(EnqueueJobs(jobs)):
             refusal = self._submit(jobs)
             if refusal is None:
-                self._sent += [each.row for each in rows]
+                self._delete(*(each.row for each in rows))
                 return
             if len(rows) == 1:
                 self._on_refused(rows[0], refusal)
@@ -114,7 +124,7 @@ class Relay:
             return refusal
         except InvalidInput as error:  # The client refuses a command that is too large.
             return Rejected("bad_command", str(error))
-        if not self._sent and existed[0] and jobs[0].unique_key.startswith(KEY_PREFIX):
+        if self.moved == self._moved_before_page and existed[0] and jobs[0].unique_key.startswith(KEY_PREFIX):
             self.has_rival = True
         return None
 
@@ -122,7 +132,7 @@ class Relay:
         # The store also refuses a row that it has accepted before, if the store has become full or
         # the job's batch has ended since.
         if all(map(self._exists, refused.jobs)):
-            self._sent.append(refused.row)
+            self._delete(refused.row)
         elif refusal.reason in FINAL_REFUSALS and LEVEL_HINT not in refusal.detail:
             self._set_aside(refused.row, str(refusal))
         elif refusal.reason == "over_quota":
@@ -159,7 +169,7 @@ def relay_now(outbox: BaseOutbox, gateway: Gateway) -> int:
     """Move all rows that the store accepts now, for a test, and return their number. Raises the
     errors of the database."""
     with outbox.open_table() as table:
-        relay = Relay(outbox.name, table, gateway)
+        relay = Relay(outbox.name, table, gateway, [])
         try:
             while relay.move_page():
                 pass
@@ -177,6 +187,8 @@ class RelayThread(threading.Thread):
         self.stopping = threading.Event()
         self._outbox = outbox
         self._gateway = gateway
+        self._undeleted: list[Row] = []
+        self._turn_began = time.monotonic()
         self._summary_due = 0.0
         self._warning_due: dict[str, float] = {}
 
@@ -184,7 +196,9 @@ class RelayThread(threading.Thread):
         if self._outbox.has_one_connection:
             self._warn("pool", "its engine has only one connection: use a database file, or app.testing()")
             return
+        threading.Thread(target=self._watch_for_hang, name="quorker-outbox-watch", daemon=True).start()
         while not self.stopping.is_set():
+            self._turn_began = time.monotonic()
             try:
                 with self._outbox.open_table() as table:
                     self._relay(table)
@@ -192,10 +206,21 @@ class RelayThread(threading.Thread):
                 self._warn("error", f"{type(error).__name__}: {error}".splitlines()[0])
                 self.stopping.wait(PAUSE_SECONDS)
 
+    def _watch_for_hang(self) -> None:
+        """Warn about a blocked relay, because database drivers wait forever by default."""
+        while not self.stopping.wait(WARN_SECONDS / 4):
+            if (seconds := time.monotonic() - self._turn_began - self._outbox.poll_seconds) > WARN_SECONDS:
+                self._warn(
+                    "hang",
+                    f"the relay has waited {seconds:.0f} s for an answer: look for a lock on the table, or "
+                    f"restart the worker if its connection to the database is dead",
+                )
+
     def _relay(self, table: OutboxTable) -> None:
-        relay = Relay(self._outbox.name, table, self._gateway)
+        relay = Relay(self._outbox.name, table, self._gateway, self._undeleted)
         retry_due = 0.0
         while not self.stopping.is_set():
+            self._turn_began = time.monotonic()
             self._update_health(table)
             is_drained = relay.move_page() < PAGE_ROWS
             if is_drained and relay.over_quota and time.monotonic() >= retry_due:
@@ -228,18 +253,24 @@ class RelayThread(threading.Thread):
 
 
 @asynccontextmanager
-async def run_relays(
-    outboxes: Sequence[BaseOutbox], gateway: Gateway, health: dict[str, OutboxHealth]
-) -> AsyncGenerator[None]:
+async def run_relays(app: AppHost, gateway: Gateway, health: dict[str, OutboxHealth]) -> AsyncGenerator[None]:
     """Run a relay for each outbox while the block runs, and put its metrics into `health`. A relay
     whose database hangs is left behind at the end."""
+    app.has_started_relays, outboxes = True, [*app.outboxes]
+    if not outboxes and "quorker.contrib.django.outbox.models" in sys.modules:
+        logger.warning(
+            "INSTALLED_APPS has the table of the outbox, but the App of this worker has no Outbox, so the "
+            "worker relays no rows: create the Outbox in a module that workers import, such as a tasks.py"
+        )
     threads = [RelayThread(outbox, gateway) for outbox in outboxes]
     for number, (outbox, thread) in enumerate(zip(outboxes, threads, strict=True), 1):
         health[f"{outbox.name}-{number}" if outbox.name in health else outbox.name] = thread.health
         thread.start()
+        logger.info("this worker relays the rows of the outbox %s", outbox.name)
     try:
         yield
     finally:
+        app.has_started_relays = False
         for thread in threads:
             thread.stopping.set()
         with trio.CancelScope(shield=True):

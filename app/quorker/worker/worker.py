@@ -85,7 +85,7 @@ async def open_worker(
         async with serve_jobs(gateway, app, executor, settings) as worker:
             worker.counts.processes_ended = pool.ended
             worker.start_sweeping()
-            async with run_relays(app.outboxes, gateway, worker.counts.outboxes):
+            async with run_relays(app, gateway, worker.counts.outboxes):
                 yield worker
 
 

@@ -2,12 +2,14 @@
 tests/e2e/outbox has PostgreSQL and real crashes."""
 
 import re
+import sys
 import threading
 from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from string import ascii_letters
+from types import ModuleType
 from uuid import UUID
 
 import pytest
@@ -18,7 +20,7 @@ from sqlalchemy.orm import Session
 from quorker import App, BadPayload, Filter, InvalidInput, Rejected
 from quorker.client.gateway import SubmitOne
 from quorker.contrib.sqlalchemy import Outbox
-from quorker.outbox import ROW_VERSION, Row
+from quorker.outbox import ROW_VERSION
 from quorker.telemetry.samples import worker_samples
 from quorker.worker import relay
 from quorker.worker.relay import PAGE_ROWS, Relay
@@ -87,7 +89,7 @@ def relay_with(app, outbox):
     def relay_with(**methods):
         with outbox.open_table() as table:
             vars(table).update(methods)
-            (made := Relay("test", table, app.gateway())).move_page()
+            (made := Relay("test", table, app.gateway(), [])).move_page()
         return made
 
     return relay_with
@@ -216,7 +218,7 @@ def test_what_cannot_be_kept_is_refused_before_the_insert(outbox, engine, note, 
             outbox.add(session, large, "x" * 200)
         with pytest.raises(InvalidInput, match="is not a task"):
             outbox.add(session, note.function, 1)
-        with pytest.raises(InvalidInput, match="unique_for=86400"):
+        with pytest.raises(InvalidInput, match="unique_for=3600"):
             outbox.add(session, note.using(unique="a"), 1)
         with pytest.raises(InvalidInput, match="aadd"):
             outbox.add(engine, note, 1)
@@ -228,18 +230,36 @@ def test_what_cannot_be_kept_is_refused_before_the_insert(outbox, engine, note, 
 def test_remedies_for_a_unique_key_work(app, add, note, quorker, ran):
     keyed = app.task(name="keyed", unique="key", debounce=5)(note.function)
     add(*(keyed.using(unique=None, debounce=None).call("no key") for _ in range(2)))
-    add(*(keyed.using(unique_for=86400).call("one key") for _ in range(2)))
+    add(*(keyed.using(unique_for=3600).call("one key") for _ in range(2)))
     quorker.drain()
     assert ran == ["no key", "no key", "one key"]
 
 
-def test_stored_format_of_version_1_is_read():
+def test_stored_format_of_version_1_is_read(outbox, sql):
     """A new field needs a new `ROW_VERSION`, or older relays would set rows aside."""
     records = NewJob, RetryPolicy, RetentionByEnd, StartOptions
     assert (ROW_VERSION, [len(each._fields) for each in records]) == (1, [17, 6, 3, 11])
-    stored = b"\x91\x9a\xa4note\xc4\x04\x92\x91\x07\x80\xa4mail\x00\x00\xc0\x05\xc0\xa1k\x09"
-    job = NewJob("note", b"\x92\x91\x07\x80", "mail", delay_ms=5, unique_key="k", unique_ms=9)
-    assert Row(1, "", "", "", stored).decode() == (job,)
+    stored = (
+        "91dc0011a46e6f7465c40492910780a46d61696c0102960691070809a664656c657465c30304a16b05ad303030303030"
+        "30303030303031a3616e799192a168a17691a174930a0b0cad303030303030303030303030329ba16c0d0e0f101112a1"
+        "61a4686f6c64c213"
+    )
+    sql(
+        "insert into quorker_outbox (id, row_key, version, added_ms, task, tenant, jobs, problem) "
+        f"values (1, 'k', 1, 7, 'note', 'a', x'{stored}', null)"
+    )
+    job = NewJob(
+        "note", b"\x92\x91\x07\x80", queue="mail", priority=1, timeout_ms=2, delay_ms=3, at_wt=4, unique_key="k",
+        unique_ms=5, parent_id="0000000000001", on="any", headers=(("h", "v"),), tags=("t",), batch_id="0000000000002",
+        retry=RetryPolicy(attempts=6, delays_ms=(7,), base_ms=8, cap_ms=9, on_exceed="delete", jitter=True),
+        retention_ms=RetentionByEnd(succeeded_ms=10, deleted_ms=11, failed_ms=12),
+        start=StartOptions(
+            key="l", limit=13, rate=14, rate_ms=15, burst=16, within_ms=17, by_wt=18, tenant="a", ordered="hold",
+            debounce=False, debounce_max_ms=19,
+        ),
+    )  # fmt: skip
+    with outbox.open_table() as table:
+        assert [row.decode() for row in table.read(2, ())] == [(job,)]
 
 
 # ---------------------------------------- exactly once
@@ -251,7 +271,7 @@ def test_row_is_not_repeated_after_its_job_has_ended_and_expired(
     add(note.using(retention=0).call(1).then(note.using(retention=0).call(2)))
     crash_before_delete()
     outbox.has_added = False  # No relay runs for a while.
-    quorker.run("23h")
+    quorker.run("59m")
     assert (ran, quorker.jobs()) == ([1, 2], [])
     add(note.call(3))
     quorker.drain()
@@ -264,10 +284,24 @@ def test_row_is_repeated_if_no_relay_runs_for_longer_than_it_is_remembered(
     add(note.call(1))
     crash_before_delete()
     outbox.has_added = False
-    quorker.run("25h")
+    quorker.run("61m")
     outbox.has_added = True
     quorker.drain()
     assert ran == [1, 1]
+
+
+def test_relay_that_cannot_delete_a_row_does_not_send_it_again(app, add, note, quorker, ran, outbox, sql):
+    add(note.call(1))
+    outbox.has_added, undeleted = False, []
+    sql("create trigger refuse before delete on quorker_outbox begin select raise(fail, 'no'); end")
+    for _ in range(2):
+        with outbox.open_table() as table, pytest.raises(sa.exc.IntegrityError):
+            Relay("test", table, app.gateway(), undeleted).move_page()
+        quorker.run("2h")
+    sql("drop trigger refuse")
+    with outbox.open_table() as table:
+        Relay("test", table, app.gateway(), undeleted).move_page()
+    assert (quorker.drain(), ran, sql("select id from quorker_outbox")) == (0, [1], [])
 
 
 def test_shortest_time_to_remember(app, engine):
@@ -314,8 +348,10 @@ def test_rows_are_sent_in_bulk_and_in_order(app, add, note, quorker, monkeypatch
     assert len(commands) == 2
 
 
-def test_page_that_is_too_large_for_one_command_is_divided(add, note, quorker, ran):
+def test_large_page_is_divided_and_each_part_is_deleted_at_once(add, note, quorker, ran, crash_before_delete):
     add(*(note.call(letter * 60_000) for letter in ascii_letters))
+    crash_before_delete()
+    assert 0 < len(quorker._memory.store.jobs) < len(ascii_letters)
     quorker.drain()
     assert "".join(value[0] for value in ran) == ascii_letters
 
@@ -412,8 +448,8 @@ async def test_worker_relays_while_its_slots_are_busy_and_after_an_outage(
 
 
 @pytest.mark.trio
-async def test_database_that_hangs_blocks_neither_jobs_nor_the_shutdown(
-    app, note, outbox, serve, monkeypatch
+async def test_database_that_hangs_is_reported_and_blocks_neither_jobs_nor_the_shutdown(
+    app, note, outbox, serve, monkeypatch, caplog
 ):
     asked, answers = threading.Event(), threading.Event()
 
@@ -425,10 +461,32 @@ async def test_database_that_hangs_blocks_neither_jobs_nor_the_shutdown(
 
     monkeypatch.setattr(outbox, "open_table", hang)
     monkeypatch.setattr(relay, "STOP_SECONDS", 0.01)
+    monkeypatch.setattr(relay, "WARN_SECONDS", 0.01)
     async with serve(app):
-        await until(asked.is_set)
+        await until(lambda: asked.is_set() and "has waited" in caplog.text)
         await (await note.aenqueue(1)).aresult()
     answers.set()
+
+
+@pytest.mark.trio
+async def test_outbox_that_is_created_after_the_start_of_the_worker_is_reported(app, engine, serve, caplog):
+    async with serve(app):
+        Outbox(app, engine, sa.MetaData(), name="in_a_lifespan")
+    Outbox(app, engine, sa.MetaData(), name="in_time")
+    assert re.findall(r"outbox (\w+) was created after", caplog.text) == ["in_a_lifespan"]
+
+
+def test_outbox_that_only_a_job_imports_is_reported(app, engine, quorker, caplog):
+    app.task(name="lazy")(lambda: Outbox(app, engine, sa.MetaData(), name="in_a_job").name).enqueue()
+    quorker.drain()
+    assert "outbox in_a_job was created after" in caplog.text
+
+
+@pytest.mark.trio
+async def test_django_worker_with_the_table_but_no_outbox_warns(app, serve, caplog, monkeypatch):
+    monkeypatch.setitem(sys.modules, "quorker.contrib.django.outbox.models", ModuleType("models"))
+    async with serve(app):
+        assert "has no Outbox" in caplog.text
 
 
 @pytest.mark.trio

@@ -255,7 +255,7 @@ def register_with(app: App, task: AnyTask) -> RegisteredTask:
     if backend.app is not app:
         raise ConfigurationError(
             f"the Django task {task.module_path} belongs to the App at {backend.options['app']}, "
-            f"so schedule it with that App and not with {app!r}"
+            f"so use it with that App and not with {app!r}"
         )
     return backend.app_task(task)
 

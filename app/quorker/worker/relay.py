@@ -208,7 +208,7 @@ class RelayThread(threading.Thread):
 
     def _watch_for_hang(self) -> None:
         """Warn about a blocked relay, because database drivers wait forever by default."""
-        while not self.stopping.wait(WARN_SECONDS / 4):
+        while not self.stopping.wait(WARN_SECONDS / 20):
             if (seconds := time.monotonic() - self._turn_began - self._outbox.poll_seconds) > WARN_SECONDS:
                 self._warn(
                     "hang",

@@ -27,8 +27,9 @@ def macos(monkeypatch):
     return system
 
 
-def test_sync_on_macos_is_a_full_sync(macos):
-    syncs.sync_file(7)
+@pytest.mark.parametrize("sync", [syncs.sync_file, syncs.sync_data])
+def test_sync_on_macos_is_a_full_sync(macos, sync):
+    sync(7)
     assert macos.calls == [(7, "full")]
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import sys
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from contextlib import contextmanager
 from typing import Final
 
@@ -33,10 +33,12 @@ def sync_file(handle: int) -> None:
     os.fsync(handle)
 
 
-sync_data: Final[Callable[[int], None]] = (
-    sync_file if sys.platform == "darwin" else getattr(os, "fdatasync", sync_file)
-)
-"""Makes the contents and the size of an open file durable, but perhaps not its times."""
+def sync_data(handle: int) -> None:
+    """Make the contents and the size of an open file durable, but perhaps not its times."""
+    if sys.platform != "darwin" and not IS_WINDOWS:
+        os.fdatasync(handle)
+    else:
+        sync_file(handle)
 
 
 def sync_directory(path: str) -> None:

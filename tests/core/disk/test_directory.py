@@ -499,6 +499,7 @@ def test_name_of_a_new_log_file_is_synced(data_dir, reopen, synced):
     assert f"{data_dir}/wal: {segment.name}" in synced
 
 
+@pytest.mark.linux
 def test_failed_fdatasync_refuses_all_later_calls(
     reopen: Callable[[], Disk], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -508,7 +509,7 @@ def test_failed_fdatasync_refuses_all_later_calls(
         raise OSError(errno.EIO, "injected")
 
     with monkeypatch.context() as patch:
-        patch.setattr("quorker_transport.directory.disk.sync_data", failing)
+        patch.setattr(os, "fdatasync", failing)
         with pytest.raises(StorageFailed, match="fdatasync"):
             disk.write([Persist(1, HardState(2, 1))])
     with pytest.raises(StorageFailed, match="must end"):

@@ -11,7 +11,7 @@ from simpy.events import ProcessGenerator
 
 from quorker_core.errors import InvalidInput
 from quorker_core.member.machine_store import check_machine
-from quorker_core.member.state_machine import StateMachine, SwitchCode
+from quorker_core.member.state_machine import StateMachine, SwitchCode, versions_of
 from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
@@ -162,6 +162,8 @@ class _MachineHandle(SimulatedCluster):
         self._run.journal.deployed.append(machine)
         self.evidence.proofs.expect(_unused_words(version))
         self.evidence.switches[version] = False
+        if any(versions_of(node.installed).keys() - versions_of(machine).keys() for node in nodes.values()):
+            yield from self._wait_until_old_code_is_unused()
         for node in nodes.values():
             if node.installed is not machine and not self.is_calm:
                 node.installed = machine
@@ -176,6 +178,19 @@ class _MachineHandle(SimulatedCluster):
                 return
             if all(version in hosted.classes for hosted in running) and (leader := leader_of(nodes)):
                 leader.propose_switch(version)
+
+    def _wait_until_old_code_is_unused(self) -> ProcessGenerator:
+        """Wait as an operator must before a deploy drops a class: until all members show the same
+        `code`. A real member shows it once it has saved a snapshot after the switch."""
+        nodes = self._run.nodes.values()
+        while not self.is_calm:
+            versions = {node.saved_code_version for node in nodes}
+            if len(versions) == 1 and None not in versions:
+                return
+            for node in nodes:
+                if node.saved_code_version is None:
+                    node.save_snapshot()
+            yield self.sleep(RESTART_MS)
 
     def _send(self, call: ClientCall, timeout_ms: int, done: Done) -> None:
         client = self._run.clients[call.client]

@@ -69,6 +69,12 @@ class MachineNode(MemberNode):
         """Return the instance of the running process."""
         return self.store.hosted.machine
 
+    @property
+    def saved_code_version(self) -> int | None:
+        """Return the running version; None if the member is down, or a restart needs another."""
+        is_saved = self.raft is not None and self.raft.snapshot.index >= self.store.snapshot_index
+        return self.store.hosted.version if is_saved else None
+
     def make_store(self, chunks: Sequence[bytes]) -> JobStore:
         if chunks:
             return self._store_type.restore(chunks)

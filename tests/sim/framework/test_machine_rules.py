@@ -133,10 +133,10 @@ def test_later_deploy_may_drop_the_previous_code(tmp_path, monkeypatch, caplog):
 
     try:
         parts = (deploys.Locks, Contend, Linearizable, deploy_twice)
-        search = Simulation(*parts, members=1, faults=[], duration="3s").check(1)
+        search = Simulation(*parts, members=3, faults=[], duration="3s").check(3)
     finally:
         del sys.modules["locks"], sys.modules["deploys"]
-    assert "switched to code_version 2 in 1 run" in str(search)
+    assert "switched to code_version 2 in 3 runs" in str(search)
     assert "cannot repeat" not in caplog.text
 
 

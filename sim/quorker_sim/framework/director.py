@@ -86,7 +86,7 @@ class Director:
         self._story = cluster.story
         self._oracles: dict[str, Oracle] = {}
         self._background: dict[str, Background] = {}
-        self._requests: dict[simpy.Process, CustomStep] = {}
+        self._steps: dict[simpy.Process, CustomStep] = {}
         for name, part in parts.items():
             if isinstance(part, type | Oracle):
                 self._oracles[name] = part() if isinstance(part, type) else deepcopy(part)
@@ -115,9 +115,7 @@ class Director:
         Their times count from `origin_ns`."""
         env = self.cluster.env
         for step in self.cluster.case.custom:
-            process = env.process(self._perform(step, origin_ns))
-            if isinstance(self._oracles[step.name], Workload):
-                self._requests[process] = step
+            self._steps[env.process(self._perform(step, origin_ns))] = step
         for name, function in self._background.items():
             env.process(_as_process(name, self._follow, name, function, self.cluster))
 
@@ -144,8 +142,14 @@ class Director:
 
     def owed(self) -> str:
         """Return a message about the first request that has not ended, or "" if all have ended."""
-        steps = (step for process, step in self._requests.items() if process.is_alive)
-        return next((f"a request of {step.name} at c{step.client} does not end" for step in steps), "")
+        for process, step in self._steps.items():
+            if process.is_alive and isinstance(self._oracles[step.name], Workload):
+                return f"a request of {step.name} at c{step.client} does not end"
+        return ""
+
+    def is_in_step(self) -> bool:
+        """Return whether the code that runs now is a `request` or a `strike`."""
+        return self.cluster.env.active_process in self._steps
 
     def check(self) -> ProcessGenerator:
         """Run the final checks. Workloads come first, so that the oracles see their last calls."""

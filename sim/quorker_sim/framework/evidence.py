@@ -30,5 +30,7 @@ class Evidence:
     switches: dict[int, bool] = field(default_factory=dict[int, bool])
     orders: Demands = field(default_factory=Demands)  # what even a single run should have done
     proofs: Demands = field(default_factory=Demands)  # what at least one run of a search should do
+    # what requests and custom faults should have done; one run cannot show it if they are drawn
+    steps: Demands = field(default_factory=Demands)
     remarks: set[str] = field(default_factory=set[str])  # how injected faults differed from their calls
     suspicions: dict[str, str] = field(default_factory=dict[str, str])  # signs of a bug, by their kind

@@ -80,6 +80,7 @@ class Search:
         self._remarks.update(evidence.remarks)
         self._switches.update({version: int(is_done) for version, is_done in evidence.switches.items()})
         self._demands.add(evidence.orders)
+        self._demands.add(evidence.steps)
         self._demands.add(evidence.proofs)
 
     def show_progress(self, seed: int) -> None:

@@ -181,7 +181,9 @@ class Simulation:
         if saved is not None:
             warn_of_another_course(saved, run.report)
             warn_of_unreached(saved, run.report)
-            for kind in () if is_saved_failure(saved) else unstruck([run.report]):
+        if saved is not None and not is_saved_failure(saved):
+            evidence.orders.add(evidence.steps)
+            for kind in unstruck([run.report]):
                 evidence.orders.expect(no_effect_words(kind))
         for warning in () if run.violation else evidence.orders.unmet():
             warn(warning)

@@ -143,7 +143,8 @@ class Timeline:
         """Begin a fault for `inject`, unless the duration is over. `call` names it in warnings."""
         evidence, now_ns = self.cluster.evidence, self._env.now
         fault = replace(fault, at_ns=0 if self._origin_ns is None else now_ns - self._origin_ns)
-        evidence.orders.expect(
+        demands = evidence.steps if self.director.is_in_step() else evidence.orders
+        demands.expect(
             f"{call} did not strike, because the duration was over: pass a longer `duration` to Simulation",
             met=self._takes_faults,
         )

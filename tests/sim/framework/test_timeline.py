@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim import Oracle, Simulation, Workload
+from quorker_sim import CustomFault, Oracle, Simulation, Workload
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
 from quorker_sim.cases.limits import check_case
@@ -69,6 +69,26 @@ def test_fault_that_comes_too_late_or_is_too_long_causes_a_warning(name):
     too_long, too_late = (str(each.message) for each in caught)
     assert "('pause', 3) ends with the duration, and not after 3600s" in too_long
     assert ", 2) did not strike, because the duration was over" in too_late
+
+
+class PausesTwice(CustomFault):
+    strikes = 2
+
+    def strike(self, draw):
+        for node in (1, 2):
+            yield self.cluster.inject("pause", node, ms=600)
+
+
+def test_late_fault_of_a_step_causes_a_warning_only_in_a_search_or_a_written_scenario(tmp_path):
+    """A drawn step may begin at the last instant, so no duration is long enough for every run."""
+    simulation = Simulation(TARGETS["hosts"][0], calling("hosts"), PausesTwice, faults=[], duration=0.5)
+    simulation.run(simulation.case(0)).check()
+    with pytest.warns(SimulationWarning, match="did not strike"):
+        simulation.check(2)
+    path = tmp_path / "late.toml"
+    path.write_text('simulation = "a.py"\nchaos = "500ms"\n[[custom]]\nat = "0s"\nname = "PausesTwice"\n')
+    with pytest.warns(SimulationWarning, match="did not strike"):
+        simulation.run(path)
 
 
 @pytest.mark.parametrize("name", ["machine", "hosts"])

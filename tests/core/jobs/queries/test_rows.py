@@ -13,7 +13,7 @@ from quorker_core.jobs.queries.catalogue import QUERIES
 from quorker_core.jobs.queries.form import REQUIRED
 from quorker_core.jobs.queries.rows import JobPage, JobSummaryRow, LeaseRow, ReplyRow
 from tests.support.drawn_logs import busy_store, drawn_store
-from tests.support.lone_store import LoneStore
+from tests.support.lone_store import LoneStore, declare
 
 
 def questions(store):
@@ -52,6 +52,15 @@ def stores():
     lone.do(c.EnqueueBatch("batch", (c.NewJob("task"),), (c.NewJob("callback"),)))
     lone.do(c.AnnounceServer("poller", 1, ("default",)))
     lone.do(c.SetServerPaused("worker", True, "why", "who"))
+    yield lone.store
+    lone = LoneStore(careful=False)
+    lone.do(c.Subscribe(("default",), 1), lone.open(ttl_ms=10**6))
+    poll = c.NewJob("poll", unique_key="poll", retry=c.RetryPolicy(1, (10**6,)))
+    declare(lone, c.SetRecurring("skips", poll, every_ms=1000))
+    lone.pass_time(1000)
+    grant = lone.take_grant()
+    lone.do(c.FailJob(grant.job_id, grant.token, "Error", "why", ""))
+    lone.pass_time(2000)
     yield lone.store
 
 

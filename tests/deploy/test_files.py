@@ -114,6 +114,7 @@ def test_documented_kustomization_deploys_another_app(tmp_path):
     assert {"name": "QUORKER_APP", "value": "mine.tasks:app"} in worker["env"]
 
 
+@pytest.mark.slow
 def test_plain_manifests_are_valid_without_kubectl():
     base = DEPLOY / "kubernetes/base"
     code, said = output_of(

@@ -65,6 +65,7 @@ def test_bug_of_the_readme_is_found_shrunk_and_replayed_as_printed(tmp_path):
         assert re.fullmatch(re.escape(printed).replace(r"\.\.\.", ".*"), ran.stdout, re.DOTALL), ran.stdout
 
 
+@pytest.mark.slow
 def test_three_members_of_the_readme_run_as_written(tmp_path):
     """The test runs every line in a shell, on free ports."""
     (script,) = blocks(ROOT / "README.md", "sh")

@@ -240,6 +240,7 @@ _leaves = st.sampled_from(
 ANY_LEAF = Paid | Refunded | Yes | No | Cat | Dog | Up | Down | Color | Size | None
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.text(max_size=2), st.lists(_leaves, max_size=4), max_size=3))
 def test_any_mix_of_union_members_keeps_its_classes(value):
     assert repr(carried(value, dict[str, list[ANY_LEAF]])) == repr(value)

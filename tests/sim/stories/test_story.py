@@ -118,6 +118,7 @@ def test_every_delivery_is_caused_by_its_sending(stories: list[Story]) -> None:
         assert sent.details["message"] == event.details["message"]
 
 
+@pytest.mark.slow
 def test_message_that_waited_for_a_write_has_that_write_as_its_cause(stories: list[Story]) -> None:
     """Votes and acknowledgements leave only after a durable write."""
     for story in stories:

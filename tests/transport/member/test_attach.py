@@ -43,6 +43,7 @@ async def next_answer(dialler: RawDialler) -> int:
     raise AssertionError("the member has hung up")
 
 
+@pytest.mark.slow
 async def test_lagging_member_does_not_report_a_newer_session_as_closed(tmp_path: Path) -> None:
     """A member that has just started has the state of its last snapshot. It told a returning client
     that its session had ended; the client opened a new one, which freed the locks of the old. A

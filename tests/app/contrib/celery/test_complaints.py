@@ -82,6 +82,7 @@ class Broker(LocalMembers):
         return [*super().arguments(node)[1:], "--cluster", "shop"]
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_killed_broker_loses_nothing_and_its_worker_continues(tmp_path):
     async with running(Broker(tmp_path, 1, "")) as broker:

@@ -46,6 +46,7 @@ async def upload(browser, **files):
     return await browser.post("/timeline", files=[("recording", each) for each in files.items()], headers=OWN)
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 async def test_timeline_shows_who_led_and_who_was_down(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:

@@ -17,6 +17,7 @@ from quorker_transport.systems import IS_WINDOWS
 
 _NO_FULL_SYNC: Final = frozenset({errno.ENOTSUP, errno.ENOTTY, errno.EINVAL})
 """File systems without `F_FULLFSYNC`, such as SMB and WebDAV, answer with one of these errors."""
+_HAS_DATA_SYNC: Final = hasattr(os, "fdatasync")
 
 
 def sync_file(handle: int) -> None:
@@ -35,7 +36,7 @@ def sync_file(handle: int) -> None:
 
 def sync_data(handle: int) -> None:
     """Make the contents and the size of an open file durable, but perhaps not its times."""
-    if sys.platform != "darwin" and not IS_WINDOWS:
+    if sys.platform != "darwin" and _HAS_DATA_SYNC:
         os.fdatasync(handle)
     else:
         sync_file(handle)

@@ -9,7 +9,6 @@ import errno
 import os
 import socket
 import stat
-import sys
 import threading
 import time
 import weakref
@@ -244,10 +243,7 @@ class RealFileSystem:
     def fdatasync(self, handle: int) -> None:
         if handle not in self._handles:
             self._open_handle(handle)
-        if sys.platform == "linux":  # This saves the call of `sync_data` at each write.
-            os.fdatasync(handle)
-        else:
-            sync_data(handle)
+        sync_data(handle)
 
     def rename(self, source: str, target: str) -> None:
         os.rename(self._path(source), self._path(target))

@@ -105,7 +105,7 @@ async def commands_without_cluster(operator: Operator) -> None:
     await run("command quorker sim mutants --only vote-quorum-too-small", "vote-quorum-too-small")
     await run("command quorker sim score --sample 1 --seeds 1 --runs 1 --profile short --jobs 1", "Tried 1")
     # So few runs cannot reach the goals of these commands.
-    await run("command quorker sim decisions --only session.py --seeds 1 --profile short", "goal", None)
+    await run("command quorker sim decisions --only session.py --seeds 1 --profile short", "floor", None)
     await run("command quorker sim lines --seeds 1 --profile short --jobs 1", "core", EXIT_REFUSED)
     await run("quorker sim pairs --seeds 1", "Runs: 1", EXIT_REFUSED)
     has_bug = operator.repository / "examples/tickets/tickets.py"

@@ -11,6 +11,7 @@ from typing import Final
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.expansion import PROFILES, Profile
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
+from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.world.naming import NAMES
 from quorker_sim.world.randomness import MILLION
 
@@ -158,7 +159,7 @@ OTHER_TURNS: Final = (
 """Runs also record these situations, but a campaign is not required to reach them."""
 NOTED: Final = frozenset(
     [
-        *(*SITUATIONS, *OTHER_TURNS),
+        *(*SITUATIONS, *OTHER_TURNS, PAUSE_ENDED),
         *(f"fault {kind}" for kind in FaultKind),
         *(f"damage {kind}" for kind in DAMAGE_OF_LOGS),
     ]

@@ -34,6 +34,7 @@ OF_HOLDERS: Final = (
 SLOW_NS: Final = 10 * MS  # On slower networks and disks, an election can outlast a lease.
 TIMINGS: Final = (*3 * (("default", 10_000),), ("fast", 5_000))  # each with its usual lease
 SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have moved to the leader.
+MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 
 
 def has_one_failure_at_most(case: Case) -> bool:
@@ -91,7 +92,7 @@ def _cancelling(draw: Stream, case: Case) -> Case:
     case = with_jobs(replace(case, voters=1, chaos_ns=1_900 * MS), clients=2, colocated=draw.below(2))
     starts = range(700 * MS, case.chaos_ns, 200 * MS)
     plan = [
-        Fault(at_ns, F.CLIENT_CANCEL, 200 * MS, client=draw.between(1, 2), amount=draw.log_uniform(1, 16))
+        Fault(at_ns, F.CLIENT_CANCEL, 200 * MS, client=draw.between(1, 2), amount=draw.log_uniform(*MOMENTS))
         for at_ns in starts
     ]
     plan += [draw_fault(draw, case, (F.LINE_STALL, F.LINE_RESET, F.PAUSE)) for _ in range(draw.below(2))]

@@ -26,6 +26,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
 from quorker_sim.cases.fault_table import On, kinds_on, rule_of
+from quorker_sim.cases.lease_trials import MOMENTS
 from quorker_sim.cases.limits import UNNOTICED
 from quorker_sim.world.kernel import MS
 
@@ -118,4 +119,4 @@ def _faults_of(kind: FaultKind, nodes: int, chaos_ms: int) -> st.SearchStrategy[
 def bounds_of(kind: FaultKind) -> tuple[int, int]:
     """Return the lowest and highest amount of this kind of fault. For a transfer, 0 sends the
     request to the leader."""
-    return (0, 7) if kind is FaultKind.TRANSFER else rule_of(kind).bounds
+    return {FaultKind.TRANSFER: (0, 7), FaultKind.CLIENT_CANCEL: MOMENTS}.get(kind, rule_of(kind).bounds)

@@ -26,6 +26,7 @@ from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.expansion import PROFILES, Profile, expand
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY, check_case
 from quorker_sim.cases.numbered_ops import op_from_number
+from quorker_sim.cases.real_stack import OF_REAL_PROCESSES
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
@@ -59,6 +60,8 @@ def ends() -> Iterator[tuple[str, str, int]]:
 def with_knob(section: str, name: str, value: int) -> Case:
     """A case with this value, and other values that fit it."""
     case = JOBS if section == "jobs" else BARE
+    if name in OF_REAL_PROCESSES:
+        case = replace(case, real=True, raft=RaftKnobs(), plan=())
     beside = {
         "election_ms": {"heartbeat_ms": 1},
         "heartbeat_ms": {"election_ms": 2 * value},

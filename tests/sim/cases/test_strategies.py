@@ -23,6 +23,7 @@ from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.numbered_ops import parts_of
+from quorker_sim.cases.real_stack import AROUND_CLIENTS, OF_REAL_PROCESSES
 from quorker_sim.cases.strategies import bounds_of, faults, kinds_of_faults
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.runs.cluster import run_case
@@ -138,6 +139,8 @@ def knobs_of(case: Case, cls: type[Any]) -> list[Any]:
 def test_hypothesis_strategy_covers_every_setting_that_seeds_vary(expanded: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for each in fields(cls):
+            if each.name in OF_REAL_PROCESSES:  # These strategies draw no full-stack runs.
+                continue
             values = {getattr(knobs, each.name) for case in expanded for knobs in knobs_of(case, cls)}
             assert len(values) < 2 or each.name in table, f"{cls.__name__}.{each.name} is not in the strategy"
         assert {*table} <= {each.name for each in fields(cls)}
@@ -167,7 +170,7 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     for case in expanded:
         jobs, files = case.jobs is not None, case.disk.files
         allowed = kinds_of_faults(jobs=jobs, files=files, spares=case.spares, steady=case.steady)
-        assert {fault.kind for fault in case.plan} <= {*allowed}
+        assert {fault.kind for fault in case.plan} <= {*allowed, *(AROUND_CLIENTS if case.real else ())}
 
 
 @pytest.mark.sim_self_test

@@ -26,7 +26,7 @@ from tests.sim.framework.programs.running import idle, run_script
 @pytest.mark.parametrize("bug", BUGS)
 def test_bug_is_found_and_shrunk(bug):
     # Removing a request changes where TCP splits the others, so not all such failures shrink well.
-    failure = BUGS[bug].search(range(25 if bug.startswith("one read") else 0, 30)).failure
+    failure = BUGS[bug].search(range(55, 60) if bug.startswith("one read") else 30).failure
     smallest = failure.shrink(runs=40)
     assert smallest.violation.oracle == "Writes"
     assert len(smallest.case.plan) <= 2 < len(failure.case.plan) + len(failure.case.custom)
@@ -104,7 +104,7 @@ def test_linearizable_judges_calls_by_a_model():
 
     def search(remembers):
         programs = Programs({"tally": partial(tally, remembers)})
-        return Simulation(programs, Writes(position), Linearizable(Words)).search(10)
+        return Simulation(programs, Writes(position), Linearizable(Words)).search(range(5, 15))
 
     assert search(remembers=True).failure is None
     assert search(remembers=False).failure.violation.oracle == "Linearizable"

@@ -18,6 +18,7 @@ from typing import Final
 
 import trio
 
+from quorker.admin import reads
 from quorker.admin.members import findings_of
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import QuorkerError
@@ -187,6 +188,23 @@ class SecuredCluster(ProcessCluster):
             async with self.connect(node) as member:
                 codes |= {finding.code for finding in await findings_of(member, await member.status())}
         return codes
+
+    async def wait_replicated(self) -> None:
+        """Wait until every member has applied all acknowledged writes.
+
+        A command or a page reads from any member, which may lack another client's write (C4). This
+        does not wait for a broken cluster, so that the operator meets it as it is.
+        """
+        if set(self.awake) != set(self.addresses):
+            return
+        with trio.move_on_after(STATUS_SECONDS), suppress(QuorkerError):
+            for node in self.addresses:
+                await self._catch_up(node)
+
+    async def _catch_up(self, node: int) -> None:
+        async with self.connect(node) as member:
+            if (await member.status()).leader:
+                await reads.run(member, reads.clock("linearizable"))
 
     async def wait_ready(self) -> None:
         """Wait until every member votes, reaches the others, and has all data."""

@@ -128,6 +128,7 @@ class Operator:
         """Run a command line. It must print a match of the pattern `says`, and exit with `code`
         unless that is None."""
         self.lines.append(line)
+        await self.cluster.wait_replicated()
 
         async def attempt() -> Ran | None:
             began = trio.current_time()
@@ -173,6 +174,9 @@ class Operator:
 
         `values` fill the path, and the others go into the query. `body` is sent as JSON to the API,
         and as a form to a page, unless it is bytes.
+
+        The dashboard sees its own writes at once. After a write of the app, call `wait_state` or
+        `cluster.wait_replicated` first.
         """
         self.routes.add(route)
         method, pattern = route.split()
@@ -211,10 +215,13 @@ class Operator:
             await check_member(member, self.past)
 
     async def wait_state(self, job_id: str, state: str) -> None:
+        """Wait until the job has this state on every member."""
+
         async def has_state() -> bool:
             return await self.app.job(job_id).astate() == state
 
         await eventually(has_state, f"job {job_id} is {state}")
+        await self.cluster.wait_replicated()
 
     async def new_job(self, task: str, argument: object, state: str, **options: Any) -> str:
         """Enqueue a job, and return its id once it has reached `state`."""

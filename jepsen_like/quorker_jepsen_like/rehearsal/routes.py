@@ -87,6 +87,7 @@ async def resource_api(operator: Operator) -> None:
     await call("POST /api/v1/workers/{worker}/resume", worker=worker, says=CHANGED)
 
     await operator.app.schedules.aset("api", operator.app.tasks["send_welcome"].call(1), every="30d")
+    await operator.cluster.wait_replicated()
     await call("GET /api/v1/recurring", says=f"report-{operator.past.customers - 1}")
     await call("POST /api/v1/recurring/{recurring_id}/pause", recurring_id="api", says=CHANGED)
     await call("POST /api/v1/recurring/{recurring_id}/resume", recurring_id="api", says=CHANGED)
@@ -162,6 +163,7 @@ async def job_pages(operator: Operator) -> None:
         await operator.wait_state(many, after)
 
     workflow = (await operator.app.tasks["collect_payment"].aenqueue(1)).id
+    await operator.cluster.wait_replicated()
     await call("GET /jobs/{job_id}/signal", job_id=workflow, says="value")
     await call("POST /jobs/{job_id}/signal", {"name": "paid", "value": "1200"}, job_id=workflow)
     await operator.wait_state(workflow, "Succeeded")
@@ -170,6 +172,7 @@ async def job_pages(operator: Operator) -> None:
     await call("POST /jobs/{job_id}/requeue-from", job_id=workflow, step=step)
 
     batch = await new_batch(operator.app, delay=86_400)
+    await operator.cluster.wait_replicated()
     await call("GET /batches", says=batch)
     await call("GET /batches/{batch_id}/cancel", batch_id=batch)
     await call("POST /batches/{batch_id}/cancel", batch_id=batch)
@@ -190,6 +193,7 @@ async def resource_pages(operator: Operator) -> None:
     await call("POST /workers/resume", {"name": worker})
 
     await operator.app.schedules.aset("pages", operator.app.tasks["send_welcome"].call(1), every="30d")
+    await operator.cluster.wait_replicated()
     await call("GET /recurring/pause", name="pages")
     await call("POST /recurring/pause", {"name": "pages", "reason": "holidays"})
     await call("GET /recurring", name="pages", says="holidays")
@@ -207,6 +211,7 @@ async def resource_pages(operator: Operator) -> None:
     await call("GET /limits", says="export/a-page")
     await call("POST /limits/reset", name="export/a-page")
     async with operator.app.lock("invoice:7"):
+        await operator.cluster.wait_replicated()
         await call("GET /locks", says="invoice:7")
     await call("GET /audit", says="a-page")
 

@@ -82,7 +82,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     source = collection_path.read_bytes()
     is_deselected = {
         "slow": b"mark.slow" not in source and b"mark.sim_self_test" not in source,
-        "slow and not sim_self_test": b"mark.slow" not in source,
+        "slow and not sim_self_test and not extended": b"mark.slow" not in source,
+        "extended": b"mark.extended" not in source,
         "sim_self_test": b"mark.sim_self_test" not in source,
         "not slow": b"\npytestmark = pytest.mark.slow\n" in source,
     }

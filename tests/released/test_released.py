@@ -21,8 +21,14 @@ CHECKS = (
 )
 
 
+def marked(command):
+    """`one` makes the same comparisons as `three`, on the directory of a single member."""
+    is_repeat = command.endswith(" one") and command.replace(" one", " three") in CHECKS
+    return pytest.param(command, marks=[pytest.mark.extended] if is_repeat else [])
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("command", CHECKS)
+@pytest.mark.parametrize("command", [marked(each) for each in CHECKS])
 def test_released_version_continues(command, tmp_path):
     (tmp_path / "web_settings.py").write_text("SECRET_KEY = 'tests'")
     settings = {

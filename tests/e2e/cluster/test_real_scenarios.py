@@ -60,9 +60,9 @@ CHAOS_SECONDS = 5.0
     [
         ("partition-leader", FaultKind.ISOLATE),
         ("power-cut-while-jobs-run", FaultKind.POWER_CUT),
-        ("lock-without-waiting", FaultKind.CRASH),
-        ("one-way-links", FaultKind.LINK),
-        ("swizzle-clog", FaultKind.SWIZZLE),
+        pytest.param("lock-without-waiting", FaultKind.CRASH, marks=pytest.mark.extended),
+        pytest.param("one-way-links", FaultKind.LINK, marks=pytest.mark.extended),
+        pytest.param("swizzle-clog", FaultKind.SWIZZLE, marks=pytest.mark.extended),
         ("session-expiry-during-partition", FaultKind.LINE_STALL),
         ("bit-rot", FaultKind.FILE_ROT),
     ],

@@ -261,6 +261,7 @@ async def test_members_are_replaced_one_at_a_time(tmp_path, released_python, rec
         await check_new_member(cluster)
 
 
+@pytest.mark.extended
 async def test_members_of_0_2_are_replaced_and_then_offer_the_features_of_level_5(
     tmp_path, python_of_0_2, record_property
 ):

@@ -150,6 +150,7 @@ def test_noise_is_no_regression(load):
 
 
 @pytest.mark.parametrize("figure", ["drain per_second", "model-200 cpu_us", "trio per_second"])
+@pytest.mark.slow
 def test_planted_slowdown_is_a_regression_and_a_speed_up_is_not(load, figure):
     factors = {figure: 1.5, "bulk per_second": 0.5}
     verdicts = [NoisyMachine(load, seed, factors).verdict() for seed in range(50)]

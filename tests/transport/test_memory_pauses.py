@@ -39,6 +39,7 @@ def test_garbage_collector_of_an_application_is_unchanged() -> None:
 
 
 @pytest.mark.usefixtures("unfrozen")
+@pytest.mark.slow
 def test_garbage_collector_freezes_new_objects_while_a_snapshot_loads() -> None:
     memory_pauses.tune_gc()
     before = gc.get_freeze_count()

@@ -150,6 +150,7 @@ async def test_step_that_ends_early_at_a_shutdown_is_not_recorded(app: App, serv
 
 
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
+@pytest.mark.slow
 async def test_step_that_ends_early_at_the_timeout_of_its_job_is_not_recorded(
     app: App, serve: Serve, sync_functions: Any, monkeypatch: pytest.MonkeyPatch, runs_in: Any
 ) -> None:

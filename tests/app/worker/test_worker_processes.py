@@ -111,6 +111,7 @@ async def test_forking_twice_in_a_task_closes_none_of_its_files_and_blocks_no_si
 
 @pytest.mark.linux
 @pytest.mark.parametrize("end", ["cancelled", "watchdog", "died"])
+@pytest.mark.slow
 async def test_subprocesses_in_their_own_process_group_or_session_end_with_the_job(tmp_path, end):
     alive, lease_seconds = Alive(tmp_path / "alive"), 600
 

@@ -83,6 +83,7 @@ def test_failed_jobs_that_fill_the_memory_do_not_block_new_jobs():
 
 
 @pytest.mark.parametrize("report", [c.CompleteJob, fail])
+@pytest.mark.slow
 def test_deleting_frees_a_store_that_is_full_of_protected_jobs(report):
     protected = PASSED_OVER_MAX + 1100
     lone = LoneStore(StoreLimits(max_jobs=protected + 1, failed_ttl_ms=HOUR_MS), careful=False)

@@ -560,6 +560,7 @@ async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_report
         await operator.sees_end("key_held")
 
 
+@pytest.mark.slow
 async def test_task_that_no_worker_has_is_reported(operator, node):
     job = c.EnqueueJobs((c.NewJob("new"),))
     async with working(node, tasks=("old",)):

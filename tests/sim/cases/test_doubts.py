@@ -21,6 +21,7 @@ def test_fault_lasts_as_planned_if_the_scenario_does_not_limit_the_chaos():
     assert times_of(run(parse({"plan": [PAUSE]})).check(), "resume") == {"n1": 2.5 * SECOND}
 
 
+@pytest.mark.slow
 def test_last_call_meets_the_network_that_the_scenario_describes():
     slow = {"timing": "default", "network": {"median": "100ms"}, "jobs": {"clients": 1, "colocated": 0}}
     slow["ops"] = [{"kind": "enqueue", "node": 1, "at": "8s"}]

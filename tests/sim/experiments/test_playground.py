@@ -153,6 +153,7 @@ def test_step_button_stops_at_the_next_event_with_its_messages_in_flight():
 
 
 @pytest.mark.parametrize("way", ["rewind", "drop", "link", "forward", "lesson"])
+@pytest.mark.slow
 def test_each_request_of_a_replay_does_little_work(way):
     page = PlaygroundPage()
     view = ask(page, "start_lesson", "lease", False) if way == "lesson" else ask(page, "play", 20_000)
@@ -176,6 +177,7 @@ def test_each_request_of_a_replay_does_little_work(way):
     assert max(after - before for before, after in pairwise(counts)) < 1.5 * WORK_MAX
 
 
+@pytest.mark.slow
 def test_visitor_can_choose_another_time_but_cannot_act_during_a_replay():
     page = PlaygroundPage()
     early = ask(page, "play", 9_000)
@@ -301,6 +303,7 @@ def play_to_the_end(page):
 
 
 @pytest.mark.parametrize("name", LESSONS)
+@pytest.mark.slow
 def test_lesson_keeps_the_guarantees_with_its_safeguard_on(name):
     page = PlaygroundPage()
     ask(page, "start_lesson", name)
@@ -313,6 +316,7 @@ def test_lesson_keeps_the_guarantees_with_its_safeguard_on(name):
 
 
 @pytest.mark.parametrize("name", LESSONS)
+@pytest.mark.slow
 def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exported_scenario(name):
     page = PlaygroundPage()
     view = ask(page, "start_lesson", name, False)

@@ -200,6 +200,7 @@ def test_calls_of_a_simulation_are_its_history():
     assert f"Clients made {len(finished.history)} `ask` calls" in finished.tell()
 
 
+@pytest.mark.slow
 def test_calls_that_a_dead_client_cannot_make_count_as_an_outage():
     cut = run("""
         jobs = { reliable = true }

@@ -78,6 +78,7 @@ class Doubles(Locks):
         return super().apply(command)
 
 
+@pytest.mark.slow
 def test_upgrade_with_a_version_keeps_every_answer():
     class Versioned(Doubles):
         code_version, previous_code = 2, Locks

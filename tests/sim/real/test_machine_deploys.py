@@ -310,6 +310,7 @@ def test_new_cluster_whose_migration_fails_shows_the_old_code():
     Deploys(0).run(story)
 
 
+@pytest.mark.slow
 def test_commands_cost_as_many_log_entries_with_waiters_as_without(monkeypatch):
     async def entries_of_ten_commands(cluster):
         await trio.sleep(5)

@@ -32,6 +32,7 @@ async def count_together(client, sender):
     return values
 
 
+@pytest.mark.slow
 async def test_commands_of_threads_and_of_the_loop_apply_once_each(tmp_path):
     async with local_cluster(tmp_path, 1) as cluster, open_client([cluster[1].address]) as client:
         sender, values = DirectSender(client), [await client.submit(COUNT)]

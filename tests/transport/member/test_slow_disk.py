@@ -40,6 +40,7 @@ def enqueues(monkeypatch):
     return measure
 
 
+@pytest.mark.slow
 def test_enqueues_of_separate_clients_take_at_most_11_ms_with_a_round_trip_of_2_and_an_fsync_of_5(enqueues):
     assert 9 <= enqueues(8, 12).median_ms <= 11
 

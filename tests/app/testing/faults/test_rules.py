@@ -59,6 +59,7 @@ def test_app_testing_refuses_what_production_refuses(rules, in_production):
         assert {task.name: outcome(job) for task, job in zip(rules.TASKS, jobs, strict=True)} == in_production
 
 
+@pytest.mark.slow
 def test_fault_tests_refuse_the_same_calls_as_production(rules, in_production):
     def scenario(world):
         jobs = [task.enqueue() for task in rules.TASKS]

@@ -125,6 +125,7 @@ def test_run_that_is_not_deterministic_is_reported_with_its_first_difference():
 
 
 @pytest.mark.parametrize("failing", [{0}, {0, 4}])
+@pytest.mark.slow
 def test_failure_that_does_not_repeat_is_not_lost_by_shrinking(failing):
     counter = itertools.count()
 

@@ -206,8 +206,10 @@ async def unrelated(folder):
         happen(folder, "began")
         wait_until(Path(folder, "enough").exists)
 
-    threading.Thread(target=download).start()
+    thread = threading.Thread(target=download)
+    thread.start()
     await asyncio.to_thread(download)
+    await asyncio.to_thread(thread.join)  # It must see the file before pytest deletes the folder.
 
 
 @pytest.mark.slow

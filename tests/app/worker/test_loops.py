@@ -7,6 +7,8 @@ import gc
 import weakref
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager
+from dataclasses import dataclass
+from typing import ClassVar
 
 import pytest
 import trio
@@ -57,6 +59,36 @@ async def test_async_task_that_blocks_the_event_loop_causes_a_warning(
         with pytest.raises(JobFailed, match="at the end"):
             await (await blocks.aenqueue(True)).aresult()
     assert warnings(caplog).count(told) == 2
+
+
+@dataclass
+class SlowToBuild:
+    on_build: ClassVar[Callable[[], None]]
+    number: int
+
+    def __post_init__(self):
+        SlowToBuild.on_build()
+
+
+async def test_slow_conversion_of_arguments_in_a_trio_task_causes_the_warning(
+    app, serve, clock, caplog, monkeypatch
+):
+    def take_seven_seconds():
+        clock.now += 7
+
+    monkeypatch.setattr(SlowToBuild, "on_build", staticmethod(take_seven_seconds), raising=False)
+    row = SlowToBuild(1)
+
+    @app.task(queue="unserved")
+    def imports(row: SlowToBuild): ...
+
+    @app.task(runs_in="trio")
+    async def sends():
+        await imports.aenqueue(row)
+
+    async with serve(app):
+        await (await sends.aenqueue()).aresult()
+    assert any(each.endswith("make `sends` a sync function") for each in warnings(caplog))
 
 
 async def test_async_task_that_only_awaits_causes_no_warning_about_blocking(

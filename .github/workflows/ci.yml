@@ -1,4 +1,5 @@
-# Runs .ci/run on Linux, and a short tour of what the manual promises for macOS and Windows.
+# Runs .ci/run and `make extended` on Linux, and a short tour of what the manual promises for macOS and
+# Windows.
 name: CI
 
 on:
@@ -24,6 +25,18 @@ jobs:
             3.15
             3.11
       - run: .ci/run
+
+  extended:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.11"
+      - run: make test-tools extended
 
   other-systems:
     strategy:

@@ -337,6 +337,7 @@ async def test_process_of_this_version_takes_over_a_shared_directory_from_versio
         assert {job.id, *acknowledged} <= (await read_jobs(opened.connection)).keys()
 
 
+@pytest.mark.extended
 async def test_level_rises_although_a_member_was_down_and_leaders_are_killed(
     tmp_path, released_python, record_property
 ):

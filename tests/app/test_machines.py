@@ -410,6 +410,51 @@ def test_member_whose_replay_differs_never_starts_and_the_old_code_still_does(tm
 
 @pytest.mark.slow
 @pytest.mark.trio
+async def test_member_stops_if_a_trial_damages_its_state_and_continues_after_the_remedy(tmp_path):
+    row = {}  # like a database that all instances use
+
+    class Euros(StateMachine):
+        name, replaces_all = "Bank", False
+
+        def apply(self, amount):
+            row["amount"] = amount
+
+        def read(self, query):
+            return row
+
+        def snapshot(self):
+            return row
+
+        def restore(self, state):
+            if self.replaces_all:
+                row.clear()
+            row.update(state)
+
+    class Currencies(Euros):
+        code_version, previous_code = 2, Euros
+
+        def restore(self, state):
+            if state:
+                row.update(state, currency="EUR")
+
+    async def deploy(machine, version):
+        row.clear()
+        async with open_member(machine, tmp_path, **SMALL) as member:
+            await member.submit(5)
+            while (await member.status()).code_version != version:  # noqa: ASYNC110
+                await trio.sleep(0.05)
+            return await member.read(None)
+
+    assert await deploy(Euros, 1) == {"amount": 5}
+    with pytest.raises(ConfigurationError, match="instances of Bank share"):
+        await deploy(Currencies, 2)
+    assert await deploy(Euros, 1) == {"amount": 5}
+    Euros.replaces_all = True
+    assert await deploy(Currencies, 2) == {"amount": 5, "currency": "EUR"}
+
+
+@pytest.mark.slow
+@pytest.mark.trio
 async def test_new_version_takes_over_behind_a_snapshot_that_the_old_code_refuses(tmp_path):
     class Second(Negates):
         code_version, previous_code = 2, KeyValue

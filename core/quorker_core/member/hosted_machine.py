@@ -19,7 +19,7 @@ from typing import Final, TypeVar
 from quorker_core.errors import ConfigurationError, InvalidInput, Rejected
 from quorker_core.jobs.commands.outcome import OK, Reply, done, rejected
 from quorker_core.jobs.records.table import FrozenRows, Row, RowReaders, Table
-from quorker_core.member.packed_state import checked_pieces, pack_state, pieces_of
+from quorker_core.member.packed_state import checked_pieces, pack_state, pieces_of, state_digest
 from quorker_core.member.state_machine import (
     FAILED,
     REFUSED,
@@ -119,7 +119,7 @@ class HostedMachine(SavedMachine):
         self.machine = self.classes[min(self.classes)]()
         self.machine.now_ms = 0
         self.name = name_of(machine)
-        self.save_error = self.switch_error = ""
+        self.save_error = self.switch_error = self._damage = ""
         self.saved_bytes = 0
         self._on_error = on_error
         self._is_from_signal = is_from_signal
@@ -179,7 +179,8 @@ class HostedMachine(SavedMachine):
         return [each for each in sorted(self.classes) if running < each <= version]
 
     def try_migration(self, version: int) -> str:
-        """Pass a copy of the state through each class up to `version`. Return the error, or ""."""
+        """Pass a copy of the state through each class up to `version`. Return the error, or "".
+        Raises `ConfigurationError`, which stops the member, if that damages the running state."""
         try:
             saved = before = self._packed_in_pieces(self.machine)
             try:
@@ -204,8 +205,18 @@ class HostedMachine(SavedMachine):
         with suppress(MachineError):
             if self.save_unchecked() == saved:
                 return
-        self.load(saved, self.version)
-        self.save_error = ""
+        with suppress(MachineError, InvalidInput):
+            self.load(saved, self.version)
+            now, self.save_error = self.save_unchecked(), ""
+            # A snapshot that differs at every call, for example by a clock, proves no damage.
+            if state_digest(now) == state_digest(saved) or now != self.save_unchecked():
+                return
+        self._damage = (
+            f"the trial of a migration has changed data that the instances of {self.name} share, and the old "
+            f"class cannot undo that. The stored state is intact. Roll back, or give each instance its own "
+            f"data, or let {type(self.machine).__name__}.restore replace all of the shared data"
+        )
+        raise ConfigurationError(self._damage)
 
     def _class_of(self, version: int) -> type[StateMachine]:
         if version not in self.classes:
@@ -235,6 +246,8 @@ class HostedMachine(SavedMachine):
 
     def _guarded(self, method: str, call: Callable[[], T]) -> T:
         """Turn what the user's code raises into a `MachineError`. Ctrl-C still ends the process."""
+        if self._damage:  # Nothing may be answered or saved while the member stops.
+            raise ConfigurationError(self._damage)
         try:
             return call()
         except BaseException as error:

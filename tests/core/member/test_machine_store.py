@@ -1,5 +1,7 @@
 """The store of a user's state machine, without a cluster. tests/app/test_machines.py has one."""
 
+import itertools
+
 import pytest
 
 from quorker_core.errors import ConfigurationError, InvalidInput
@@ -154,3 +156,46 @@ def test_trial_of_a_migration_leaves_data_alone_that_instances_share(factor, fai
     hosted = HostedMachine(Cents, print)
     assert bool(hosted.try_migration(2)) == (fails or factor == 1j)
     assert (hosted.machine.snapshot(), hosted.machine.code_version, hosted.save_error) == ([5], 1, "")
+
+
+@pytest.mark.parametrize("is_silent", [False, True])
+def test_machine_that_cannot_undo_a_trial_makes_no_further_call(is_silent):
+    shared = {"amount": 5}
+
+    class Euros(Alarm):
+        def snapshot(self):
+            return shared
+
+        def restore(self, state):
+            assert is_silent or shared.keys() == state.keys()
+            shared.update(state)
+
+    class Currencies(Euros):
+        code_version, previous_code = 2, Euros
+
+        def restore(self, state):
+            shared.update(state, currency="EUR")
+
+    hosted = HostedMachine(Currencies, print)
+    calls = (
+        lambda: hosted.try_migration(2),
+        lambda: hosted.perform([MachineCommand.OP, pack_value(1, "command", None)], 0),
+        lambda: hosted.read(pack_value(None, "query", None), 0),
+        hosted.freeze,
+    )
+    for call in calls:
+        with pytest.raises(ConfigurationError, match=r"instances of .* share.*Euros\.restore replace all"):
+            call()
+
+
+def test_snapshot_that_differs_at_every_call_does_not_count_as_damage_by_a_trial():
+    calls = itertools.count()
+
+    class Stamped(Alarm):
+        def snapshot(self):
+            return next(calls)
+
+        def restore(self, state): ...
+
+    newer = type("Newer", (Stamped,), {"code_version": 2, "previous_code": Stamped})
+    assert HostedMachine(newer, print).try_migration(2) == ""

@@ -462,8 +462,12 @@ def _digest_class(kind: type[UserValue], salt: str) -> type:
     def reduce(secret: UserValue) -> object:  # `pickle` cannot find the subclass by its name.
         return object.__new__, (kind,), secret.__dict__
 
+    def itself(secret: UserValue, _memo: object = None) -> UserValue:  # A copy would use `reduce`.
+        return secret
+
+    with_digest = {"__str__": digest, "__repr__": digest, "__copy__": itself, "__deepcopy__": itself}
     like_original = {"__eq__": equals, "__hash__": kind.__hash__, "__reduce__": reduce}
-    return type(kind.__name__, (kind,), {"__str__": digest, "__repr__": digest, **like_original})
+    return type(kind.__name__, (kind,), with_digest | like_original)
 
 
 def _rank(value: object) -> tuple[int, UserValue]:

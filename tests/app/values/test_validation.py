@@ -1,5 +1,6 @@
 """Validation is not skipped, no mask stands for a secret, and no field is dropped silently."""
 
+import copy
 import pickle
 from dataclasses import make_dataclass
 from enum import Enum
@@ -127,7 +128,16 @@ def test_secret_arrives_in_a_model_that_refuses_its_own_data(hint, kind):
     assert as_argument(login, type(login)).token == kind("hunter2")
 
 
-@pytest.mark.parametrize("key", ["{login}", "{login.token}", lambda login: str([login])])
+@pytest.mark.parametrize(
+    "key",
+    [
+        "{login}",
+        "{login.token}",
+        lambda login: str([login]),
+        lambda login: str(login.model_copy(deep=True)),
+        lambda login: str(copy.copy(login.token)),
+    ],
+)
 def test_different_secrets_give_different_unique_keys_that_do_not_show_them(key):
     kind = create_model("Login", token=(SecretStr, ...))
 

@@ -160,7 +160,7 @@ class _MachineHandle(SimulatedCluster):
     def _upgrade(self, machine: type[StateMachine]) -> ProcessGenerator:
         nodes, version = self._run.nodes, machine.code_version
         self._run.journal.deployed.append(machine)
-        self.evidence.proofs.expect(_unused_words(version))
+        self.evidence.proofs.expect(_unused_words(machine))
         self.evidence.switches[version] = False
         if any(versions_of(node.installed).keys() - versions_of(machine).keys() for node in nodes.values()):
             yield from self._wait_until_old_code_is_unused()
@@ -200,11 +200,13 @@ class _MachineHandle(SimulatedCluster):
         if call.verb == "submit":
             for node in self._run.nodes.values():
                 if node.raft is not None:
-                    self.evidence.proofs.expect(_unused_words(node.store.hosted.version), met=True)
+                    self.evidence.proofs.expect(_unused_words(type(node.machine)), met=True)
             client.submit(call.request, done, timeout_ms)
         else:
             client.read(call.request, done, timeout_ms, linearizable=call.verb == "read")
 
 
-def _unused_words(version: int) -> str:
-    return f"no command was sent to code_version {version}: upgrade earlier, or pass a longer `duration`"
+def _unused_words(machine: type[StateMachine]) -> str:
+    """Name the class too, because a deploy that drops `previous_code` keeps the version."""
+    code = f"code_version {machine.code_version} ({machine.__name__})"
+    return f"no command was sent to {code}: upgrade earlier, or pass a longer `duration`"

@@ -179,6 +179,27 @@ def test_upgrade_that_comes_too_late_is_named():
     assert "no command was sent" in str(caught[0].message)
 
 
+def test_deploy_that_drops_the_previous_code_too_late_is_named():
+    machine, call = TARGETS["machine"][:2]
+    alone = type("Alone", (machine,), {"name": machine.__name__, "code_version": 2})
+    newer = type("Newer", (alone,), {"previous_code": machine})
+
+    class Calls(Workload):
+        def request(self, client, draw):
+            yield call(client)
+
+    def upgrades(cluster):
+        yield cluster.upgrade(newer)
+        while not cluster.is_calm:
+            yield cluster.sleep(100)
+        cluster.upgrade(alone)
+
+    with pytest.warns(SimulationWarning) as caught:
+        Simulation(machine, Calls, upgrades, members=1, faults=[], duration=2).search(1)
+    (unused,) = [str(each.message) for each in caught if "no command was sent" in str(each.message)]
+    assert "code_version 2 (Alone)" in unused
+
+
 def test_token_of_other_sources_warns_if_it_passes(monkeypatch):
     simulation = Simulation(HOSTS, Asks, faults=[])
     token = token_of(simulation.case(0))

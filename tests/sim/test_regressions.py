@@ -43,6 +43,7 @@ MISTAKES = {
     "removed-member-unseats-leaders": [instead(ClientCluster, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
+    "grant-to-a-replaced-connection": [instead(Member, "_repeat_notices", always(None))],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),

@@ -130,13 +130,15 @@ class Member(Generic[ClientT]):
     # ------------------------------------------------------------------ clients
 
     def submit(self, client: ClientT, group: bytes) -> None:
-        """Append a group of commands to the log. This client gets the replies of its session."""
+        """Append a group of commands to the log. This client gets the replies and notices of its
+        session."""
         self.clocks.on_submit(group)
         session_id = session_of(group)
-        if session_id:
-            self._by_session[session_id] = client
-        else:
+        if not session_id:
             self._by_nonce.update(dict.fromkeys(group_names(group)[1], client))
+        elif self._by_session.get(session_id) is not client:
+            self._by_session[session_id] = client
+            self._repeat_notices(session_id)
         self.replica.submit(group, self.replica.node_id)
 
     def attach(self, client: ClientT, session_id: int) -> None:
@@ -347,6 +349,12 @@ class Member(Generic[ClientT]):
 
     def _repeat_missed(self, session_id: int) -> None:
         self._deliver_outcome(missed_by(self.replica.store, session_id))
+
+    def _repeat_notices(self, session_id: int) -> None:
+        """Send the grants of a session that has moved. A late message on a connection that the
+        client has replaced also moves the session, and the client cannot know that. It resends
+        unanswered commands, but would never ask for a lost grant."""
+        self._deliver_outcome(ApplyResult(notices=missed_by(self.replica.store, session_id).notices))
 
     def _on_refused(self, effect: Refused) -> None:
         if effect.reason is DropReason.TOO_MUCH_UNCOMMITTED:

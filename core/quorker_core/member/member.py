@@ -20,6 +20,7 @@ from quorker_core.member.changes import ClusterView, due_promotion, refuses_rows
 from quorker_core.member.clocks import ClockWatch
 from quorker_core.member.disk_trouble import DiskSpeed
 from quorker_core.member.effects import EntryApplied, Refused, ReplicaEffect
+from quorker_core.member.hung_workers import KEEPER_SEQUENCE
 from quorker_core.member.reads import Wait, Waits
 from quorker_core.member.replica import Replica
 from quorker_core.member.upgrade import Upgrade
@@ -138,7 +139,8 @@ class Member(Generic[ClientT]):
             self._by_nonce.update(dict.fromkeys(group_names(group)[1], client))
         elif self._by_session.get(session_id) is not client:
             self._by_session[session_id] = client
-            self._repeat_notices(session_id)
+            if group_names(group)[1] != (KEEPER_SEQUENCE,):  # A lease keeper runs no jobs.
+                self._repeat_notices(session_id)
         self.replica.submit(group, self.replica.node_id)
 
     def attach(self, client: ClientT, session_id: int) -> None:

@@ -23,7 +23,8 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member.disk_trouble import RECLAIM_AFTER_MS, SpaceReclaimer
-from quorker_core.member.member import DISK_SLOW, Notices, SendToClient
+from quorker_core.member.hung_workers import keeper_groups
+from quorker_core.member.member import DISK_SLOW, Notices, Replies, SendToClient
 from quorker_core.member.reads import UNKNOWN, Wait
 from quorker_core.member.shutdown import OPENING_MS, STOP_MS, Shutdown
 from quorker_core.member.state_machine import CHANGE_MARK
@@ -225,6 +226,16 @@ def test_grant_reaches_a_worker_although_its_replaced_connection_was_used_late(l
         member.detach(old)
     assert send(new, group_of(IncrementCounter("c", 1))) == ["job"]
     assert send(new, group_of(IncrementCounter("c", 1))) == []
+
+
+def test_keeper_of_a_lease_is_not_sent_the_grants_of_its_worker(lone):
+    member, session = lone.members[1], lone.sessions[1].session_id
+    lone.submit(1, Subscribe(("default",), 1))
+    lone.submit(1, EnqueueJobs((NewJob("t"),)))
+    assert member.replica.store.sessions[session].leases
+    member.submit(1, keeper_groups(session, 1000, 0, 7)[0])
+    sent = [each.message for _ in range(5) for each in _performed(member) if isinstance(each, SendToClient)]
+    assert [type(each) for each in sent] == [Replies]
 
 
 def test_returning_client_learns_that_its_session_was_closed(cluster: Any) -> None:

@@ -7,7 +7,7 @@ import inspect
 import re
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from copy import copy
+from copy import copy, deepcopy
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from string import Formatter
@@ -462,10 +462,13 @@ def _digest_class(kind: type[UserValue], salt: str) -> type:
     def reduce(secret: UserValue) -> object:  # `pickle` cannot find the subclass by its name.
         return object.__new__, (kind,), secret.__dict__
 
-    def itself(secret: UserValue, _memo: object = None) -> UserValue:  # A copy would use `reduce`.
-        return secret
+    def copied(secret: UserValue, memo: dict[int, object] | None = None) -> object:
+        """Keep the subclass, which `copy` and `deepcopy` would lose through `reduce`."""
+        new: UserValue = object.__new__(secret.__class__)
+        new.__dict__.update(secret.__dict__ if memo is None else deepcopy(secret.__dict__, memo))
+        return new
 
-    with_digest = {"__str__": digest, "__repr__": digest, "__copy__": itself, "__deepcopy__": itself}
+    with_digest = {"__str__": digest, "__repr__": digest, "__copy__": copied, "__deepcopy__": copied}
     like_original = {"__eq__": equals, "__hash__": kind.__hash__, "__reduce__": reduce}
     return type(kind.__name__, (kind,), with_digest | like_original)
 

@@ -15,6 +15,7 @@ from pydantic import (
     Field,
     PlainSerializer,
     PositiveInt,
+    Secret,
     SecretStr,
     create_model,
     model_validator,
@@ -147,6 +148,21 @@ def test_different_secrets_give_different_unique_keys_that_do_not_show_them(key)
     keys = [task.new_job(kind(token=each)).unique_key for each in ("hunter2", "hunter3", "hunter2")]
     assert keys[0] == keys[2] != keys[1]
     assert "hunter" not in keys[0]
+
+
+def test_key_function_that_changes_its_deep_copy_of_a_secret_leaves_the_argument_alone():
+    kind = create_model("Login", token=(Secret[dict[str, int]], ...))
+
+    def without_nonce(login):
+        own = login.model_copy(deep=True)
+        del own.token.get_secret_value()["nonce"]
+        return str(own)
+
+    def sign_in(login: kind): ...
+
+    login = kind(token={"id": 1, "nonce": 2})
+    App("shop").task(sign_in, unique=without_nonce, runs_in="thread").new_job(login)
+    assert login.token.get_secret_value() == {"id": 1, "nonce": 2}
 
 
 class Bearer(SecretStr):

@@ -208,5 +208,8 @@ class _MachineHandle(SimulatedCluster):
 
 def _unused_words(machine: type[StateMachine]) -> str:
     """Name the class too, because a deploy that drops `previous_code` keeps the version."""
-    code = f"code_version {machine.code_version} ({machine.__name__})"
-    return f"no command was sent to {code}: upgrade earlier, or pass a longer `duration`"
+    name = machine.__name__ + ("" if machine.previous_code else " without previous_code")
+    return (
+        f"no command was sent to code_version {machine.code_version} ({name}): upgrade earlier, sleep before "
+        "the next upgrade, or pass a longer `duration`"
+    )

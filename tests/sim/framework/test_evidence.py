@@ -181,7 +181,7 @@ def test_upgrade_that_comes_too_late_is_named():
 
 def test_deploy_that_drops_the_previous_code_too_late_is_named():
     machine, call = TARGETS["machine"][:2]
-    alone = type("Alone", (machine,), {"name": machine.__name__, "code_version": 2})
+    alone = type("Newer", (machine,), {"name": machine.__name__, "code_version": 2})
     newer = type("Newer", (alone,), {"previous_code": machine})
 
     class Calls(Workload):
@@ -197,7 +197,7 @@ def test_deploy_that_drops_the_previous_code_too_late_is_named():
     with pytest.warns(SimulationWarning) as caught:
         Simulation(machine, Calls, upgrades, members=1, faults=[], duration=2).search(1)
     (unused,) = [str(each.message) for each in caught if "no command was sent" in str(each.message)]
-    assert "code_version 2 (Alone)" in unused
+    assert "code_version 2 (Newer without previous_code)" in unused
 
 
 def test_token_of_other_sources_warns_if_it_passes(monkeypatch):

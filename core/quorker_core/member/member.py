@@ -137,7 +137,7 @@ class Member(Generic[ClientT]):
         session_id = session_of(group)
         if not session_id:
             self._by_nonce.update(dict.fromkeys(group_names(group)[1], client))
-        elif self._by_session.get(session_id) is not client:
+        elif session_id not in self._by_session or self._by_session[session_id] is not client:
             self._by_session[session_id] = client
             if group_names(group)[1] != (KEEPER_SEQUENCE,):  # A lease keeper runs no jobs.
                 self._repeat_notices(session_id)

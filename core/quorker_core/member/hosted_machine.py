@@ -1,8 +1,9 @@
 """Calls a user's state machine, and keeps its state in snapshots.
 
-An exception in the machine's code never stops a member. Every member would raise it at the same
+An exception in a call of the machine never stops a member. Every member would raise it at the same
 log entry, again after each restart. The caller gets an error instead. That error is part of the
-digest, so a member that alone runs out of memory differs from the majority, and stops.
+digest, so a member that alone runs out of memory differs from the majority, and stops. A member
+also stops if it cannot undo what the trial of a migration has done to its state.
 
 Tools such as `quorker backup` do not have the user's class. They use `SavedMachine`, which keeps
 the packed state and the commands that follow it. A member applies those when it loads the state.

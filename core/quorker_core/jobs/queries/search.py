@@ -209,9 +209,12 @@ def has_index(tables: Tables, wanted: Wanted) -> bool:
 
 def _leading(tables: Tables, wanted: Wanted, by: str | None) -> tuple[str, list[OrderedIds]]:
     """Return the sort order and the lists of jobs that a search must scan. A new search uses the
-    index with fewer jobs, and a continued search keeps its order `by`."""
+    index with fewer jobs, and a continued search keeps its order `by`. The lists of states lack the
+    jobs without a state, so they replace a task's or tag's list only if the search names states."""
     if by is None and not has_index(tables, wanted):
         by = CHANGED
+    elif by is None and not wanted.states:
+        by = CREATED
     created = None if by == CHANGED else _by_creation(tables, wanted)
     changed = [tables.index.states.get(name) for name in wanted.states or tuple(tables.index.states)]
     by_change = [listing for listing in changed if listing is not None]

@@ -229,6 +229,15 @@ def test_search_by_task_and_state_uses_the_index_with_fewer_jobs(store: Store) -
     assert (page["by"], page["examined"]) == ("changed", 1)
 
 
+@pytest.mark.parametrize("task", ["a", "*"])
+def test_search_by_task_alone_is_in_the_order_of_creation_and_has_jobs_without_a_state(store, task) -> None:
+    """The task's list is then longer than the lists of all states together."""
+    (old,) = store.enqueue(NewJob("a"))
+    store.apply(CreateJob("bare", "a", b"", "default", (), 60_000))
+    page = store.search(task=task)
+    assert (page["by"], [row["id"] for row in page["rows"]]) == ("created", ["bare", old])
+
+
 TASKS = st.sampled_from(["send_mail", "send_text", "count"])
 JOBS = st.tuples(
     TASKS,

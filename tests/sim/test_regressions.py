@@ -13,6 +13,7 @@ import pytest
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.member import Member
 from quorker_core.raft import election
+from quorker_core.wire.roster import Roster
 from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, Target, at_level
 from quorker_sim.cases.expansion import JOBS, LONG_JOBS, expand_plain
 from quorker_sim.cases.scenario import load
@@ -44,6 +45,7 @@ MISTAKES = {
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
     "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
     "grant-to-a-replaced-connection": [instead(Member, "_repeat_notices", always(None))],
+    "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),

@@ -83,6 +83,7 @@ class Status:
     code_version: int = 0  # that of a user's state machine, once this member needs no other one
     # (node, versions) for each member of a state machine: the versions of its classes, as in "1 2".
     code_versions: tuple[tuple[int, str], ...] = ()
+    met: tuple[int, ...] = ()  # other members whose directory this one remembers; since version 0.6.0
 
 
 OnRefused: TypeAlias = Callable[[JobGrant, bytes, QuorkerError], None]

@@ -65,6 +65,11 @@ class Roster:
         self.on_refusal: Callable[[Refusal], None] = _ignore
         self.as_of: Callable[[], int] = int  # the log index up to which the members are known
 
+    @property
+    def met(self) -> tuple[NodeId, ...]:
+        """Return the members whose directory has been seen. With another one, they must rejoin."""
+        return tuple(sorted(self._seen))
+
     def set_members(self, members: Iterable[NodeId], removed: Collection[NodeId] = ()) -> None:
         """Set the current members, and forget the identities of all other nodes."""
         self._members, self._removed = sorted(members), removed

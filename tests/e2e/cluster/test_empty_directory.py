@@ -9,6 +9,7 @@ import trio
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.member.changes import Action, MemberChange
+from quorker_core.raft import election
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.start import open_node
 from tests.support.calls import enqueue
@@ -163,18 +164,62 @@ async def test_empty_member_rejoins_as_soon_as_the_others_are_a_majority(tmp_pat
         assert set(jobs) <= set(cluster[3].replica.store.jobs)
 
 
-async def test_second_process_with_the_same_node_id_does_not_replace_the_running_member(tmp_path, caplog):
-    async def run(config):
-        async with open_node(config):
-            pytest.fail("the second process has started")
+@pytest.fixture
+def allow_elections(monkeypatch):
+    """No member stands for election until the test calls this fixture."""
+    monkeypatch.setattr(election, "_may_stand", lambda raft: False)
+    return monkeypatch.undo
 
-    async with local_cluster(tmp_path) as cluster, trio.open_nursery() as nursery:
-        await cluster.elect(1)
-        await cluster.wait_equal()
+
+async def wait_connected(cluster):
+    others = len(cluster.running) - 1
+    await wait_until(
+        lambda: all(len(node.status_now().connected) == others for node in cluster.nodes), "all are connected"
+    )
+
+
+async def test_member_that_lost_its_data_before_the_first_election_rejoins(tmp_path, allow_elections):
+    """The others remember its former directory, and would refuse it as a first member."""
+    async with local_cluster(tmp_path) as cluster:
+        await wait_connected(cluster)
+        await lose_disks(cluster, 3)
+        await cluster.start(3)
+        assert cluster[3].status_now().rejoining
+        allow_elections()
+        await wait_until(lambda: not cluster[3].status_now().rejoining, "node 3 votes again")
+        assert await enqueue(cluster[3])
+
+
+async def test_member_that_lost_its_data_early_lets_a_late_first_member_start(
+    tmp_path, caplog, allow_elections
+):
+    async with local_cluster(tmp_path, start=False) as cluster:
+        await cluster.start(2, 3)
+        await wait_connected(cluster)
+        await lose_disks(cluster, 3)
+        cluster.configs[1] = replace(cluster.configs[1], rejoin_if_empty=True)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(cluster.start, 3)
+            await wait_logged(caplog, "node 3 has no data, and waits to learn")
+            await cluster.start(1)
+        allow_elections()
+        await wait_until(lambda: not cluster[3].status_now().rejoining, "node 3 votes again")
+        assert await enqueue(cluster[3])
+
+
+@pytest.mark.parametrize("has_run", [True, False], ids=["later", "before the first election"])
+async def test_second_process_with_the_same_node_id_does_not_replace_the_running_member(
+    tmp_path, caplog, allow_elections, has_run
+):
+    async with local_cluster(tmp_path) as cluster:
+        await wait_connected(cluster)
+        if has_run:
+            allow_elections()
+            await cluster.elect(1)
+            await cluster.wait_equal()
         changes = {"data_dir": tmp_path / "second", "listen": "127.0.0.1:0", "rejoin_if_empty": True}
-        nursery.start_soon(run, replace(cluster.configs[3], **changes))
-        await wait_logged(caplog, "another process runs as node 3")
-        nursery.cancel_scope.cancel()
+        async with waiting_members(replace(cluster.configs[3], **changes)):
+            await wait_logged(caplog, "another process runs as node 3")
 
 
 async def test_node_that_the_cluster_does_not_know_is_told_to_use_join_instead_of_members(tmp_path):

@@ -6,6 +6,7 @@ rejoin without a vote, and two such members must not begin a second cluster. So 
 
 * If a member reports that its cluster has run and has this id as a voter, this member rejoins.
 * If *all* other members report that they have no data, this member begins a new cluster with them.
+  But it rejoins if one of them has met its former directory, and so would refuse a new one.
 * Otherwise it waits, because the member that does not answer may have the data.
 
 A rejoin cannot be undone: the directory loses its vote, and the others refuse the member's former
@@ -148,9 +149,10 @@ class _Survey:
 
     def _decide(self, answers: dict[str, Answer]) -> NodeConfig | None:
         """Return the configuration to start with, or None to ask again."""
-        running = [each for each in answers.values() if isinstance(each, Status) and _has_run(each)]
+        started = [each for each in answers.values() if isinstance(each, Status)]
+        running = [each for each in started if _has_run(each)]
         self._learn_from(running)
-        if any(self._own in (each.node_id, *each.connected) for each in running):
+        if any(self._own in (each.node_id, *each.connected) for each in started):
             self._log_waiting(
                 f"another process runs as node {self._own}: stop it, or give this one its own id"
             )
@@ -170,7 +172,8 @@ class _Survey:
             for node, address in self._others.items()
         )
         if not self._config.join and is_from_all and not self._knows_cluster and not silent:
-            return self._config
+            met = [each for each in started if self._own in each.met]
+            return self._rejoining(met[0], started) if met else self._config
         self._log_waiting(
             f"no answer from {', '.join(silent)}" if silent else "no other member knows a leader"
         )

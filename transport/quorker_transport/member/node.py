@@ -39,6 +39,7 @@ from quorker_core.session import SessionConfig
 from quorker_core.session_terms import Resolve
 from quorker_core.version import VERSION
 from quorker_core.wire.requests import ProposeRefused
+from quorker_core.wire.roster import Roster
 from quorker_transport.client.operator_requests import LOG_QUERY
 from quorker_transport.client.session_driver import JobReceiver, SessionDriver, lend_slot
 from quorker_transport.clock import monotonic_ms, wall_ms
@@ -85,6 +86,7 @@ class Node:
         self.member = Member[Recipient](replica, Upgrade(replica, config.supports, config.raise_after_ms))
         self.faulted = ""
         self.contradiction = ""
+        self.roster: Roster
         self.links: PeerLinks
         self.driver: Driver
         self.membership: Membership
@@ -285,6 +287,7 @@ class Node:
             cluster_identity=self.cluster_identity,
             code_version=self.machine_service.code_version,
             code_versions=self.machine_service.code_versions,
+            met=self.roster.met,
         )
 
     def findings(self, *, of_jobs: bool = True) -> list[Finding]:

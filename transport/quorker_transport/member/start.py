@@ -368,7 +368,7 @@ class _Prepared:
         self.credentials = Credentials(open_secrets(config.secret), tls, cluster=config.cluster)
         self.handler = RequestHandler(node, self.start, self.on_refused, self.on_admitted)
         self.links = node.links = PeerLinks(self.party, self.credentials, self.roster, self.handler)
-        node.disk = self.disk
+        node.roster, node.disk = self.roster, self.disk
         node.snapshots = SnapshotMover(
             replica,
             self.disk,

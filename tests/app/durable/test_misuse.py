@@ -227,11 +227,10 @@ def behind_a_queue(work):
 
 @pytest.fixture
 def impatient(monkeypatch):
+    """Only for a body that gets stuck: in a running one, the interrupt may hit a finalizer."""
     monkeypatch.setattr(branch, "STUCK_SECONDS", 0.01)
-    monkeypatch.setattr(threads, "DAEMON_SECONDS", 60)  # A loaded machine may start a thread late.
 
 
-@pytest.mark.usefixtures("impatient")
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
 @pytest.mark.parametrize(
     "start",
@@ -246,7 +245,13 @@ def impatient(monkeypatch):
         in_a_pool_of_multiprocessing,
     ],
 )
-def test_calling_a_step_from_another_thread_quarantines_the_job(app, store, note, calls, runs_in, start):
+def test_calling_a_step_from_another_thread_quarantines_the_job(
+    app, store, note, calls, runs_in, start, monkeypatch, request
+):
+    monkeypatch.setattr(threads, "DAEMON_SECONDS", 60)  # A loaded machine may start a thread late.
+    if start is behind_a_queue:
+        request.getfixturevalue("impatient")
+
     def flow():
         start(lambda: note("a"))  # here
 

@@ -378,8 +378,13 @@ def _make_directory(root: str) -> None:
     cut."""
     if not os.path.isdir(root):
         _make_durably(root, DIRECTORY_MODE)
-    try:  # Always sync: an earlier start may have been killed before its sync.
-        sync_directory(os.path.dirname(os.path.realpath(root)))
+    sync_parent(root)  # Always sync: an earlier start may have been killed before its sync.
+
+
+def sync_parent(path: str) -> None:
+    """Make the name of a directory durable, unless this user cannot sync its parent."""
+    try:
+        sync_directory(os.path.dirname(os.path.realpath(path)))
     except OSError as error:
         if error.errno not in _NOT_OURS_TO_SYNC:
             raise

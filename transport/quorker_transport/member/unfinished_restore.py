@@ -11,7 +11,7 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Collection, Generator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -20,7 +20,7 @@ from quorker_core.disk.recovery import WAL_DIRECTORY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.disk.state_slots import SLOT_NAMES
 from quorker_core.errors import CorruptionError, InvalidInput
-from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK
+from quorker_transport.directory.disk import DIRECTORY_MODE, LOCK, sync_parent
 from quorker_transport.file_locks import lock_file
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.network.address_book import PEERS
@@ -47,6 +47,7 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
     """
     refuse_windows("a restore")
     is_new, aside = not directory.exists(), directory / UNFINISHED
+    new_parents = [parent for parent in directory.parents if not parent.exists()]
     directory.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
     with ExitStack() as locks:
         locks.enter_context(_locked(directory, directory))
@@ -54,9 +55,8 @@ def restoring(directory: Path, *, is_piped: bool = False) -> Generator[Path]:
         if (directory / LOCK).exists():
             locks.enter_context(_locked(directory / LOCK, directory))
         aside.mkdir(DIRECTORY_MODE, exist_ok=True)
-        for path in (directory.resolve().parent, directory):
-            with suppress(OSError):  # The user may not be allowed to read the parent directory.
-                sync_directory(str(path))
+        for path in (aside, directory, *new_parents):
+            sync_parent(str(path))
         _remove(*leftovers, *aside.iterdir())
         try:
             yield aside

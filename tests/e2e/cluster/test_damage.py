@@ -9,13 +9,16 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trio
 
+from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, ConfigurationError, CorruptionError, IdentityMismatch
 from quorker_core.raft.effects import Role
 from quorker_core.raft.messages import DataLoss
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.identity import announced
 from quorker_transport.member.start import open_node
+from quorker_transport.network.address_book import AddressBook
 from tests.support.calls import enqueue
 from tests.support.local_cluster import LocalCluster, local_cluster
 
@@ -95,6 +98,7 @@ async def test_member_with_a_flipped_bit_in_its_log_recovers_and_votes(damaged: 
 async def test_leader_with_a_damaged_log_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(1)
     contents = [damaged.flip(path, 500) for path in damaged.files(1, "wal/*.wal")]
+    damaged.cluster.configs[1] = replace(damaged.cluster.configs[1], members={})  # It remembers them.
     await damaged.cluster.start(1)
     assert damaged.kept_aside(1, contents)
     await damaged.check(1)
@@ -281,3 +285,20 @@ async def test_damaged_member_of_a_two_member_cluster_refuses_to_start(tmp_path:
         with pytest.raises(ConfigurationError, match="at least 3"):
             async with open_node(cluster.configs[2]):
                 pass
+
+
+@pytest.mark.slow
+async def test_damaged_member_refuses_to_start_if_its_cluster_has_shrunk_to_two(damaged: Damaged) -> None:
+    """The options of the member still name all three."""
+    cluster = damaged.cluster
+    await cluster.stop(3)
+    command = ["member", "remove", "3", "--address", cluster[1].address]
+    assert await trio.to_thread.run_sync(main, command) == 0
+    await wait_until(lambda: len(AddressBook(damaged.directory(2), {}).places) == 2, "member 2 knows of it")
+    await cluster.stop(2)
+    for path in damaged.files(2, "snap/*.snap"):
+        damaged.flip(path, 5_000)
+    with pytest.raises(CorruptionError):
+        async with open_node(cluster.configs[2]):
+            pass
+    assert not damaged.files(2, "*/*.damaged-*")

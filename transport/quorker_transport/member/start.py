@@ -185,7 +185,7 @@ def _read(config: NodeConfig, files: LockedDirectory, book: AddressBook) -> tupl
     """Read the data of the locked directory. This may take seconds, so call it in a thread."""
     sizes = config.segment_bytes, config.reserve_bytes, config.low_bytes
     settings = StorageSettings(*sizes, FIRST_LEVEL, config.supports)
-    trust = Trust(config.others_help or book.others_help, config.rejoin)
+    trust = Trust(book.others_help, config.rejoin)
     with naming_this_side(_own_name(config)), naming_clusters(config):
         disk = Disk.read(files, _identity_of(config), settings, trust=trust)
     try:

@@ -8,16 +8,19 @@ import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 import trio
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
+from quorker_core.jobs.records.finished import Record
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import BackupEncoder, Origin
 from quorker_core.member.restore import CLOCK_ORIGIN_WT
-from quorker_transport.member.backup import new_file
+from quorker_transport.directory.disk import DirectoryInUse, lock_directory
+from quorker_transport.member.backup import new_file, open_stopped_member
 from quorker_transport.member.unfinished_restore import UNFINISHED, is_unfinished, restoring
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
@@ -180,3 +183,49 @@ def test_restore_refuses_the_directory_of_a_running_restore(file, tmp_path, caps
         assert main(["restore", str(file), str(tmp_path / "n1")]) == EXIT_USAGE
         raise KeyboardInterrupt
     assert "another restore uses" in capsys.readouterr().err
+
+
+def test_restore_refuses_a_marked_directory_that_a_member_has_locked(file, tmp_path, capsys):
+    files = lock_directory(str(tmp_path / "n1"))
+    try:
+        files.mkdir(UNFINISHED)
+        assert main(["restore", str(file), files.root]) == EXIT_USAGE
+    finally:
+        files.shutdown()
+    assert "a member or another restore uses" in capsys.readouterr().err
+
+
+def test_restore_is_complete_once_its_identity_file_has_moved():
+    assert not is_unfinished([UNFINISHED, "IDENT"])
+
+
+def test_restore_that_ends_while_it_clears_an_earlier_one_is_repeated(tmp_path, monkeypatch):
+    (tmp_path / UNFINISHED).mkdir()
+    (tmp_path / UNFINISHED / "IDENT").touch()
+    (tmp_path / "wal").mkdir()
+    with monkeypatch.context() as keyboard:
+        keyboard.setattr("shutil.rmtree", Mock(side_effect=KeyboardInterrupt))
+        with pytest.raises(KeyboardInterrupt), restoring(tmp_path):
+            pass
+    with restoring(tmp_path) as aside:
+        (aside / "IDENT").touch()
+    assert os.listdir(tmp_path) == ["IDENT"]
+
+
+def test_directory_that_waits_for_the_restored_jobs_is_not_backed_up(file, tmp_path, capsys):
+    data, members = str(tmp_path / "n2"), "1=127.0.0.1:1,2=127.0.0.1:2"
+    assert main(["restore", str(file), data, "--id", "2", "--members", members]) == EXIT_OK
+    assert main(["backup", str(tmp_path / "copy"), "--data", data, "--cluster", "shop"]) == EXIT_USAGE
+    assert "has not received any data" in capsys.readouterr().err
+
+
+def test_member_cannot_start_while_its_directory_is_backed_up(stopped):
+    with open_stopped_member(stopped), pytest.raises(DirectoryInUse):
+        lock_directory(str(stopped))
+
+
+def test_backup_of_a_stopped_member_has_the_finished_jobs_that_are_only_in_its_log(stopped, monkeypatch):
+    records = [Record(1, 0, "7")]
+    monkeypatch.setattr("quorker_transport.member.backup.apply_log_tail", lambda *_: records)
+    with open_stopped_member(stopped) as backup:
+        assert [record for part in backup.parts() for record in part.records] == records

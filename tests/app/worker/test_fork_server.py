@@ -1,8 +1,12 @@
 """Worker processes that are forked from a process that has imported the app."""
 
+from unittest.mock import AsyncMock, Mock
+
 import pytest
 
 from quorker.runtime.importing import ModuleLocation
+from quorker.worker import fork_server
+from quorker.worker.children import Child
 from quorker.worker.pool import Preload, open_child_pool
 from quorker_core.errors import InvalidInput
 from tests.app.worker.test_app_loading import run_project
@@ -83,3 +87,25 @@ async def test_module_that_cannot_be_preloaded_stops_no_other_task(caplog):
 def test_preload_must_be_a_bool(app):
     with pytest.raises(InvalidInput, match="preload"):
         app.node(preload="no")
+
+
+def test_new_fork_leads_a_session_and_shares_no_status_pipe(monkeypatch):
+    """Kills go to the process group. If the fork server has died, the worker sees the end of a
+    process only when no other process has that status pipe."""
+    system, pipes = Mock(), fork_server.Descriptors(10, 11, 12, status=13)
+    monkeypatch.setattr(fork_server, "os", system)
+    monkeypatch.setattr(fork_server, "socket", Mock(recv_fds=lambda *_: (b"f", pipes, 0, None)))
+    assert fork_server._fork_once(Mock(), {77: 9}, lambda: 0) == pipes
+    system.setsid.assert_called_once_with()
+    system.close.assert_called_once_with(9)
+    system.set_inheritable.assert_called_once_with(13, False)
+
+
+@pytest.mark.trio
+async def test_kill_ends_a_fork_that_has_no_process_group_yet(monkeypatch):
+    """No signal reaches such a process. It exits when its pipe is closed."""
+    monkeypatch.setattr("quorker.worker.children.kill_with_descendants", Mock())
+    pipe = AsyncMock()
+    process = Mock(wait=AsyncMock(side_effect=pipe.aclose.assert_awaited_once))
+    await Child.kill(Mock(_to_child=pipe, _process=process))
+    process.wait.assert_awaited_once()

@@ -1,13 +1,17 @@
 """Users set the length of a lease, and a job whose lease keeps lapsing does not repeat for ever."""
 
+from functools import partial
+from unittest.mock import AsyncMock, Mock
+
 import anyio
 import pytest
 import trio
 
 from quorker import NO_RETRY, JobFailed, Limit
-from quorker.client import gateway
+from quorker.client import gateway, lending
+from quorker.errors import NotConnected
 from quorker.worker.attempts import LAPSES_MAX
-from quorker_core.errors import InvalidInput
+from quorker_core.errors import InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_transport.client.session_driver import NOT_RENEWED
 
@@ -84,3 +88,19 @@ async def test_job_that_has_lent_its_place_stops_with_its_lease(
             member.connection.own.worker.on_lost(NOT_RENEWED)
             while "cancelled" not in events:  # noqa: ASYNC110
                 await trio.sleep(0.01)
+
+
+async def test_lender_is_cancelled_within_50_ms_of_the_loss_of_its_lease(autojump_clock):
+    wait = Mock(end=partial(trio.sleep, 60), has_lost_lease=lambda: trio.current_time() >= 1.01)
+    with trio.move_on_after(0):
+        await lending._finish_on_trio(wait)
+    assert 1.01 <= trio.current_time() <= 1.06
+
+
+@pytest.mark.parametrize(("error", "is_cancelled"), [(NotApplied, True), (NotConnected, False)])
+async def test_lender_whose_attempt_is_over_stops_asking_for_its_place(monkeypatch, error, is_cancelled):
+    """A thread cannot be cancelled, so its wait must end by itself."""
+    monkeypatch.setattr(lending, "current_job", Mock(is_cancelled=is_cancelled))
+    wait = AsyncMock(_is_back=AsyncMock(side_effect=[error("no answer"), True]))
+    await lending._Wait._take_back(wait)
+    wait._is_back.assert_awaited_once()

@@ -120,3 +120,14 @@ async def test_watchdog_that_reads_no_orders_is_replaced_within_a_second(autojum
     await trio.sleep(1)
     assert len(started) == 2
     assert started.deadlines() == {LEASE: 8.0, GROUP: pytest.approx(3.2)}
+
+
+@pytest.mark.trio
+async def test_freeze_while_the_lease_is_read_does_not_delay_the_kill(mock_clock, started):
+    def read_and_freeze():
+        left = 8.0 - trio.current_time()
+        mock_clock.jump(5)
+        return left
+
+    Watchdog(read_and_freeze).start()
+    assert started.deadlines() == {LEASE: 8.0}

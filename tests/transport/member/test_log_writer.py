@@ -2,7 +2,7 @@
 
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -155,3 +155,20 @@ async def test_write_that_has_failed_in_the_thread_is_not_acknowledged(driver, a
         with pytest.raises(StorageFailed):
             driver.pump()
     assert driver.owner.replies == 0
+
+
+async def test_seal_waits_for_the_write_that_a_thread_has_begun(driver, autojump_clock, nursery):
+    await trio.sleep(2)
+    await open_sessions(driver, 1)
+    writer = driver.writer
+    writer.disk.seal = Mock()
+    for late, seals in ((Mock(), 0), (None, 1)):
+        writer.late = late
+        writer.tick(now_ms() + 1_000, nursery)
+        assert writer.disk.seal.call_count == seals
+
+
+async def test_member_that_has_failed_saves_no_snapshot_when_it_stops(tmp_path):
+    async with open_node(NodeConfig(data_dir=tmp_path, listen="127.0.0.1:0")) as node:
+        node.faulted, node.snapshots.save_before_stop = "fsync failed", AsyncMock()
+    node.snapshots.save_before_stop.assert_not_called()

@@ -1,12 +1,17 @@
-"""Refusals by other members stop a member only while they last."""
+"""Refusals by other members stop a member only while they last. An interrupted restore also
+stops a member."""
+
+from unittest.mock import AsyncMock
 
 import pytest
 
+from quorker_core.errors import ConfigurationError
 from quorker_core.wire.handshake import Reason, Refusal
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member import start
 from quorker_transport.member.identity import Refusals
-from tests.support.local_cluster import local_cluster
+from quorker_transport.member.unfinished_restore import UNFINISHED
+from tests.support.local_cluster import cluster_configs, local_cluster
 
 
 @pytest.mark.trio
@@ -19,3 +24,14 @@ async def test_refusal_is_forgotten_when_its_peer_accepts_a_connection(tmp_path,
     async with local_cluster(tmp_path) as cluster:
         await wait_until(lambda: 2 in cluster[1].driver.connected, "member 1 reaches member 2")
         assert of_first.on_refused(3, refusal, has_leader=False) is None
+
+
+@pytest.mark.trio
+async def test_interrupted_restore_is_refused_if_the_other_members_have_no_data_either(tmp_path, monkeypatch):
+    config, *_ = cluster_configs(tmp_path, rejoin_if_empty=True)
+    config.data_dir.mkdir(0o700)
+    (config.data_dir / UNFINISHED).mkdir()
+    monkeypatch.setattr(start, "settled_config", AsyncMock(return_value=config))
+    with pytest.raises(ConfigurationError, match="has not finished"):
+        async with start.open_node(config):
+            pass

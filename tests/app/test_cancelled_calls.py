@@ -1,6 +1,7 @@
 """A call that is cancelled or interrupted at any moment leaves no lock, ticket or job behind."""
 
 import asyncio
+import threading
 from contextlib import suppress
 from itertools import count
 
@@ -9,10 +10,12 @@ import trio
 
 from quorker import NO_RETRY, App
 from quorker.admin.declared_schedules import Version
-from quorker.client.gateway import QueryRequest
+from quorker.client.gateway import QueryRequest, TakeLock
 from quorker.client.lock_requests import LockRequest, release_lock, take_lock
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
+from quorker.worker.child_protocol import OF_APP, request_to_wire
+from quorker.worker.other_apps import RequestRouter
 from quorker_core.jobs.commands.catalogue import AcquireLock, KeepAlive, ReleaseLock
 from quorker_transport.client.client import open_client
 from quorker_transport.hangfire_api.storage import StorageConnection
@@ -141,6 +144,40 @@ def test_lock_is_free_after_a_keyboard_interrupt(app, tmp_path, monkeypatch, whe
             with app.lock("a"):
                 pytest.fail("it was not interrupted")
         with app.lock("a", timeout=60) as held:
+            assert not held.is_lost
+
+
+@pytest.mark.parametrize("when", ["in the line", "before the grant is sent", "before the grant is read"])
+def test_lock_of_another_app_is_free_after_a_worker_process_gives_up(app, tmp_path, monkeypatch, when):
+    """The other App's connection has its own loop, so the grant can cross the cancellation."""
+    has_come, may_continue = threading.Event(), threading.Event()
+
+    async def take(connection, request):
+        if when == "in the line":
+            has_come.set()
+        held = await take_lock(connection, request)
+        if when == "before the grant is sent":
+            has_come.set()
+            may_continue.wait()
+        app.gateway().run_there(has_come.set)
+        return held
+
+    async def give_up():
+        wire = [OF_APP, app.identity, request_to_wire(TakeLock(LockRequest("a", 600_000, None)))]
+        with trio.CancelScope() as scope:
+            trio.lowlevel.current_trio_token().run_sync_soon(lambda: (has_come.wait(60), scope.cancel()))
+            await RequestRouter(App("worker"), None).answer(wire)
+        assert scope.cancelled_caught
+
+    monkeypatch.setattr("quorker.client.gateway.take_lock", take)
+    monkeypatch.setattr("quorker.worker.other_apps.find_app", lambda _: app)
+    with app.node(tmp_path, profile="fast", workers=0):
+        with app.lock("a" if when == "in the line" else "b"):
+            try:
+                trio.run(give_up)
+            finally:
+                may_continue.set()
+        with app.lock("a", timeout=20) as held:
             assert not held.is_lost
 
 

@@ -17,10 +17,15 @@ import inspect
 import logging
 import os
 from collections.abc import Mapping
+from concurrent.futures import Future
 from dataclasses import replace
+from functools import partial
 from typing import Protocol, cast, runtime_checkable
 
-from quorker.client.gateway import Gateway, Request, WaitFinished
+import trio
+
+from quorker.client.gateway import Gateway, LoopGateway, Request, RunThere, TakeLock, WaitFinished, wait_for
+from quorker.client.lock_requests import submit_release
 from quorker.client.operations import Operation, all_rows, run_operation
 from quorker.errors import NotConnected
 from quorker.runtime.app_origin import AppIdentity, find_app
@@ -102,12 +107,41 @@ class RequestRouter:
             raise NotConnected(f"the connection of app {identity.name!r} was closed in this worker")
         if gateway is not self._gateway and isinstance(request, WaitFinished) and request.slot_of:
             return await self._wait_elsewhere(gateway, replace(request, slot_of=""), request.slot_of)
+        if (
+            isinstance(request, TakeLock)
+            and isinstance(gateway, LoopGateway)
+            and not gateway.is_loop_of_caller()
+        ):
+            return await _lock_elsewhere(gateway, request)
         return await gateway.request(request)
 
     async def _wait_elsewhere(self, gateway: Gateway, request: Request, queue: str) -> object:
         """Wait for a job of another cluster, and let this worker take one more job meanwhile."""
         with self._gateway.connection.lend_slot(queue):
             return await gateway.request(request)
+
+
+async def _lock_elsewhere(gateway: LoopGateway, request: TakeLock) -> object:
+    """Take a lock in the event loop of another connection. The grant can cross a cancellation
+    between the two loops, and is then released."""
+    scope = trio.CancelScope()
+
+    async def take() -> object:
+        with scope:
+            return await gateway.request(request)
+        return None
+
+    def release(taken: Future[Decoded]) -> None:
+        if taken.exception() is None and (held := taken.result()):
+            gateway.run_there(partial(submit_release, gateway.connection, request.lock.resource, held.token))
+
+    taking = gateway.start(RunThere(take))
+    try:
+        return await wait_for(taking)
+    except trio.Cancelled:
+        gateway.run_there(scope.cancel)
+        taking.add_done_callback(release)
+        raise
 
 
 def _knows_any(tasks: set[str]) -> Operation[bool]:

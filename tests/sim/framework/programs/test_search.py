@@ -34,6 +34,13 @@ def test_bug_is_found_and_shrunk(bug):
 
 
 @pytest.mark.sim_self_test
+def test_cancellations_do_not_crowd_out_the_bugs_of_retries():
+    """About a fifth of the seeds find this bug, and a tenth without `with_interruptions`."""
+    runs = map(BUGS["a retried POST orders twice"].run, range(400))
+    assert sum(run.violation is not None for run in runs) >= 60
+
+
+@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", FIXED)
 def test_corrected_program_passes(name):
     assert FIXED[name].check(10).calls["ok"] > 50
@@ -104,7 +111,7 @@ def test_linearizable_judges_calls_by_a_model():
 
     def search(remembers):
         programs = Programs({"tally": partial(tally, remembers)})
-        return Simulation(programs, Writes(position), Linearizable(Words)).search(range(5, 15))
+        return Simulation(programs, Writes(position), Linearizable(Words)).search(10)
 
     assert search(remembers=True).failure is None
     assert search(remembers=False).failure.violation.oracle == "Linearizable"

@@ -85,17 +85,19 @@ def test_restore_fails_if_one_sync_of_a_directory_fails(tmp_path, monkeypatch, f
             raise errors.pop()
 
     monkeypatch.setattr(os, "fsync", fail_once)
-    with pytest.raises(OSError, match="the disk has failed"):
+    with pytest.raises(OSError, match="the disk has failed") as raised:
         restore_into(tmp_path / "n1")
+    assert (tmp_path / failing).samefile(raised.value.filename)
     restore_into(tmp_path / "n1")
 
 
-def test_restore_needs_no_permission_to_read_the_parent_directory(tmp_path, monkeypatch):
+@pytest.mark.parametrize("code", [errno.EACCES, errno.ENOTSUP])
+def test_restore_accepts_a_parent_directory_that_it_cannot_sync(tmp_path, monkeypatch, code):
     opened_directory = syncs.opened_directory
 
     def refuse_parent(path):
         if tmp_path.samefile(path):
-            raise PermissionError(errno.EACCES, "permission denied")
+            raise OSError(code, os.strerror(code))
         return opened_directory(path)
 
     monkeypatch.setattr(syncs, "opened_directory", refuse_parent)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.member.changes import MemberEntry, MemberTable
-from quorker_transport.network.address_book import PEERS, AddressBook
+from quorker_transport.network.address_book import PEERS, AddressBook, MemberAddress, encode_addresses
 
 TABLE = MemberTable(
     {
@@ -67,3 +67,12 @@ def test_damaged_address_file_is_ignored(tmp_path: Path) -> None:
     book = AddressBook(tmp_path, {})
     assert book.known == {2}
     assert book.where(2, as_of=0) == "h:2"
+
+
+def test_options_count_the_voters_if_the_file_is_damaged(tmp_path):
+    configured = {node: f"host{node}:7700" for node in (1, 2, 3)}
+    two = encode_addresses({node: MemberAddress(configured[node], from_log=True) for node in (1, 2)})
+    (tmp_path / PEERS).write_bytes(two)
+    assert not AddressBook(tmp_path, configured).others_help
+    (tmp_path / PEERS).write_bytes(two + b"3 log votes host3:7700\n")
+    assert AddressBook(tmp_path, configured).others_help

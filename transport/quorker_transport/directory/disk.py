@@ -39,7 +39,7 @@ LOCK_BYTES_MAX: Final = 1 << 16
 DIRECTORY_MODE: Final = 0o700
 PARENT_MODE: Final = 0o777  # before the umask
 FILE_MODE: Final = 0o600
-_NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.EROFS})
+_NOT_OURS_TO_SYNC: Final = frozenset({errno.EACCES, errno.EPERM, errno.EINVAL, errno.ENOTSUP, errno.EROFS})
 """These errors mean that this user may not read a parent directory, or that it cannot be synced."""
 _NO_PREALLOCATION: Final = frozenset({errno.EOPNOTSUPP, errno.EINVAL, errno.ENOSYS})
 LARGE_BYTES: Final = 8 << 20
@@ -383,10 +383,12 @@ def _make_directory(root: str) -> None:
 
 def sync_parent(path: str) -> None:
     """Make the name of a directory durable, unless this user cannot sync its parent."""
+    parent = os.path.dirname(os.path.realpath(path))
     try:
-        sync_directory(os.path.dirname(os.path.realpath(path)))
+        sync_directory(parent)
     except OSError as error:
         if error.errno not in _NOT_OURS_TO_SYNC:
+            error.filename = parent
             raise
 
 

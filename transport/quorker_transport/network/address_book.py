@@ -65,7 +65,8 @@ class AddressBook:
 
     def __init__(self, data_dir: Path, configured: Mapping[NodeId, str]) -> None:
         self._path = data_dir / PEERS
-        self._remembered = decode_addresses(read_hints(self._path))
+        self._remembered = decode_addresses(stored := read_hints(self._path))
+        self._is_intact = encode_addresses(self._remembered) == stored
         self._configured = dict(configured)
         self._announced: dict[NodeId, tuple[str, int]] = {}
         self._written = b""
@@ -86,6 +87,8 @@ class AddressBook:
         voters = sum(entry.votes for entry in self.places.values()) or len(
             self._configured or self._remembered
         )
+        if not self._is_intact:  # A damaged line may have named another voter.
+            voters = max(voters, len(self._configured))
         return voters - 1 > voters // 2
 
     def settle(self, table: MemberTable) -> None:

@@ -2,18 +2,21 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 
 import pytest
 
 from tests.project.test_command_guide import BLOCK, DOCS, PATIENCE_SECONDS, Session, play
 
+PROGRESS = re.compile(r"^no failure up to seed .*\n", re.MULTILINE)  # Slower machines print more of these.
+
 
 class FreshSession(Session):
     """Runs each `quorker` command in a new process, which sees the reader's edits."""
 
     def call(self, command):
-        return self.popen(command).communicate(timeout=PATIENCE_SECONDS)[0]
+        return PROGRESS.sub("", self.popen(command).communicate(timeout=PATIENCE_SECONDS)[0])
 
 
 def play_in_project(session, language, block):

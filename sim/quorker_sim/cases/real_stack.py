@@ -222,6 +222,12 @@ def with_changes_of_members(draw: Stream, case: Case) -> Case:
     return replace(case, ops=by_time(ops))
 
 
+def disturbs_clients(case: Case) -> bool:
+    """Return whether a default seed of a user's simulation may draw `AROUND_CLIENTS`. These faults
+    keep calls from completing, which hides other bugs, so even seeds have none."""
+    return case.seed % 2 == 1
+
+
 def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind] = FAULTS + 4 * LIKELY_FAULTS) -> Fault:
     kind = draw.choice(kinds)
     at_ns, for_ns = draw.between(case.chaos_ns // 6, case.chaos_ns - 1), draw.log_uniform(150, 2_400) * MS

@@ -28,7 +28,7 @@ from quorker_sim.cases.application import KINDS
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RunReport, by_time
 from quorker_sim.cases.expansion import REAL, expand_plain
 from quorker_sim.cases.fault_rules import without_idle_faults
-from quorker_sim.cases.real_stack import AROUND_CLIENTS, draw_fault
+from quorker_sim.cases.real_stack import AROUND_CLIENTS, disturbs_clients, draw_fault
 from quorker_sim.framework.app_process import open_app_process, simulating
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.handles import ClientCall, Done, SimulatedCluster
@@ -67,7 +67,8 @@ class AppSubject(Subject):
 
     def with_faults(self, case: Case, kinds: Sequence[FaultKind] | None) -> Case:
         case, draw = super().with_faults(case, kinds), Stream(case.seed, "around clients")
-        more = [draw_fault(draw, case, AROUND_CLIENTS) for _ in range(draw.below(3) if kinds is None else 0)]
+        count = draw.below(3) if kinds is None and disturbs_clients(case) else 0
+        more = [draw_fault(draw, case, AROUND_CLIENTS) for _ in range(count)]
         return replace(case, plan=by_time((*case.plan, *more)))
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:

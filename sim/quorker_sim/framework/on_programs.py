@@ -124,8 +124,7 @@ class Programs(Subject):
                         f"faults: {kind} takes {needed} hosts, and there are {len(self._hosts)}"
                     )
         faults = self._faults.drawn(case, kinds)
-        case = with_followers(without_idle_faults(replace(case, plan=by_time((*case.plan, *faults)))))
-        return self._faults.with_interruptions(case) if kinds is None else case
+        return with_followers(without_idle_faults(replace(case, plan=by_time((*case.plan, *faults)))))
 
     def resolved(self, fault: Fault) -> Fault:
         fault = super().resolved(fault)

@@ -6,9 +6,9 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, Target, by_time
+from quorker_sim.cases.case import Case, Fault, FaultKind, Target, by_time
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, On, kinds_on
-from quorker_sim.cases.real_stack import draw_fault
+from quorker_sim.cases.real_stack import disturbs_clients, draw_fault
 from quorker_sim.framework.programs.host_faults import OF_ONE_HOST
 from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.randomness import Stream
@@ -26,9 +26,6 @@ DRAWN: Final = (
 """Seeds draw these faults by default. Their order decides the case of each seed."""
 LIKELY: Final = (K.CRASH, K.CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.CONNECTION_RESET, K.CONNECTION_RESET)
 HOPS: Final = (4, 8, 16)  # An aimed fault begins up to this many packets' times after a request.
-INTERRUPTIONS_MS: Final = {K.MUTE: 1_000, K.CONNECTION_RESET: 20, K.CRASH: 20}
-"""Each of these faults keeps a reply from its caller. They are listed from the last to the first,
-because a long fault would hide the faults after it."""
 OF_NETWORK_CLIENTS: Final = (K.SILENT_CRASH, K.CLIENT_ISOLATE, K.CLIENT_CANCEL)
 """By default, these faults come from a stream of their own, and only in some seeds."""
 CANCELS_MAX: Final = 8
@@ -58,24 +55,16 @@ class FaultDrawing:
         cancels = _draw_cancels(case) if K.CLIENT_CANCEL in usable else ()
         return [*self._draw_faults(case, usable), *cancels] if usable else []
 
-    def with_interruptions(self, case: Case) -> Case:
-        """Aim further faults at requests that are not cancelled. Many requests at which `drawn`
-        aims are cancelled or moved later, which would make the bugs of retries rare."""
-        draw = Stream(case.seed, "interruptions")
-        steps = by_time(draw.sample([*_not_cancelled(case).values()], len(INTERRUPTIONS_MS)))
-        faults = [
-            replace(draw_fault(draw, case, [kind]), at_ns=_during(step, draw, case), for_ns=ms * MS)
-            for step, (kind, ms) in zip(reversed(steps), INTERRUPTIONS_MS.items(), strict=False)
-        ]
-        return replace(case, plan=by_time((*case.plan, *self._with_targets(draw, faults))))
-
     def _draw_for_clients(self, case: Case) -> Iterator[Fault]:
-        """Yield cancellations in half of the seeds, and each of the other faults in a quarter."""
+        """Yield cancellations in half of the seeds that disturb clients, and each of the other
+        faults in a third of them."""
+        if not disturbs_clients(case):
+            return
         draw = Stream(case.seed, "faults of network clients")
         if draw.below(2):
             yield from _draw_cancels(case)
         for kind in (K.SILENT_CRASH, K.CLIENT_ISOLATE):
-            if not draw.below(4) and kind in self.possible:
+            if not draw.below(3) and kind in self.possible:
                 yield from self._with_targets(draw, [draw_fault(draw, case, [kind])])
 
     def _draw_faults(self, case: Case, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
@@ -85,7 +74,9 @@ class FaultDrawing:
         faults = [draw_fault(draw, case, kinds) for _ in range(draw.between(1, FAULTS_MAX))]
         likely = [kind for kind in LIKELY if kind in kinds] or kinds
         for step in draw.sample(case.custom, min(len(case.custom), draw.between(1, AIMED_MAX))):
-            at_ns = _during(step, draw, case)
+            at_ns = min(
+                case.chaos_ns, step.at_ns + draw.below(draw.choice(HOPS) * case.network.median_ns + 1)
+            )
             faults.append(
                 replace(draw_fault(draw, case, likely), at_ns=at_ns, for_ns=draw.log_uniform(20, 1_500) * MS)
             )
@@ -103,22 +94,13 @@ class FaultDrawing:
                 yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)
 
 
-def _during(step: CustomStep, draw: Stream, case: Case) -> int:
-    """Return a time at which a request is probably under way."""
-    return min(case.chaos_ns, step.at_ns + draw.below(draw.choice(HOPS) * case.network.median_ns + 1))
-
-
-def _not_cancelled(case: Case) -> dict[int, CustomStep]:
-    """Return the requests at which no cancellation is aimed, by their positions."""
-    aimed = {fault.at_ns + LEAD_NS for fault in case.plan if fault.kind is K.CLIENT_CANCEL}
-    return {number: step for number, step in enumerate(case.custom) if step.at_ns not in aimed}
-
-
 def _draw_cancels(case: Case) -> Iterator[Fault]:
     """Yield cancellations that begin just before a request. Most are so short that they strike only
-    its first call, so that each one can be shrunk away by itself."""
+    its first call, so that each one can be shrunk away by itself. They spare half of the requests,
+    because only calls that complete can show what a cancellation or another fault has done."""
     draw = Stream(case.seed, "cancellations")
-    for step in draw.sample(case.custom, draw.between(1, CANCELS_MAX)):
+    most = max(1, min(CANCELS_MAX, len(case.custom) // 2))
+    for step in draw.sample(case.custom, draw.between(1, most)):
         for_ns = 2 * LEAD_NS if draw.below(4) else draw.log_uniform(20, 1_000) * MS
         moment = draw.between(1, draw.choice(MOMENTS_MAX))
         yield Fault(max(0, step.at_ns - LEAD_NS), K.CLIENT_CANCEL, for_ns, amount=moment, client=step.client)
@@ -129,7 +111,8 @@ def with_followers(case: Case) -> Case:
     cancellation leaves in a pool often harms only a call that comes at once."""
     draw, steps = Stream(case.seed, "followers"), [*case.custom]
     cancels = [fault for fault in case.plan if fault.kind is K.CLIENT_CANCEL]
-    free = [*_not_cancelled(case)]
+    aimed = {fault.at_ns + LEAD_NS for fault in cancels}
+    free = [number for number, step in enumerate(steps) if step.at_ns not in aimed]
     for fault, number in zip(cancels, draw.sample(free, len(cancels)), strict=False):
         delay_ns = 2 * LEAD_NS + draw.log_uniform(1, 2 * HOPS[-1]) * case.network.median_ns
         at_ns = min(case.chaos_ns, fault.at_ns + delay_ns)

@@ -10,6 +10,7 @@ from functools import partial
 import pytest
 import trio
 
+from quorker import App
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.world.kernel import MS, SECOND
 from tests.sim.framework.programs.running import idle, run_script
@@ -126,6 +127,36 @@ def test_some_default_seeds_have_an_outage_that_outlasts_timeouts_and_requests_a
     assert case.custom[-1].at_ns >= fault.at_ns + for_ns
     assert longest(faults=["crash"])[0] < 3 * SECOND
     assert longest(duration=2)[0] <= 2 * SECOND
+
+
+@pytest.mark.parametrize("most", [2, 6, 20])
+def test_cancellations_aim_at_no_more_than_half_of_the_requests(most):
+    class Calls(Workload):
+        requests = most
+
+        def request(self, client, draw): ...
+
+    cases = [*map(Simulation(Programs({"server": idle}), Calls).case, range(40))]
+    counts = [sum(fault.kind == "client-cancel" for fault in case.plan) for case in cases]
+    assert any(counts)
+    assert all(count <= max(1, len(case.custom) // 2) for count, case in zip(counts, cases, strict=True))
+
+
+@pytest.mark.parametrize(
+    "subject",
+    [Programs({"server": idle}), Programs({"server": idle}, app=App("beside")), App("alone")],
+    ids=["programs", "beside an App", "App"],
+)
+def test_only_odd_seeds_draw_the_faults_that_keep_calls_from_completing(subject):
+    class Calls(Workload):
+        def request(self, client, draw): ...
+
+    def kinds_of(seeds):
+        return {fault.kind for case in map(Simulation(subject, Calls).case, seeds) for fault in case.plan}
+
+    kinds = {"client-cancel", "client-isolate", "silent-crash"}
+    assert kinds.isdisjoint(kinds_of(range(0, 60, 2)))
+    assert kinds <= kinds_of(range(1, 60, 2))
 
 
 # ---------------------------------------------------------------------- searches

@@ -34,13 +34,6 @@ def test_bug_is_found_and_shrunk(bug):
 
 
 @pytest.mark.sim_self_test
-def test_cancellations_do_not_crowd_out_the_bugs_of_retries():
-    """About a fifth of the seeds find this bug, and a tenth without `with_interruptions`."""
-    runs = map(BUGS["a retried POST orders twice"].run, range(400))
-    assert sum(run.violation is not None for run in runs) >= 60
-
-
-@pytest.mark.sim_self_test
 @pytest.mark.parametrize("name", FIXED)
 def test_corrected_program_passes(name):
     assert FIXED[name].check(10).calls["ok"] > 50

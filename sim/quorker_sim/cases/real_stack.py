@@ -224,8 +224,9 @@ def with_changes_of_members(draw: Stream, case: Case) -> Case:
 
 def disturbs_clients(case: Case) -> bool:
     """Return whether a default seed of a user's simulation may draw `AROUND_CLIENTS`. These faults
-    keep calls from completing, which hides other bugs, so even seeds have none."""
-    return case.seed % 2 == 1
+    keep calls from completing, which hides other bugs, so half of the seeds have none. The other
+    half has both even and odd seeds, whose clients differ in whether they follow the leader."""
+    return case.seed % 4 >= 2
 
 
 def draw_fault(draw: Stream, case: Case, kinds: Sequence[FaultKind] = FAULTS + 4 * LIKELY_FAULTS) -> Fault:

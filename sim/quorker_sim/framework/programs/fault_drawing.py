@@ -56,15 +56,14 @@ class FaultDrawing:
         return [*self._draw_faults(case, usable), *cancels] if usable else []
 
     def _draw_for_clients(self, case: Case) -> Iterator[Fault]:
-        """Yield cancellations in half of the seeds that disturb clients, and each of the other
-        faults in a third of them."""
+        """Yield each of `OF_NETWORK_CLIENTS` in half of the seeds that disturb clients."""
         if not disturbs_clients(case):
             return
         draw = Stream(case.seed, "faults of network clients")
         if draw.below(2):
             yield from _draw_cancels(case)
         for kind in (K.SILENT_CRASH, K.CLIENT_ISOLATE):
-            if not draw.below(3) and kind in self.possible:
+            if not draw.below(2) and kind in self.possible:
                 yield from self._with_targets(draw, [draw_fault(draw, case, [kind])])
 
     def _draw_faults(self, case: Case, kinds: Sequence[FaultKind]) -> Iterator[Fault]:
@@ -96,8 +95,8 @@ class FaultDrawing:
 
 def _draw_cancels(case: Case) -> Iterator[Fault]:
     """Yield cancellations that begin just before a request. Most are so short that they strike only
-    its first call, so that each one can be shrunk away by itself. They spare half of the requests,
-    because only calls that complete can show what a cancellation or another fault has done."""
+    its first call, so that each one can be shrunk away by itself. They aim at no more than half of
+    the requests, because only calls that complete can show what a fault has done."""
     draw = Stream(case.seed, "cancellations")
     most = max(1, min(CANCELS_MAX, len(case.custom) // 2))
     for step in draw.sample(case.custom, draw.between(1, most)):

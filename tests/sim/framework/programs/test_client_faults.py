@@ -147,7 +147,7 @@ def test_cancellations_aim_at_no_more_than_half_of_the_requests(most):
     [Programs({"server": idle}), Programs({"server": idle}, app=App("beside")), App("alone")],
     ids=["programs", "beside an App", "App"],
 )
-def test_only_odd_seeds_draw_the_faults_that_keep_calls_from_completing(subject):
+def test_only_half_of_the_seeds_draw_the_faults_that_keep_calls_from_completing(subject):
     class Calls(Workload):
         def request(self, client, draw): ...
 
@@ -155,8 +155,7 @@ def test_only_odd_seeds_draw_the_faults_that_keep_calls_from_completing(subject)
         return {fault.kind for case in map(Simulation(subject, Calls).case, seeds) for fault in case.plan}
 
     kinds = {"client-cancel", "client-isolate", "silent-crash"}
-    assert kinds.isdisjoint(kinds_of(range(0, 60, 2)))
-    assert kinds <= kinds_of(range(1, 60, 2))
+    assert [kinds & kinds_of(range(first, 120, 4)) for first in range(4)] == [set(), set(), kinds, kinds]
 
 
 # ---------------------------------------------------------------------- searches

@@ -130,10 +130,12 @@ def test_rejected_message_is_kept_as_a_failed_job(channel):
 
 @pytest.mark.slow
 def test_message_returns_to_its_queue_if_its_outcome_is_refused(url, channel):
-    send(channel, "refused", "a")
+    send(channel, "unreported", "a")
     with Connection(url) as connection:
         received = []
-        with connection.Consumer([Queue("refused")], callbacks=[lambda _, message: received.append(message)]):
+        with connection.Consumer(
+            [Queue("unreported")], callbacks=[lambda _, message: received.append(message)]
+        ):
             connection.drain_events(timeout=60)
             lease = received[0].delivery.lease
             lease._session._on_reported(lease, None, Rejected("store_full", "the store is full"))
@@ -303,6 +305,8 @@ def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch)
         connection = Connection(f"quorker://{node.address}")
         channel = connection.default_channel
         send(channel, "lost", 1)
+        route = client.client_of(connection.transport.settings).gateway.connection.route
+    until(lambda: not route.is_up, "the client has seen the end of its connection")
     with pytest.raises(OperationalError, match="no member can be reached"):
         send(channel, "lost", 2)
 

@@ -214,6 +214,7 @@ def test_problems_of_a_real_cluster_are_found(doctor, members, capsys):
     assert "member remove" not in str(found), "that command needs a majority"
 
 
+@pytest.mark.slow
 def test_doctor_reports_an_error_if_no_member_answers(doctor):
     (address,) = free_addresses(1)
     code, found = doctor("--address", address)

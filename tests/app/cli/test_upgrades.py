@@ -35,6 +35,7 @@ async def start_newer(cluster, number):
     await cluster.wait_leader()
 
 
+@pytest.mark.slow
 async def test_operators_can_watch_delay_and_finish_an_upgrade(tmp_path, upgrade):
     async with local_cluster(tmp_path, supports=3) as cluster:
         await cluster.wait_leader()

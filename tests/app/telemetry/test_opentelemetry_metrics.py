@@ -40,6 +40,7 @@ def test_metrics_have_opentelemetry_names(tmp_path: Path) -> None:
 
 
 @pytest.mark.trio
+@pytest.mark.slow
 async def test_exporter_shuts_down_while_the_event_loop_waits_for_it(tmp_path: Path) -> None:
     reader = InMemoryMetricReader()
     async with App("shop").node(tmp_path, profile="fast", workers=0, http="127.0.0.1:0") as node:

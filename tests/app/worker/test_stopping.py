@@ -107,6 +107,7 @@ async def test_exception_raised_after_the_timeout_is_reported_instead_of_the_tim
             await (await work.aenqueue()).aresult()
 
 
+@pytest.mark.slow
 async def test_job_fails_even_if_its_worker_process_returns_just_after_the_timeout(
     app: App, serve: Serve, sync_functions: Any
 ) -> None:

@@ -169,7 +169,7 @@ class Adversary(RuleBasedStateMachine):
             assert holders >= 2, f"{entry} was applied, and only {holders} disks hold it"
 
 
-TestAdversary = Adversary.TestCase
+TestAdversary = pytest.mark.slow(Adversary.TestCase)
 TestAdversary.settings = settings(stateful_step_count=60)
 
 

@@ -128,6 +128,7 @@ async def test_restored_cluster_continues_and_refuses_former_members(operator, t
             assert await read_counter(new[3], consistency="linearizable") == 3
 
 
+@pytest.mark.slow
 async def test_backup_with_the_stale_option_needs_no_majority(tmp_path):
     file = tmp_path / "backup"
     async with local_cluster(tmp_path) as cluster:

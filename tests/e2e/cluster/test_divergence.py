@@ -18,6 +18,7 @@ CLAIM_WITHIN = 80  # more entries than lie between two digest claims of a leader
 
 
 @pytest.mark.parametrize("damaged", [1, 3], ids=["the leader", "a follower"])
+@pytest.mark.slow
 async def test_member_with_a_diverging_state_stops_and_says_why(tmp_path: Path, damaged: int) -> None:
     async with local_cluster(tmp_path) as cluster:
         await cluster.elect(1)

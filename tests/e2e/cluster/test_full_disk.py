@@ -136,6 +136,7 @@ def free_of(root: Path) -> int:
     return found.f_bavail * found.f_frsize
 
 
+@pytest.mark.slow
 async def test_leader_hands_over_if_only_its_disk_is_full(tmp_path: Path, small_disk: Path) -> None:
     """The leader's clients continue to enqueue without an error."""
     others = tmp_path / "members"

@@ -103,6 +103,7 @@ async def test_snapshots_become_rarer_as_the_store_grows(tmp_path, small_limits)
         assert len(cluster[1].replica.store.jobs) == 2000, "it saved a snapshot when it stopped"
 
 
+@pytest.mark.slow
 async def test_slowly_growing_log_gets_a_snapshot_after_a_time_limit(tmp_path, small_limits, monkeypatch):
     async with local_cluster(tmp_path, 1, **small_limits) as cluster:
         await store_jobs(cluster[1], 50)

@@ -21,6 +21,7 @@ async def grow(data: bytes, size: int) -> bytes:
     return data.ljust(size, b".")
 
 
+@pytest.mark.slow
 async def test_arguments_and_results_of_one_mebibyte_survive_a_restart(tmp_path):
     data = bytes(range(256)) * 4095
     async with local_cluster(tmp_path, **PATIENT) as cluster:

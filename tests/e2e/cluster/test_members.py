@@ -104,6 +104,7 @@ async def test_members_restart_without_configured_addresses(lone: LocalCluster) 
     assert await read_counter(lone[1], consistency="linearizable") == 1
 
 
+@pytest.mark.slow
 async def test_new_member_logs_the_command_that_adds_it(
     lone: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -191,6 +192,7 @@ async def test_member_with_a_new_directory_cannot_use_the_node_id_of_an_existing
     assert "two members share one id" in str(failure)
 
 
+@pytest.mark.slow
 async def test_members_cannot_be_changed_without_a_majority(lone: LocalCluster) -> None:
     await grow(lone, 2)
     await lone.stop(2)

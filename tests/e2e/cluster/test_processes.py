@@ -54,6 +54,7 @@ async def total(cluster: ProcessCluster, node: int) -> int:
         return await read_counter(client, consistency="linearizable")
 
 
+@pytest.mark.slow
 async def test_killed_leader_is_replaced_and_returns(cluster: ProcessCluster) -> None:
     first = await cluster.wait_leader()
     await count_once(cluster, first)

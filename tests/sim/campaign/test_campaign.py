@@ -28,6 +28,7 @@ def run_seeds(profile: Profile, seeds: range) -> set[str]:
     [(SHORT, 30), (CHURN, 50), (LONG, 2), (JOBS, 12)],
     ids=["short", "churn", "long", "jobs"],
 )
+@pytest.mark.slow
 def test_no_seed_breaks_a_guarantee(profile: Profile, seeds: int) -> None:
     run_seeds(profile, range(seeds))
 

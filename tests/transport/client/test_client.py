@@ -561,6 +561,7 @@ async def test_shielded_command_still_times_out_after_the_clients_with_block_is_
             await clean_up_after_cancellation(members, Mood.DEAF, 0.05)
 
 
+@pytest.mark.slow
 async def test_closed_client_fails_waiting_and_later_commands() -> None:
     async def wait_in_vain(client: Client) -> None:
         with pytest.raises(Unknown, match="connection was closed"):

@@ -67,6 +67,7 @@ async def test_error_without_a_majority_names_missing_members(tmp_path: Path) ->
 
 
 @pytest.mark.trio
+@pytest.mark.slow
 async def test_commands_that_fail_together_share_one_status_request(monkeypatch) -> None:
     """4,000 commands that ended without a leader each asked their member which others it could not
     reach, while it held an election."""

@@ -297,6 +297,7 @@ def test_job_that_celery_did_not_send_is_marked_as_failed(address, channel):
             job.result(timeout=60)
 
 
+@pytest.mark.slow
 def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch):
     from quorker.contrib.broker import client
 

@@ -109,6 +109,7 @@ def test_task_of_killed_worker_runs_again(app, start_worker, tmp_path):
 
 
 @pytest.mark.parametrize("pool", ["solo", "threads"])
+@pytest.mark.slow
 def test_tasks_run_in_the_solo_and_threads_pools(app, pool):
     @app.task(acks_late=True, shared=False)
     def double(number):

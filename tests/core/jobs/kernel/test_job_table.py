@@ -170,6 +170,7 @@ def bytes_per_job(kind: str, slots: int) -> tuple[float, float]:
 
 
 @pytest.mark.parametrize(("kind", "slots"), [*[(kind, 0) for kind in OPTIONS], ("none", 256), ("usual", 256)])
+@pytest.mark.slow
 def test_counted_bytes_match_the_allocated_memory(isolated, kind: str, slots: int) -> None:
     allocated, counted = isolated(bytes_per_job, kind, slots)
     assert counted == pytest.approx(allocated, rel=0.25)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -102,7 +103,7 @@ class OrderedIdsMachine(RuleBasedStateMachine):
         assert self.real.first() == (rows[0] if rows else None)
 
 
-TestOrderedIds = OrderedIdsMachine.TestCase
+TestOrderedIds = pytest.mark.slow(OrderedIdsMachine.TestCase)
 
 
 @given(st.integers(0, 2000))

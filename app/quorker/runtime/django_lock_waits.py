@@ -26,8 +26,9 @@ POLL_SECONDS: Final = 0.1
 FIRST_POLLS: Final = 3
 """The server is asked about a query after this many polls, and then once a second."""
 UNKNOWN_HOLDER_SECONDS: Final = 30
-"""A suspended job may also hold a lock through another library, such as asyncpg. So while the loop
-has other jobs, no query waits for a lock after this time."""
+"""A suspended job may also hold a lock through another library, such as asyncpg. So may a view or a
+sync task that calls the App, and thus waits for the worker's own loop. So on that loop, and on any
+loop with other jobs, no query waits for a lock after this time."""
 UNASKED_SECONDS: Final = 5
 """If the server cannot be asked, a query beside another job's transaction ends after this time."""
 SQLITE_MS: Final = 500
@@ -42,6 +43,7 @@ class Job(Protocol):
     name: str
     own: list[Any]  # Django's connections
     thread: int | None  # None when the job has ended
+    blocks_worker: bool  # whether it runs on the worker's own loop
 
     def neighbours(self, seconds: float) -> Sequence[Job]: ...
 
@@ -142,9 +144,12 @@ class _PostgresCalls(_Calls):
             session = self._connection.connection
             is_same_call = session and session.info.transaction_status == _ACTIVE and call == self._ended
             polls = polls + 1 if is_same_call else 0
-            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._job.neighbours(polls * POLL_SECONDS):
+            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._blocks_others(polls * POLL_SECONDS):
                 with suppress(self._connection.Database.Error):  # The connection was lost meanwhile.
                     self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
+
+    def _blocks_others(self, seconds: float) -> bool:
+        return self._job.blocks_worker or bool(self._job.neighbours(seconds))
 
     def _cancel_if_stuck(self, session: Any, call: int, seconds: float) -> None:
         holder = self._find_holder(session.info.backend_pid, seconds)
@@ -169,7 +174,8 @@ class _PostgresCalls(_Calls):
             holders = [name for name, info in others if info.transaction_status in states]
             may_wait = any(blockers.values()) if blockers else bool(holders) and seconds >= UNASKED_SECONDS
         if is_overdue:
-            holders.append("another job, if it is the holder,")
+            who = "a caller of the App or another job" if self._job.blocks_worker else "another job"
+            holders.append(f"{who}, if it is the holder,")
         return holders[0] if may_wait and holders else ""
 
     def _ask_for_blockers(self) -> dict[int, list[int] | None]:

@@ -71,7 +71,7 @@ class JobConnections:
 
     def __init__(self, name: str, lent: Mapping[str, Any], blocks_worker: bool) -> None:
         self.name = name
-        self._blocks_worker = blocks_worker
+        self.blocks_worker = blocks_worker
         self.thread: int | None = threading.get_ident()
         self.by_alias = SimpleNamespace(**lent)
         self.own: list[Any] = []
@@ -90,7 +90,7 @@ class JobConnections:
     def neighbours(self, seconds: float) -> list[JobConnections]:
         """Return the jobs that a query of this duration is taken to block. Any thread may call
         this."""
-        blocks_all = self._blocks_worker and seconds >= OTHER_LOOPS_SECONDS
+        blocks_all = self.blocks_worker and seconds >= OTHER_LOOPS_SECONDS
         return [each for each in _running.copy() - {self} if blocks_all or each.thread == self.thread]
 
     def close(self) -> None:

@@ -228,6 +228,29 @@ def test_query_waits_for_the_lock_of_another_program_up_to_a_limit(database, mon
     neighbour.result(SECONDS)
 
 
+def test_lone_query_on_the_loop_of_the_worker_does_not_wait_forever_for_a_caller(database, monkeypatch):
+    """A view or a sync task may hold the lock and call the App, which needs the loop."""
+    monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+    database.execute(f"set idle_in_transaction_session_timeout = '{SECONDS}s'")  # ends a deadlock
+    database.execute("begin; select * from shop_account for update")
+    event("held").set()
+    with pytest.raises(JobFailed, match="a caller of the App"):
+        wants["trio"].enqueue("row").result(SECONDS)
+    database.execute("commit")
+    assert database.balances() == [100]
+
+
+def test_lone_query_on_another_loop_waits_without_a_limit(database, monkeypatch):
+    monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+    database.execute("begin; select * from shop_account for update")
+    event("held").set()
+    job = wants["asyncio"].enqueue("row")
+    database.wait_for_lock_waiters(1)
+    database.execute("select pg_sleep(0.7); commit")
+    job.result(SECONDS)
+    assert database.balances() == [101]
+
+
 async def deposit_slowly():
     with transaction.atomic():
         add(1)

@@ -29,8 +29,9 @@ from typing import Protocol, TypeAlias, TypeVar
 import trio
 
 from quorker.demo.verdict import RunVerdict
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, ConfigurationError
 from quorker_jepsen_like.processes import ProcessCluster, running
+from quorker_transport.systems import refuse_windows
 
 V = TypeVar("V", bound=RunVerdict)
 V_co = TypeVar("V_co", bound=RunVerdict, covariant=True)
@@ -97,8 +98,16 @@ async def report_plan(make: Callable[[Path], Plan[V]], seed: int, say: Say) -> V
     return await in_new_directory(run, say)
 
 
+def exit_on_windows() -> None:
+    try:
+        refuse_windows("a test of real processes")
+    except ConfigurationError as error:
+        raise SystemExit(str(error)) from None
+
+
 def exit_code_of(run: Callable[..., Awaitable[RunVerdict]], *arguments: object) -> int:
     """Call `run` with these arguments, print its output, and return 0 if its verdict is good."""
+    exit_on_windows()
     verdict = trio.run(partial(run, *arguments, partial(print, flush=True)))
     return EXIT_OK if verdict.is_good else EXIT_REFUSED
 

@@ -115,3 +115,30 @@ def test_tour_of_windows(run_on, tmp_path):
     with app.node(tmp_path / "member", workers=1) as node:
         printed = run_on("win32", HERE / "tour.py", node.address)
     assert "ok clients_connect" in printed
+
+
+def test_full_stack_seed_reports_no_false_violation_on_windows(run_on):
+    assert "1 run" in run_on("win32", "-m", "quorker", "sim", "fuzz", "--seeds", "1", "--profile", "product")
+
+
+def test_fault_tests_of_real_processes_are_refused_in_one_line_on_windows(run_on):
+    program = """if True:
+        import importlib, sys
+        for command in sys.argv[1:]:
+            sys.argv = command.split()
+            try:
+                importlib.import_module(f"quorker_jepsen_like.{sys.argv[0]}").main()
+            except SystemExit as end:
+                print(end)
+    """
+    commands = (
+        "chaos.run",
+        "real.run --all",
+        "rehearsal.run",
+        "fleet",
+        "kill_single",
+        "recurring_kills",
+        "soak",
+    )
+    refusal = "a test of real processes needs Linux, macOS or WSL: run it there"
+    assert run_on("win32", "-c", program, *commands).splitlines() == [refusal] * len(commands)

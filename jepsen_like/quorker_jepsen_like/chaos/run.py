@@ -29,7 +29,7 @@ from quorker_jepsen_like.real.clients import ScenarioWorkload
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.run import judge_cluster
 from quorker_jepsen_like.real.verdict import RealVerdict
-from quorker_jepsen_like.runner import run_plan
+from quorker_jepsen_like.runner import exit_on_windows, run_plan
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
 from quorker_sim.framework.linearizability.histories import write_history
 
@@ -131,6 +131,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--only", nargs="+", choices=list(map(str, ChaosKind)), default=list(ChaosKind))
     parser.add_argument("--out", type=Path, default=Path("chaos-runs"), help="where the runs are kept")
     given = parser.parse_args(arguments)
+    exit_on_windows()
     if not 1 <= given.faults <= FAULTS_MAX:
         parser.error(f"--faults {given.faults}: give 1 to {FAULTS_MAX}, and use more seeds for more faults")
     plans = {seed: draw_faults(seed, given.faults, list(map(ChaosKind, given.only))) for seed in given.seed}

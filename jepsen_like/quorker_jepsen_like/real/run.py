@@ -31,7 +31,7 @@ from quorker_jepsen_like.real.pace import CHAOS_SECONDS_MAX, pace_of, stretch_fo
 from quorker_jepsen_like.real.requests import FullWorkload
 from quorker_jepsen_like.real.verdict import RealVerdict, judge
 from quorker_jepsen_like.real.workers import SupervisedWorker, separate_workers
-from quorker_jepsen_like.runner import Say, in_new_directory, run_plan
+from quorker_jepsen_like.runner import Say, exit_on_windows, in_new_directory, run_plan
 from quorker_sim.cases.case import Case, Op, OpKind
 from quorker_sim.cases.real_processes import left_out, require_possible
 from quorker_sim.cases.scenario import Scenario, load, shipped
@@ -235,6 +235,7 @@ def main(arguments: list[str] | None = None) -> int:
         help=f"maximum duration of the faults; default: {CHAOS_SECONDS_MAX:g}, or enough for leases to expire",
     )
     given = parser.parse_args(arguments)
+    exit_on_windows()
     if bool(given.scenario) == given.all:
         parser.error("name scenarios, or use --all")
     if given.seconds is not None and not 0 < given.seconds <= 600:

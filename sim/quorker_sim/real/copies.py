@@ -30,6 +30,7 @@ from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
 from quorker_transport.machine import REAL, running_on
 from quorker_transport.member.backup import new_file, open_stopped_member, write_directory
+from quorker_transport.systems import IS_WINDOWS
 
 LOST_FILES: Final = ((), ("*-wal", "*-shm"), ("*",))
 """Lists the history files that a copy of a member may lose: none, the unsynced ones, or all."""
@@ -80,9 +81,10 @@ async def check_stale_backup(deployment: Deployment, name: str, client: Client) 
 
 def check_copied_files(deployment: Deployment, name: str) -> None:
     """Copy a member's files as a crash would leave them, back the copy up, and restore it. All of
-    that uses the real file system, and none of it affects the run."""
+    that uses the real file system, and none of it affects the run. Windows cannot open a data
+    directory, so the check is left out there."""
     node, process = deployment.nodes.get(name), deployment.processes[name]
-    if node is None or node.replica.loading is not None:
+    if IS_WINDOWS or node is None or node.replica.loading is not None:
         return
     lost = Stream(deployment.site.now_ns(), "lost files").choice(LOST_FILES)
     with TemporaryDirectory(prefix="quorker-sim-") as root, running_on(REAL):

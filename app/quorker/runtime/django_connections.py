@@ -67,20 +67,21 @@ async def with_own_connections(
     call: Callable[[], Awaitable[T]],
     lent: Mapping[str, object] | None = None,
     *,
-    blocks_worker: bool = False,
+    lease_seconds: Callable[[], float] | None = None,
 ) -> T:
     """Await `call`, and give it and its subtasks their own Django database connections, which are
     closed afterwards.
 
     `name` is the name of the task or hook. `lent` maps database aliases to existing connections of
     this thread. The call uses those connections instead of new ones, and leaves them open.
-    `blocks_worker` says that the call runs on the worker's own loop, which all jobs need.
+    Pass `lease_seconds` if the call runs on the worker's own loop, which all jobs need. It returns
+    how much of the worker's lease is left.
     """
     if not uses_django_databases():
         return await call()
     from quorker.runtime.django_sync_orm import JobConnections
 
-    with closing(JobConnections(name, lent or {}, blocks_worker)):
+    with closing(JobConnections(name, lent or {}, lease_seconds)):
         return await call()
 
 

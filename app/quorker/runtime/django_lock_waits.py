@@ -5,6 +5,8 @@ see this deadlock.
 
 * On PostgreSQL, a thread asks the server who blocks a slow query, and cancels the query if that is
   a job of the same loop. So a wait for any other session continues, and no setting changes.
+  On the worker's own loop, every wait for a lock also ends shortly before the lease would. The
+  holder may be a view or a sync task whose call of the App needs that loop.
 * SQLite has one lock for all writers. While another job is in a transaction, each call gets a short
   `busy_timeout`.
 * Other databases are left to their own time limits.
@@ -22,15 +24,16 @@ from typing import Any, Final, Protocol
 from django.db import OperationalError
 
 REMEDY: Final = "move the whole block into a sync task, or into one function for sync_to_async"
+_WORKER: Final = "the worker"  # stands for an unknown holder when the lease is about to end
 POLL_SECONDS: Final = 0.1
 FIRST_POLLS: Final = 3
 """The server is asked about a query after this many polls, and then once a second."""
 UNKNOWN_HOLDER_SECONDS: Final = 30
-"""A suspended job may also hold a lock through another library, such as asyncpg. So may a view or a
-sync task that calls the App, and thus waits for the worker's own loop. So on that loop, and on any
-loop with other jobs, no query waits for a lock after this time."""
+"""A suspended job may also hold a lock through another library, such as asyncpg. So while the loop
+has other jobs, no query waits for a lock after this time."""
 UNASKED_SECONDS: Final = 5
-"""If the server cannot be asked, a query beside another job's transaction ends after this time."""
+"""If the server cannot be asked, a query ends after this time if another job is in a transaction or
+the lease is about to end."""
 SQLITE_MS: Final = 500
 _ACTIVE, _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 1, 2, 3  # libpq's PGTransactionStatusType
 _BLOCKERS: Final = """
@@ -43,9 +46,9 @@ class Job(Protocol):
     name: str
     own: list[Any]  # Django's connections
     thread: int | None  # None when the job has ended
-    blocks_worker: bool  # whether it runs on the worker's own loop
 
     def neighbours(self, seconds: float) -> Sequence[Job]: ...
+    def endangers_lease(self) -> bool: ...
 
 
 def limit_lock_waits(connection: Any, job: Job) -> None:
@@ -73,7 +76,14 @@ class _Calls:
     def __enter__(self) -> None: ...
 
     def __exit__(self, kind: object, error: BaseException | None, trace: TracebackType | None) -> None:
-        if holder := self._end(error):
+        holder = self._end(error)
+        if holder == _WORKER:
+            raise OperationalError(
+                f"{self._job.name} waits for a database lock and blocks its event loop, so the worker cannot "
+                f"renew its lease or serve calls of the App. Make the task a sync function. If the holder of "
+                f"the lock enqueues jobs, use enqueue_on_commit there; if it is only slow, raise --lease"
+            ) from error
+        if holder:
             raise OperationalError(
                 f"{self._job.name} waits for a database lock and blocks its event loop, so {holder} cannot "
                 f"continue and release the lock. Do not await while you hold a lock: {REMEDY}. Or give the "
@@ -149,7 +159,7 @@ class _PostgresCalls(_Calls):
                     self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
 
     def _blocks_others(self, seconds: float) -> bool:
-        return self._job.blocks_worker or bool(self._job.neighbours(seconds))
+        return bool(self._job.neighbours(seconds)) or self._job.endangers_lease()
 
     def _cancel_if_stuck(self, session: Any, call: int, seconds: float) -> None:
         holder = self._find_holder(session.info.backend_pid, seconds)
@@ -163,7 +173,8 @@ class _PostgresCalls(_Calls):
             (name, session.info) for name, session in self._other_sessions(seconds) if not session.closed
         ]
         is_overdue = seconds >= UNKNOWN_HOLDER_SECONDS
-        if not others and not is_overdue:
+        endangers_lease = self._job.endangers_lease()
+        if not (others or is_overdue or endangers_lease):
             return ""
         blockers = self._ask_for_blockers()
         if pid in blockers:
@@ -172,10 +183,12 @@ class _PostgresCalls(_Calls):
         else:  # The server admits no further connection, or a pooler hides its process ids.
             states = _IN_TRANSACTION, _IN_FAILED_TRANSACTION
             holders = [name for name, info in others if info.transaction_status in states]
-            may_wait = any(blockers.values()) if blockers else bool(holders) and seconds >= UNASKED_SECONDS
+            is_suspect = (bool(holders) or endangers_lease) and seconds >= UNASKED_SECONDS
+            may_wait = any(blockers.values()) if blockers else is_suspect
+        if endangers_lease:
+            holders.append(_WORKER)
         if is_overdue:
-            who = "a caller of the App or another job" if self._job.blocks_worker else "another job"
-            holders.append(f"{who}, if it is the holder,")
+            holders.append("another job, if it is the holder,")
         return holders[0] if may_wait and holders else ""
 
     def _ask_for_blockers(self) -> dict[int, list[int] | None]:

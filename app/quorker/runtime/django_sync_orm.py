@@ -20,7 +20,7 @@ import asyncio
 import inspect
 import logging
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, wraps
@@ -41,6 +41,8 @@ logger = logging.getLogger("quorker.worker")
 OTHER_LOOPS_SECONDS: Final = 3
 """A job of another loop may release its lock while the worker's own loop is blocked, unless it
 waits for that loop, as in `aenqueue`. It gets this time, which is less than a default lease."""
+LEASE_RESERVE_SECONDS: Final = 2
+"""A query is checked once a second, so this leaves the worker about a second to renew its lease."""
 
 
 @dataclass(slots=True, eq=False)
@@ -69,9 +71,9 @@ class JobConnections:
     them open.
     """
 
-    def __init__(self, name: str, lent: Mapping[str, Any], blocks_worker: bool) -> None:
+    def __init__(self, name: str, lent: Mapping[str, Any], lease_seconds: Callable[[], float] | None) -> None:
         self.name = name
-        self.blocks_worker = blocks_worker
+        self._lease_seconds = lease_seconds  # None unless the job runs on the worker's own loop
         self.thread: int | None = threading.get_ident()
         self.by_alias = SimpleNamespace(**lent)
         self.own: list[Any] = []
@@ -90,8 +92,13 @@ class JobConnections:
     def neighbours(self, seconds: float) -> list[JobConnections]:
         """Return the jobs that a query of this duration is taken to block. Any thread may call
         this."""
-        blocks_all = self.blocks_worker and seconds >= OTHER_LOOPS_SECONDS
+        blocks_all = self._lease_seconds is not None and seconds >= OTHER_LOOPS_SECONDS
         return [each for each in _running.copy() - {self} if blocks_all or each.thread == self.thread]
+
+    def endangers_lease(self) -> bool:
+        """Return whether a query blocks the renewal of a lease that is about to end. Any thread may
+        call this."""
+        return self._lease_seconds is not None and self._lease_seconds() < LEASE_RESERVE_SECONDS
 
     def close(self) -> None:
         """Close the connections. Subtasks that outlive the job then use those of Django."""

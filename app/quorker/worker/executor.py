@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import trio
 
 from quorker.client.conversions import in_thread, is_slow_to_read, is_slow_to_write
-from quorker.client.gateway import Gateway, wait_for
+from quorker.client.gateway import wait_for
 from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
 from quorker.context import Notes, StopState, enter_job, own_task, timeout_seconds
 from quorker.durable.runner import body_function, code_of, durable_function
@@ -36,6 +36,7 @@ from quorker.worker.child_protocol import IS_SHUTTING_DOWN, ChildCall
 from quorker.worker.children import GATHERED_BYTES_MAX, AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, Start, watch_for_blocking
 from quorker.worker.pool import ChildPool
+from quorker.worker.reloaders import WorkerGateway
 from quorker.worker.second_trio_loop import run_on_second_trio_loop
 from quorker.worker.stacks import stack_of_thread
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
@@ -68,7 +69,7 @@ class Executor:
         answer_request: AnswerRequest,
         result_bytes_max: int,
         large_values: str,
-        gateway: Gateway,
+        gateway: WorkerGateway,
     ) -> None:
         self._gateway = gateway
         self._pool = pool
@@ -102,7 +103,7 @@ class Executor:
             durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
         )
         if runs_in == "trio" and "django.db" in sys.modules and not has_database_in_memory():
-            result = await _on_trio_with_django(task, job, partial(function, *args, **kwargs))
+            result = await self._on_trio_with_django(task, job, partial(function, *args, **kwargs))
         elif runs_in == "trio":
             result = await function(*args, **kwargs)
         elif runs_in == "asyncio":
@@ -145,6 +146,13 @@ class Executor:
         if request == IS_SHUTTING_DOWN:
             return ["value", stopping.is_shutting_down]
         return await self._answer_request(request)
+
+    def _on_trio_with_django(self, task: RegisteredTask, job: GrantedJob, start: Start) -> Awaitable[object]:
+        if uses_django_databases() and task.only_avoids_asyncio:
+            return run_on_second_trio_loop(job, partial(with_own_connections, task.name, start))
+        return with_own_connections(
+            task.name, start, lease_seconds=lambda: self._gateway.connection.lease_seconds
+        )
 
     def _run_on_asyncio(self, task: RegisteredTask, start: Start) -> Awaitable[object]:
         if "django.db" in sys.modules:
@@ -196,12 +204,6 @@ async def load_arguments(grant: JobGrant) -> bytes:
 def _add_notes(job: GrantedJob, notes: Notes | StepNote) -> None:
     if isinstance(notes, Notes):
         job.context().journal.add(notes)
-
-
-def _on_trio_with_django(task: RegisteredTask, job: GrantedJob, start: Start) -> Awaitable[object]:
-    if uses_django_databases() and task.only_avoids_asyncio:
-        return run_on_second_trio_loop(job, partial(with_own_connections, task.name, start))
-    return with_own_connections(task.name, start, blocks_worker=True)
 
 
 def _watched(task: str, start: Start) -> Awaitable[object]:

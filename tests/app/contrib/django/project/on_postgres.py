@@ -228,26 +228,47 @@ def test_query_waits_for_the_lock_of_another_program_up_to_a_limit(database, mon
     neighbour.result(SECONDS)
 
 
-def test_lone_query_on_the_loop_of_the_worker_does_not_wait_forever_for_a_caller(database, monkeypatch):
-    """A view or a sync task may hold the lock and call the App, which needs the loop."""
-    monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+@pytest.mark.parametrize("can_ask_server", [True, False])
+def test_query_on_the_loop_of_the_worker_gives_up_before_the_lease_ends(
+    database, monkeypatch, tmp_path, can_ask_server
+):
+    """A view or a sync task may hold the lock and call the App, which needs that loop."""
+    if not can_ask_server:
+        monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
+        monkeypatch.setattr(django_lock_waits, "UNASKED_SECONDS", 0)
+    bank, runs = App("bank"), []
+
+    @bank.task(runs_in="trio", retry=NO_RETRY)
+    async def deposit():
+        runs.append(current_job.id)
+        add(1)
+
     database.execute(f"set idle_in_transaction_session_timeout = '{SECONDS}s'")  # ends a deadlock
-    database.execute("begin; select * from shop_account for update")
-    event("held").set()
-    with pytest.raises(JobFailed, match="a caller of the App"):
-        wants["trio"].enqueue("row").result(SECONDS)
-    database.execute("commit")
-    assert database.balances() == [100]
+    database.execute("begin; update shop_account set cents = 110")
+    with bank.node(tmp_path, workers=1, lease="3m") as node:
+        monkeypatch.setattr(django_sync_orm, "LEASE_RESERVE_SECONDS", node.connection.lease_seconds - 0.2)
+        with pytest.raises(JobFailed, match=r"cannot renew its lease.*enqueue_on_commit"):
+            deposit.enqueue().result(SECONDS)
+        database.execute("commit")
+    assert (len(runs), database.balances()) == (1, [110])
 
 
-def test_lone_query_on_another_loop_waits_without_a_limit(database, monkeypatch):
+def test_lone_query_waits_for_a_lock_while_the_lease_is_safe(database, monkeypatch, tmp_path, loop):
     monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+    bank = App("bank")
+
+    @bank.task(runs_in=loop, retry=NO_RETRY)
+    async def deposit():
+        await until("go")
+        add(1)
+
     database.execute("begin; select * from shop_account for update")
-    event("held").set()
-    job = wants["asyncio"].enqueue("row")
-    database.wait_for_lock_waiters(1)
-    database.execute("select pg_sleep(0.7); commit")
-    job.result(SECONDS)
+    with bank.node(tmp_path, workers=1, lease="3m"):
+        job = deposit.enqueue()
+        event("go").set()
+        database.wait_for_lock_waiters(1)
+        database.execute("select pg_sleep(0.7); commit")
+        job.result(SECONDS)
     assert database.balances() == [101]
 
 
@@ -453,7 +474,8 @@ async def waits_with_a_timeout(awaits_inside):
 
 
 @pytest.mark.parametrize("awaits_inside", [False, True])
-def test_cancellation_during_a_query_arrives_at_the_next_await(database, loop, awaits_inside):
+def test_cancellation_during_a_query_arrives_at_the_next_await(database, monkeypatch, loop, awaits_inside):
+    monkeypatch.setattr(django_sync_orm, "LEASE_RESERVE_SECONDS", 0)  # This worker has a short lease.
     database.execute("begin; select * from shop_account for update")
     job = waits_with_a_timeout[loop].enqueue(awaits_inside)
     database.wait_for_lock_waiters(1)

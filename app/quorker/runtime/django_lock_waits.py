@@ -5,7 +5,7 @@ see this deadlock.
 
 * On PostgreSQL, a thread asks the server who blocks a slow query, and cancels the query if that is
   a job of the same loop. So a wait for any other session continues, and no setting changes.
-  On the worker's own loop, every wait for a lock also ends shortly before the lease would. The
+  On the worker's own loop, a long wait for any lock also ends shortly before the lease would. The
   holder may be a view or a sync task whose call of the App needs that loop.
 * SQLite has one lock for all writers. While another job is in a transaction, each call gets a short
   `busy_timeout`.
@@ -48,7 +48,7 @@ class Job(Protocol):
     thread: int | None  # None when the job has ended
 
     def neighbours(self, seconds: float) -> Sequence[Job]: ...
-    def endangers_lease(self) -> bool: ...
+    def endangers_lease(self, seconds: float) -> bool: ...
 
 
 def limit_lock_waits(connection: Any, job: Job) -> None:
@@ -159,7 +159,7 @@ class _PostgresCalls(_Calls):
                     self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
 
     def _blocks_others(self, seconds: float) -> bool:
-        return bool(self._job.neighbours(seconds)) or self._job.endangers_lease()
+        return bool(self._job.neighbours(seconds)) or self._job.endangers_lease(seconds)
 
     def _cancel_if_stuck(self, session: Any, call: int, seconds: float) -> None:
         holder = self._find_holder(session.info.backend_pid, seconds)
@@ -173,7 +173,7 @@ class _PostgresCalls(_Calls):
             (name, session.info) for name, session in self._other_sessions(seconds) if not session.closed
         ]
         is_overdue = seconds >= UNKNOWN_HOLDER_SECONDS
-        endangers_lease = self._job.endangers_lease()
+        endangers_lease = self._job.endangers_lease(seconds)
         if not (others or is_overdue or endangers_lease):
             return ""
         blockers = self._ask_for_blockers()

@@ -43,6 +43,8 @@ OTHER_LOOPS_SECONDS: Final = 3
 waits for that loop, as in `aenqueue`. It gets this time, which is less than a default lease."""
 LEASE_RESERVE_SECONDS: Final = 2
 """A query is checked once a second, so this leaves the worker about a second to renew its lease."""
+SHORT_WAIT_SECONDS: Final = 2
+"""A shorter wait is usual, and continues even if earlier queries have used up the lease."""
 
 
 @dataclass(slots=True, eq=False)
@@ -95,10 +97,12 @@ class JobConnections:
         blocks_all = self._lease_seconds is not None and seconds >= OTHER_LOOPS_SECONDS
         return [each for each in _running.copy() - {self} if blocks_all or each.thread == self.thread]
 
-    def endangers_lease(self) -> bool:
-        """Return whether a query blocks the renewal of a lease that is about to end. Any thread may
-        call this."""
-        return self._lease_seconds is not None and self._lease_seconds() < LEASE_RESERVE_SECONDS
+    def endangers_lease(self, seconds: float) -> bool:
+        """Return whether a query of this duration blocks the renewal of a lease that is about to
+        end. Any thread may call this."""
+        if self._lease_seconds is None or seconds < SHORT_WAIT_SECONDS:
+            return False
+        return self._lease_seconds() < LEASE_RESERVE_SECONDS
 
     def close(self) -> None:
         """Close the connections. Subtasks that outlive the job then use those of Django."""

@@ -233,6 +233,7 @@ def test_query_on_the_loop_of_the_worker_gives_up_before_the_lease_ends(
     database, monkeypatch, tmp_path, can_ask_server
 ):
     """A view or a sync task may hold the lock and call the App, which needs that loop."""
+    monkeypatch.setattr(django_sync_orm, "SHORT_WAIT_SECONDS", 0)
     if not can_ask_server:
         monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
         monkeypatch.setattr(django_lock_waits, "UNASKED_SECONDS", 0)
@@ -253,7 +254,14 @@ def test_query_on_the_loop_of_the_worker_gives_up_before_the_lease_ends(
     assert (len(runs), database.balances()) == (1, [110])
 
 
-def test_lone_query_waits_for_a_lock_while_the_lease_is_safe(database, monkeypatch, tmp_path, loop):
+@pytest.mark.parametrize(
+    ("loop", "short_wait", "reserve"),
+    [("trio", 0, 2), ("trio", SECONDS, 1000), ("asyncio", 0, 1000)],
+    ids=["the lease is safe", "the wait is short", "the loop renews no lease"],
+)
+def test_lone_query_keeps_waiting_for_a_lock(database, monkeypatch, tmp_path, loop, short_wait, reserve):
+    monkeypatch.setattr(django_sync_orm, "SHORT_WAIT_SECONDS", short_wait)
+    monkeypatch.setattr(django_sync_orm, "LEASE_RESERVE_SECONDS", reserve)
     monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
     bank = App("bank")
 
@@ -474,8 +482,7 @@ async def waits_with_a_timeout(awaits_inside):
 
 
 @pytest.mark.parametrize("awaits_inside", [False, True])
-def test_cancellation_during_a_query_arrives_at_the_next_await(database, monkeypatch, loop, awaits_inside):
-    monkeypatch.setattr(django_sync_orm, "LEASE_RESERVE_SECONDS", 0)  # This worker has a short lease.
+def test_cancellation_during_a_query_arrives_at_the_next_await(database, loop, awaits_inside):
     database.execute("begin; select * from shop_account for update")
     job = waits_with_a_timeout[loop].enqueue(awaits_inside)
     database.wait_for_lock_waiters(1)

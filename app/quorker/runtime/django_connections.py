@@ -40,7 +40,9 @@ def close_django_connections() -> None:
             logger.warning("cannot close Django's database connections after a job", exc_info=True)
 
 
-async def as_django_request(name: str, call: Callable[[], Awaitable[T]]) -> T:
+async def as_django_request(
+    name: str, call: Callable[[], Awaitable[T]], has_waiting_calls: Callable[[], bool]
+) -> T:
     """Like `with_own_connections`, and treat an asyncio job as Django treats an ASGI request: its
     async queries run in a thread of its own, whose connections are closed at the end."""
     if not uses_django_databases():
@@ -48,7 +50,7 @@ async def as_django_request(name: str, call: Callable[[], Awaitable[T]]) -> T:
     asgiref = import_module("asgiref.sync")
     async with asgiref.ThreadSensitiveContext():
         try:
-            return await with_own_connections(name, call)
+            return await with_own_connections(name, call, has_waiting_calls=has_waiting_calls)
         finally:
             if _has_thread(asgiref.SyncToAsync):
                 await finish_despite_cancellation(asgiref.sync_to_async(close_django_connections)())
@@ -68,6 +70,7 @@ async def with_own_connections(
     lent: Mapping[str, object] | None = None,
     *,
     lease_seconds: Callable[[], float] | None = None,
+    has_waiting_calls: Callable[[], bool] = lambda: False,
 ) -> T:
     """Await `call`, and give it and its subtasks their own Django database connections, which are
     closed afterwards.
@@ -75,13 +78,14 @@ async def with_own_connections(
     `name` is the name of the task or hook. `lent` maps database aliases to existing connections of
     this thread. The call uses those connections instead of new ones, and leaves them open.
     Pass `lease_seconds` if the call runs on the worker's own loop, which all jobs need. It returns
-    how much of the worker's lease is left.
+    how much of the worker's lease is left. On other loops, `has_waiting_calls` returns whether a
+    job or hook waits to begin there.
     """
     if not uses_django_databases():
         return await call()
     from quorker.runtime.django_sync_orm import JobConnections
 
-    with closing(JobConnections(name, lent or {}, lease_seconds)):
+    with closing(JobConnections(name, lent or {}, lease_seconds, has_waiting_calls)):
         return await call()
 
 

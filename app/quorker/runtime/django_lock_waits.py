@@ -4,7 +4,8 @@ The query blocks the event loop that the other job needs to release its lock. Th
 see this deadlock.
 
 * On PostgreSQL, a thread asks the server who blocks a slow query, and cancels the query if that is
-  a job of the same loop. So a wait for any other session continues, and no setting changes.
+  a job of the same loop, or a session that stays idle while other code needs the loop. So a wait
+  for a migration continues, and no setting changes.
   On the worker's own loop, a long wait for any lock also ends shortly before the lease would. The
   holder may be a view or a sync task whose call of the App needs that loop.
 * SQLite has one lock for all writers. While another job is in a transaction, each call gets a short
@@ -25,19 +26,22 @@ from django.db import OperationalError
 
 REMEDY: Final = "move the whole block into a sync task, or into one function for sync_to_async"
 _WORKER: Final = "the worker"  # stands for an unknown holder when the lease is about to end
+_IDLE_SESSION: Final = "an idle session"  # stands for an unknown holder that may need the loop
 POLL_SECONDS: Final = 0.1
 FIRST_POLLS: Final = 3
 """The server is asked about a query after this many polls, and then once a second."""
 UNKNOWN_HOLDER_SECONDS: Final = 30
-"""A suspended job may also hold a lock through another library, such as asyncpg. So while the loop
-has other jobs, no query waits for a lock after this time."""
+"""Suspended code may also hold a lock through another library, such as asyncpg. So while other code
+needs the loop, a query waits only this long for a session that is idle."""
 UNASKED_SECONDS: Final = 5
 """If the server cannot be asked, a query ends after this time if another job is in a transaction or
-the lease is about to end."""
+the lease is about to end. Otherwise, this time is added to `UNKNOWN_HOLDER_SECONDS`."""
 SQLITE_MS: Final = 500
 _ACTIVE, _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 1, 2, 3  # libpq's PGTransactionStatusType
 _BLOCKERS: Final = """
-    SELECT pid, CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted) THEN pg_blocking_pids(pid) END
+    SELECT pid, CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted) THEN pg_blocking_pids(pid) END,
+        (state = 'active' AND wait_event_type IS DISTINCT FROM 'Client')
+        OR state_change > now() - make_interval(secs => %(idle_seconds)s)
     FROM pg_stat_activity WHERE datname = current_database()
 """
 
@@ -48,6 +52,7 @@ class Job(Protocol):
     thread: int | None  # None when the job has ended
 
     def neighbours(self, seconds: float) -> Sequence[Job]: ...
+    def shares_loop(self) -> bool: ...
     def endangers_lease(self, seconds: float) -> bool: ...
 
 
@@ -82,6 +87,12 @@ class _Calls:
                 f"{self._job.name} waits for a database lock and blocks its event loop, so the worker cannot "
                 f"renew its lease or serve calls of the App. Make the task a sync function. If the holder of "
                 f"the lock enqueues jobs, use enqueue_on_commit there; if it is only slow, raise --lease"
+            ) from error
+        if holder == _IDLE_SESSION:
+            raise OperationalError(
+                f"{self._job.name} has blocked its event loop for {UNKNOWN_HOLDER_SECONDS} seconds, probably "
+                f"waiting for a database lock. The holder seems idle, and may need that loop to continue. "
+                f"Make the task a sync function, run the query through sync_to_async, or give the task retries"
             ) from error
         if holder:
             raise OperationalError(
@@ -137,6 +148,7 @@ class _PostgresCalls(_Calls):
     def __init__(self, connection: Any, job: Job) -> None:
         super().__init__(connection, job)
         self._ended = 0  # counts the calls
+        self._unanswered = 0  # counts the failures in a row to ask the server, one for each second
         self._cancelling = threading.Lock()  # keeps a cancellation from reaching the next call
         threading.Thread(target=self._watch, name="quorker-lock-waits", daemon=True).start()
 
@@ -159,7 +171,8 @@ class _PostgresCalls(_Calls):
                     self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
 
     def _blocks_others(self, seconds: float) -> bool:
-        return bool(self._job.neighbours(seconds)) or self._job.endangers_lease(seconds)
+        job = self._job
+        return bool(job.neighbours(seconds)) or job.shares_loop() or job.endangers_lease(seconds)
 
     def _cancel_if_stuck(self, session: Any, call: int, seconds: float) -> None:
         holder = self._find_holder(session.info.backend_pid, seconds)
@@ -176,36 +189,39 @@ class _PostgresCalls(_Calls):
         endangers_lease = self._job.endangers_lease(seconds)
         if not (others or is_overdue or endangers_lease):
             return ""
-        blockers = self._ask_for_blockers()
+        blockers, working = self._ask_server()
         if pid in blockers:
             awaited = _awaited_by(pid, blockers)
-            may_wait, holders = bool(awaited), [name for name, info in others if info.backend_pid in awaited]
+            holders = [name for name, info in others if info.backend_pid in awaited]
         else:  # The server admits no further connection, or a pooler hides its process ids.
+            awaited = {each for pids in blockers.values() for each in pids}
             states = _IN_TRANSACTION, _IN_FAILED_TRANSACTION
             holders = [name for name, info in others if info.transaction_status in states]
-            is_suspect = (bool(holders) or endangers_lease) and seconds >= UNASKED_SECONDS
-            may_wait = any(blockers.values()) if blockers else is_suspect
         if endangers_lease:
             holders.append(_WORKER)
-        if is_overdue:
-            holders.append("another job, if it is the holder,")
+        if is_overdue and (awaited - working or self._unanswered > UNASKED_SECONDS):
+            holders.append(_IDLE_SESSION)
+        may_wait = bool(awaited) if blockers else seconds >= UNASKED_SECONDS
         return holders[0] if may_wait and holders else ""
 
-    def _ask_for_blockers(self) -> dict[int, list[int] | None]:
-        """Return the sessions that each session of the database waits for, by process id."""
+    def _ask_server(self) -> tuple[dict[int, list[int]], set[int]]:
+        """Return the sessions that each session of the database waits for, and those that are
+        known to be working, by process id. The server hides the activity of other roles."""
         connection = self._connection
         try:
             with closing(connection.get_new_connection(connection.get_connection_params())) as session:
                 session.autocommit = True
-                (cursor := session.cursor()).execute(_BLOCKERS)
-                return dict(cursor.fetchall())
+                (cursor := session.cursor()).execute(_BLOCKERS, {"idle_seconds": UNKNOWN_HOLDER_SECONDS})
+                rows: list[tuple[int, list[int] | None, bool | None]] = cursor.fetchall()
         except connection.Database.Error:
-            return {}
+            rows = []
+        self._unanswered = 0 if rows else self._unanswered + 1
+        return {pid: awaited or [] for pid, awaited, _ in rows}, {pid for pid, _, works in rows if works}
 
 
-def _awaited_by(pid: int, blockers: dict[int, list[int] | None]) -> set[int]:
+def _awaited_by(pid: int, blockers: dict[int, list[int]]) -> set[int]:
     """Return the sessions that a session waits for, directly or through others."""
     awaited, newest = set[int](), {pid}
-    while newest := {each for waiter in newest for each in blockers.get(waiter) or ()} - awaited:
+    while newest := {each for waiter in newest for each in blockers.get(waiter, ())} - awaited:
         awaited |= newest
     return awaited

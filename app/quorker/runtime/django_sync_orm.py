@@ -21,6 +21,7 @@ import inspect
 import logging
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import cache, wraps
@@ -73,9 +74,17 @@ class JobConnections:
     them open.
     """
 
-    def __init__(self, name: str, lent: Mapping[str, Any], lease_seconds: Callable[[], float] | None) -> None:
+    def __init__(
+        self,
+        name: str,
+        lent: Mapping[str, Any],
+        lease_seconds: Callable[[], float] | None,
+        has_waiting_calls: Callable[[], bool],
+    ) -> None:
         self.name = name
         self._lease_seconds = lease_seconds  # None unless the job runs on the worker's own loop
+        self._has_waiting_calls = has_waiting_calls
+        self._asyncio_loop: asyncio.AbstractEventLoop | None = None
         self.thread: int | None = threading.get_ident()
         self.by_alias = SimpleNamespace(**lent)
         self.own: list[Any] = []
@@ -89,6 +98,8 @@ class JobConnections:
         self.own.append(connection)
         if (options := connection.settings_dict["OPTIONS"]).get("pool"):
             connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
+        with suppress(RuntimeError):  # The job runs on trio.
+            self._asyncio_loop = self._asyncio_loop or asyncio.get_running_loop()
         limit_lock_waits(connection, self)
 
     def neighbours(self, seconds: float) -> list[JobConnections]:
@@ -96,6 +107,12 @@ class JobConnections:
         this."""
         blocks_all = self._lease_seconds is not None and seconds >= OTHER_LOOPS_SECONDS
         return [each for each in _running.copy() - {self} if blocks_all or each.thread == self.thread]
+
+    def shares_loop(self) -> bool:
+        """Return whether the job's loop has another asyncio task, or a call that waits to begin.
+        Any thread may call this."""
+        loop = self._asyncio_loop
+        return self._has_waiting_calls() or (loop is not None and len(asyncio.all_tasks(loop)) > 1)
 
     def endangers_lease(self, seconds: float) -> bool:
         """Return whether a query of this duration blocks the renewal of a lease that is about to

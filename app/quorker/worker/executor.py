@@ -37,7 +37,7 @@ from quorker.worker.children import GATHERED_BYTES_MAX, AnswerRequest, Done
 from quorker.worker.loops import AsyncioLoop, Start, watch_for_blocking
 from quorker.worker.pool import ChildPool
 from quorker.worker.reloaders import WorkerGateway
-from quorker.worker.second_trio_loop import run_on_second_trio_loop
+from quorker.worker.second_trio_loop import has_waiting_calls, run_on_second_trio_loop
 from quorker.worker.stacks import stack_of_thread
 from quorker.worker.step_watch import Lost, StepNote, StepWatch, noting, run_watched
 from quorker_core.jobs.commands.catalogue import JobGrant
@@ -149,14 +149,15 @@ class Executor:
 
     def _on_trio_with_django(self, task: RegisteredTask, job: GrantedJob, start: Start) -> Awaitable[object]:
         if uses_django_databases() and task.only_avoids_asyncio:
-            return run_on_second_trio_loop(job, partial(with_own_connections, task.name, start))
+            start = partial(with_own_connections, task.name, start, has_waiting_calls=has_waiting_calls)
+            return run_on_second_trio_loop(job, start)
         return with_own_connections(
             task.name, start, lease_seconds=lambda: self._gateway.connection.lease_seconds
         )
 
     def _run_on_asyncio(self, task: RegisteredTask, start: Start) -> Awaitable[object]:
         if "django.db" in sys.modules:
-            start = partial(as_django_request, task.name, start)
+            start = partial(as_django_request, task.name, start, self._asyncio_loop.has_waiting_calls)
         if self._asyncio_loop.is_borrowed:
             start = partial(_watched, task.name, start)
         return self._asyncio_loop.run(start)

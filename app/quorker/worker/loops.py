@@ -54,6 +54,10 @@ class AsyncioLoop:
         """Return whether tasks run on the program's own asyncio loop."""
         return self._borrowed is not None and self._borrowed.is_running()
 
+    def has_waiting_calls(self) -> bool:
+        """Return whether a call waits to begin on the loop. Any thread may call this."""
+        return self._crossing is not None and self._crossing.sent > self._crossing.received
+
     async def run(self, start: Start) -> object:
         """Run a coroutine function on the asyncio loop, and return its result or raise its error.
         It gets a copy of the caller's context variables, which filters may have set.
@@ -145,6 +149,7 @@ class _Crossing:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.thread: threading.Thread | None = None  # the thread of `loop`
+        self.sent = self.received = 0  # numbers of calls
         self._trio = trio.lowlevel.current_trio_token()
         self._to_start: list[_AsyncioCall] = []
         self._ended: list[_AsyncioCall] = []
@@ -166,6 +171,7 @@ class _Crossing:
 
     def _send_starts(self) -> None:
         calls, self._to_start = self._to_start, []
+        self.sent += len(calls)
         try:
             self.loop.call_soon_threadsafe(self._create_tasks, calls)
         except RuntimeError:
@@ -179,6 +185,7 @@ class _Crossing:
 
     def _create_tasks(self, calls: list[_AsyncioCall]) -> None:
         self.thread = self.thread or threading.current_thread()
+        self.received += len(calls)
         for each in calls:  # A task factory, such as Sentry's, must see the context of the job.
             each.task = each.context.run(self.loop.create_task, outcome_of(each.start))
             each.task.add_done_callback(partial(self._on_done, each))

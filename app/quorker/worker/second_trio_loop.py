@@ -30,6 +30,7 @@ TURN_SECONDS: Final = 5.0
 STUCK_SECONDS: Final = 0.5
 """Once a turn has taken too long, further jobs wait only this long for its end."""
 _latest_turn: Final[list[object]] = [None]  # changes whenever a job begins on the loop
+_latest_sent: Final[list[object]] = [None]  # the turn of the last job that was sent to the loop
 _stuck_turn: Final[list[object]] = [object()]
 _Calls: TypeAlias = "trio.MemorySendChannel[tuple[Start, Context]]"
 
@@ -49,6 +50,7 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
             except BaseException as error:  # noqa: BLE001  # The task that waits raises it again.
                 ended.set_exception(error)
 
+    _latest_sent[0] = scope
     token.run_sync_soon(calls.send_nowait, (call, copy_context()))
     try:
         turn: object = object()
@@ -69,6 +71,11 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     with trio.CancelScope(shield=True):
         await wait_for(ended)  # The job's scope takes the other loop's `Cancelled` for its own.
     return ended.result()
+
+
+def has_waiting_calls() -> bool:
+    """Return whether a job was sent to the loop after the current one. Any thread may call this."""
+    return _latest_sent[0] is not _latest_turn[0]
 
 
 @cache

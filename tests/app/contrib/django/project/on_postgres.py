@@ -4,7 +4,7 @@ these tests."""
 import asyncio
 import threading
 import time
-from contextlib import nullcontext, suppress
+from contextlib import asynccontextmanager, nullcontext, suppress
 
 import anyio
 import django
@@ -22,6 +22,7 @@ from quorker.worker import executor, second_trio_loop
 
 POOL_SIZE = 4  # This is the default of Django's pool.
 SECONDS = 60
+IDLE_HOLDER = "OperationalError.*The holder seems idle.*Make the task a sync function"
 DATABASE = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "shop"}
 settings.configure(
     DATABASES={"default": DATABASE | {"OPTIONS": {"pool": True}}}, INSTALLED_APPS=["django.contrib.postgres"]
@@ -218,7 +219,7 @@ def test_query_waits_for_the_lock_of_another_program_up_to_a_limit(database, mon
     database.execute("select pg_advisory_lock(1)")
     neighbour, job = holds["asyncio"].enqueue("row"), wants["asyncio"].enqueue("advisory")
     if is_too_long:
-        with pytest.raises(JobFailed, match="another job, if it is the holder"):
+        with pytest.raises(JobFailed, match=IDLE_HOLDER):
             job.result(SECONDS)
     else:
         database.wait_for_lock_waiters(1)
@@ -226,6 +227,116 @@ def test_query_waits_for_the_lock_of_another_program_up_to_a_limit(database, mon
         job.result(SECONDS)
     event("go").set()
     neighbour.result(SECONDS)
+
+
+@pytest.fixture
+def short_limits(monkeypatch):
+    monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0.1)
+    monkeypatch.setattr(django_lock_waits, "UNASKED_SECONDS", 0)
+
+
+def hide_process_ids(monkeypatch):
+    """A pooler gives its clients process ids that the server does not know."""
+    monkeypatch.setattr(psycopg.ConnectionInfo, "backend_pid", -1)
+
+
+@asynccontextmanager
+async def lock_of_another_library():
+    async with await psycopg.AsyncConnection.connect(user="shop", dbname="postgres") as session:
+        await session.execute(f"set idle_in_transaction_session_timeout = '{SECONDS}s'")  # ends a deadlock
+        await session.execute("update shop_account set cents = 110")
+        yield session
+
+
+async def deposit_a_cent():
+    add(1)
+
+
+@pytest.mark.usefixtures("short_limits")
+@pytest.mark.parametrize("obstacle", [None, "pooler", "no connection", "another role", "unread rows"])
+def test_lone_query_does_not_hang_the_loop_of_the_program(database, monkeypatch, tmp_path, obstacle):
+    if obstacle == "pooler":
+        hide_process_ids(monkeypatch)
+    elif obstacle == "no connection":
+        monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
+    elif obstacle == "another role":
+        database.execute("create role clerk; grant all on shop_account to clerk")
+        monkeypatch.setitem(connection.settings_dict["OPTIONS"], "options", "-c role=clerk")
+    bank = App("bank")
+    deposit = bank.task(runs_in="asyncio", retry=NO_RETRY)(deposit_a_cent)
+
+    async def view():
+        async with bank.node(tmp_path, profile="fast", workers=1), lock_of_another_library() as session:
+            rows = session.cursor().stream("select repeat('x', 100000) from generate_series(1, 100)")
+            if obstacle == "unread rows":  # The server reports this session as active.
+                await anext(rows)
+            with pytest.raises(JobFailed, match=IDLE_HOLDER):
+                await (await deposit.aenqueue()).aresult(SECONDS)
+            async for _ in rows:
+                pass
+
+    asyncio.run(view())
+    assert database.balances() == [110]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def holds_the_lock_that_its_subtask_needs():
+    async with lock_of_another_library():
+        await asyncio.create_task(deposit_a_cent())
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_query_does_not_hang_another_task_of_its_own_job():
+    with pytest.raises(JobFailed, match=IDLE_HOLDER):
+        holds_the_lock_that_its_subtask_needs.enqueue().result(SECONDS)
+
+
+@pytest.mark.usefixtures("short_limits")
+@pytest.mark.parametrize("options", [{"runs_in": "asyncio"}, {}], ids=["asyncio", "second trio loop"])
+def test_holder_gets_the_result_of_a_job_that_waits_behind_the_query(database, tmp_path, options):
+    bank = App("bank")
+    deposit = bank.task(retry=NO_RETRY, **options)(deposit_a_cent)
+
+    @bank.task(**options)
+    async def quote():
+        return 7
+
+    with bank.node(tmp_path, profile="fast", workers=2):
+        database.execute(f"set idle_in_transaction_session_timeout = '{SECONDS}s'")  # ends a deadlock
+        database.execute("begin; update shop_account set cents = 110")
+        job = deposit.enqueue()
+        database.wait_for_lock_waiters(1)
+        assert quote.enqueue().result(SECONDS) == 7
+        database.execute("commit")
+        with pytest.raises(JobFailed, match=IDLE_HOLDER):
+            job.result(SECONDS)
+
+
+@pytest.mark.usefixtures("short_limits")
+@pytest.mark.parametrize("has_pooler", [False, True])
+def test_query_waits_beyond_the_limit_for_a_holder_that_works(database, monkeypatch, has_pooler):
+    if has_pooler:
+        hide_process_ids(monkeypatch)
+    neighbour, job = holds["asyncio"].enqueue("advisory"), waits_for_migration.enqueue()
+    database.execute("""
+        do $$ begin
+            lock table shop_account;
+            while not exists (select from pg_locks where not granted) loop perform pg_sleep(0.01); end loop;
+            perform pg_sleep(0.7);
+        end $$
+    """)
+    job.result(SECONDS)
+    event("go").set()
+    neighbour.result(SECONDS)
+    assert database.balances() == [101]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def waits_for_migration():
+    await until("held")
+    locks = "select count(*) from pg_locks where relation = 'shop_account'::regclass"
+    wait_until(lambda: query(f"{locks} and mode = 'AccessExclusiveLock'"))
+    add(1)
 
 
 @pytest.mark.parametrize("can_ask_server", [True, False])
@@ -256,26 +367,21 @@ def test_query_on_the_loop_of_the_worker_gives_up_before_the_lease_ends(
 
 @pytest.mark.parametrize(
     ("loop", "short_wait", "reserve"),
-    [("trio", 0, 2), ("trio", SECONDS, 1000), ("asyncio", 0, 1000)],
-    ids=["the lease is safe", "the wait is short", "the loop renews no lease"],
+    [("trio", 0, 2), ("trio", SECONDS, 1000), ("asyncio", 0, 1000), (None, 0, 1000)],
+    ids=["the lease is safe", "the wait is short", "asyncio", "second trio loop"],
 )
 def test_lone_query_keeps_waiting_for_a_lock(database, monkeypatch, tmp_path, loop, short_wait, reserve):
     monkeypatch.setattr(django_sync_orm, "SHORT_WAIT_SECONDS", short_wait)
     monkeypatch.setattr(django_sync_orm, "LEASE_RESERVE_SECONDS", reserve)
     monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
     bank = App("bank")
-
-    @bank.task(runs_in=loop, retry=NO_RETRY)
-    async def deposit():
-        await until("go")
-        add(1)
-
+    deposit = bank.task(runs_in=loop, retry=NO_RETRY)(deposit_a_cent)
     database.execute("begin; select * from shop_account for update")
     with bank.node(tmp_path, workers=1, lease="3m"):
         job = deposit.enqueue()
-        event("go").set()
         database.wait_for_lock_waiters(1)
-        database.execute("select pg_sleep(0.7); commit")
+        time.sleep(0.7)  # The holder is idle.
+        database.execute("commit")
         job.result(SECONDS)
     assert database.balances() == [101]
 

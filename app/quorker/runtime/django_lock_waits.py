@@ -4,8 +4,8 @@ The query blocks the event loop that the other job needs to release its lock. Th
 see this deadlock.
 
 * On PostgreSQL, a thread asks the server who blocks a slow query, and cancels the query if that is
-  a job of the same loop, or a session that stays idle while other code needs the loop. So a wait
-  for a migration continues, and no setting changes.
+  a job of the same loop, or a session that stays idle while other code needs the loop. A wait
+  for a migration continues for longer, and no setting changes.
   On the worker's own loop, a long wait for any lock also ends shortly before the lease would. The
   holder may be a view or a sync task whose call of the App needs that loop.
 * SQLite has one lock for all writers. While another job is in a transaction, each call gets a short
@@ -20,30 +20,36 @@ import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from types import TracebackType
-from typing import Any, Final, Protocol
+from typing import Any, Final, NamedTuple, Protocol
 
 from django.db import OperationalError
 
 REMEDY: Final = "move the whole block into a sync task, or into one function for sync_to_async"
 _WORKER: Final = "the worker"  # stands for an unknown holder when the lease is about to end
-_IDLE_SESSION: Final = "an idle session"  # stands for an unknown holder that may need the loop
+_UNKNOWN: Final = "another session"  # stands for an unknown holder that may need the loop
 POLL_SECONDS: Final = 0.1
 FIRST_POLLS: Final = 3
 """The server is asked about a query after this many polls, and then once a second."""
 UNKNOWN_HOLDER_SECONDS: Final = 30
 """Suspended code may also hold a lock through another library, such as asyncpg. So while other code
 needs the loop, a query waits only this long for a session that is idle."""
+LONGEST_WAIT_SECONDS: Final = 300
+"""A holder that is not idle may need the loop too, if it polls for the work of a job."""
 UNASKED_SECONDS: Final = 5
 """If the server cannot be asked, a query ends after this time if another job is in a transaction or
-the lease is about to end. Otherwise, this time is added to `UNKNOWN_HOLDER_SECONDS`."""
+the lease is about to end."""
 SQLITE_MS: Final = 500
 _ACTIVE, _IN_TRANSACTION, _IN_FAILED_TRANSACTION = 1, 2, 3  # libpq's PGTransactionStatusType
-_BLOCKERS: Final = """
-    SELECT pid, CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted) THEN pg_blocking_pids(pid) END,
-        (state = 'active' AND wait_event_type IS DISTINCT FROM 'Client')
-        OR state_change > now() - make_interval(secs => %(idle_seconds)s)
+_SESSIONS: Final = """
+    SELECT pid,
+        CASE WHEN pid IN (SELECT pid FROM pg_locks WHERE NOT granted) THEN pg_blocking_pids(pid) ELSE '{}' END,
+        CASE WHEN state = 'active' THEN 0 ELSE date_part('epoch', now() - state_change) END,
+        coalesce(xact_start, state_change)::text
     FROM pg_stat_activity WHERE datname = current_database()
 """
+_stalled: Final[set[object]] = set()
+"""Has the open transactions that a query has given up on. Later queries do not wait for them again,
+or a stream of jobs would keep the loop from their owner."""
 
 
 class Job(Protocol):
@@ -88,11 +94,11 @@ class _Calls:
                 f"renew its lease or serve calls of the App. Make the task a sync function. If the holder of "
                 f"the lock enqueues jobs, use enqueue_on_commit there; if it is only slow, raise --lease"
             ) from error
-        if holder == _IDLE_SESSION:
+        if holder == _UNKNOWN:
             raise OperationalError(
-                f"{self._job.name} has blocked its event loop for {UNKNOWN_HOLDER_SECONDS} seconds, probably "
-                f"waiting for a database lock. The holder seems idle, and may need that loop to continue. "
-                f"Make the task a sync function, run the query through sync_to_async, or give the task retries"
+                f"{self._job.name} blocks its event loop, and probably waits for a database lock that has been "
+                f"held for over {UNKNOWN_HOLDER_SECONDS} seconds. The holder may need that loop to continue. "
+                f"Make the task a sync function, or run the query through sync_to_async"
             ) from error
         if holder:
             raise OperationalError(
@@ -148,7 +154,6 @@ class _PostgresCalls(_Calls):
     def __init__(self, connection: Any, job: Job) -> None:
         super().__init__(connection, job)
         self._ended = 0  # counts the calls
-        self._unanswered = 0  # counts the failures in a row to ask the server, one for each second
         self._cancelling = threading.Lock()  # keeps a cancellation from reaching the next call
         threading.Thread(target=self._watch, name="quorker-lock-waits", daemon=True).start()
 
@@ -159,16 +164,17 @@ class _PostgresCalls(_Calls):
         return holder if isinstance(error, self._connection.Database.OperationalError) else ""
 
     def _watch(self) -> None:
-        polls = 0
+        polls, since = 0, time.monotonic()
         while self._job.thread is not None:
             call = self._ended
             time.sleep(POLL_SECONDS)
             session = self._connection.connection
             is_same_call = session and session.info.transaction_status == _ACTIVE and call == self._ended
-            polls = polls + 1 if is_same_call else 0
-            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._blocks_others(polls * POLL_SECONDS):
+            polls, since = (polls + 1, since) if is_same_call else (0, time.monotonic())
+            seconds = time.monotonic() - since
+            if polls % round(1 / POLL_SECONDS) == FIRST_POLLS and self._blocks_others(seconds):
                 with suppress(self._connection.Database.Error):  # The connection was lost meanwhile.
-                    self._cancel_if_stuck(session, call, polls * POLL_SECONDS)
+                    self._cancel_if_stuck(session, call, seconds)
 
     def _blocks_others(self, seconds: float) -> bool:
         job = self._job
@@ -187,41 +193,66 @@ class _PostgresCalls(_Calls):
         ]
         is_overdue = seconds >= UNKNOWN_HOLDER_SECONDS
         endangers_lease = self._job.endangers_lease(seconds)
-        if not (others or is_overdue or endangers_lease):
+        if not (others or is_overdue or endangers_lease or _stalled):
             return ""
-        blockers, working = self._ask_server()
-        if pid in blockers:
-            awaited = _awaited_by(pid, blockers)
+        sessions = self._ask_for_sessions()
+        if pid in sessions:
+            awaited = _awaited_by(pid, sessions)
             holders = [name for name, info in others if info.backend_pid in awaited]
         else:  # The server admits no further connection, or a pooler hides its process ids.
-            awaited = {each for pids in blockers.values() for each in pids}
+            awaited = {each for session in sessions.values() for each in session.blockers}
             states = _IN_TRANSACTION, _IN_FAILED_TRANSACTION
             holders = [name for name, info in others if info.transaction_status in states]
         if endangers_lease:
             holders.append(_WORKER)
-        if is_overdue and (awaited - working or self._unanswered > UNASKED_SECONDS):
-            holders.append(_IDLE_SESSION)
-        may_wait = bool(awaited) if blockers else seconds >= UNASKED_SECONDS
+        blockers = [sessions[each] for each in awaited & sessions.keys()]
+        stalled = [each for each in blockers if each.is_stalled(is_overdue)]
+        if stalled or seconds >= LONGEST_WAIT_SECONDS:
+            holders.append(_UNKNOWN)
+        if pid in sessions:
+            _stalled.intersection_update(each.transaction for each in sessions.values())
+            _stalled.update(each.transaction for each in stalled if each.began)
+        may_wait = bool(awaited) if sessions else seconds >= UNASKED_SECONDS
         return holders[0] if may_wait and holders else ""
 
-    def _ask_server(self) -> tuple[dict[int, list[int]], set[int]]:
-        """Return the sessions that each session of the database waits for, and those that are
-        known to be working, by process id. The server hides the activity of other roles."""
+    def _ask_for_sessions(self) -> dict[int, _Session]:
         connection = self._connection
         try:
             with closing(connection.get_new_connection(connection.get_connection_params())) as session:
                 session.autocommit = True
-                (cursor := session.cursor()).execute(_BLOCKERS, {"idle_seconds": UNKNOWN_HOLDER_SECONDS})
-                rows: list[tuple[int, list[int] | None, bool | None]] = cursor.fetchall()
+                (cursor := session.cursor()).execute(_SESSIONS)
+                return {row[0]: _Session(*row) for row in cursor.fetchall()}
         except connection.Database.Error:
-            rows = []
-        self._unanswered = 0 if rows else self._unanswered + 1
-        return {pid: awaited or [] for pid, awaited, _ in rows}, {pid for pid, _, works in rows if works}
+            return {}
 
 
-def _awaited_by(pid: int, blockers: dict[int, list[int]]) -> set[int]:
+class _Session(NamedTuple):
+    """A row of `_SESSIONS`. Both times are None if the server hides them, as for other roles."""
+
+    pid: int
+    blockers: list[int]
+    idle_seconds: float | None
+    began: str | None  # the start of its transaction, or else of its current state
+
+    @property
+    def transaction(self) -> object:
+        return self.pid, self.began
+
+    def is_stalled(self, is_overdue: bool) -> bool:
+        """Return whether a query should stop waiting for this session."""
+        if self.blockers:
+            return False  # That depends on the sessions that it waits for.
+        if self.idle_seconds is None:
+            return is_overdue
+        if self.transaction in _stalled:
+            return self.idle_seconds > 0
+        return is_overdue and self.idle_seconds >= UNKNOWN_HOLDER_SECONDS
+
+
+def _awaited_by(pid: int, sessions: dict[int, _Session]) -> set[int]:
     """Return the sessions that a session waits for, directly or through others."""
     awaited, newest = set[int](), {pid}
-    while newest := {each for waiter in newest for each in blockers.get(waiter, ())} - awaited:
+    while newest:
+        newest = {each for waiter in newest & sessions.keys() for each in sessions[waiter].blockers} - awaited
         awaited |= newest
     return awaited

@@ -35,6 +35,7 @@ from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, get_connection
 
 from quorker.runtime.django_lock_waits import REMEDY, limit_lock_waits
+from quorker.runtime.loop_choice import HOOKS_TASK_NAME
 from quorker.values.aliases import UserFunction
 from quorker_transport.assumptions import assumption
 
@@ -111,8 +112,11 @@ class JobConnections:
     def shares_loop(self) -> bool:
         """Return whether the job's loop has another asyncio task, or a call that waits to begin.
         Any thread may call this."""
-        loop = self._asyncio_loop
-        return self._has_waiting_calls() or (loop is not None and len(asyncio.all_tasks(loop)) > 1)
+        if (loop := self._asyncio_loop) is not None:
+            others = asyncio.all_tasks(loop) - {asyncio.current_task(loop)}
+            if any(each.get_name() != HOOKS_TASK_NAME for each in others):  # A running hook is a neighbour.
+                return True
+        return self._has_waiting_calls()
 
     def endangers_lease(self, seconds: float) -> bool:
         """Return whether a query of this duration blocks the renewal of a lease that is about to

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from quorker.runtime.import_graph import ImportGraph, LibraryUse
 
 logger = logging.getLogger("quorker.worker")
+HOOKS_TASK_NAME: Final = "quorker-hooks"  # the asyncio task that waits between start and stop hooks
 Loop: TypeAlias = Literal["asyncio", "trio"]
 _NAMES_LOGGED: Final = 10
 

@@ -25,7 +25,7 @@ from quorker.filters import FilterChain, Hook
 from quorker.hooks import RunOnAsyncio, adopt_variables
 from quorker.runtime.django_connections import with_own_connections
 from quorker.runtime.late_imports import asyncio
-from quorker.runtime.loop_choice import Loop
+from quorker.runtime.loop_choice import HOOKS_TASK_NAME, Loop
 from quorker.values.aliases import UserFunction
 from quorker.worker.loops import CLEAN_UP_SECONDS, AsyncioLoop, open_loose_nursery, outcome_of
 from quorker_core.packing import UserValue
@@ -134,6 +134,8 @@ async def _serve_on_trio(calls: trio.MemoryReceiveChannel[_HookCall]) -> None:
 
 
 async def _serve_on_asyncio(turn: _Turn) -> None:
+    if task := asyncio.current_task():
+        task.set_name(HOOKS_TASK_NAME)
     while True:
         anyio = sys.modules.get("anyio")
         with nullcontext() if anyio is None else anyio.CancelScope(shield=True):

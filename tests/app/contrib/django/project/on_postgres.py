@@ -22,7 +22,7 @@ from quorker.worker import executor, second_trio_loop
 
 POOL_SIZE = 4  # This is the default of Django's pool.
 SECONDS = 60
-IDLE_HOLDER = "OperationalError.*The holder seems idle.*Make the task a sync function"
+UNKNOWN_HOLDER = "OperationalError.*The holder may need that loop.*Make the task a sync function"
 DATABASE = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "shop"}
 settings.configure(
     DATABASES={"default": DATABASE | {"OPTIONS": {"pool": True}}}, INSTALLED_APPS=["django.contrib.postgres"]
@@ -202,7 +202,7 @@ async def is_only_slow():
 
 
 def test_query_is_given_up_only_at_the_limit_if_the_server_cannot_be_asked(monkeypatch):
-    monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
+    monkeypatch.setattr(django_lock_waits, "_SESSIONS", "select 1 / 0")
     holder = holds["asyncio"].enqueue("row")
     is_only_slow.enqueue().result(SECONDS)
     monkeypatch.setattr(django_lock_waits, "UNASKED_SECONDS", 0)
@@ -219,7 +219,7 @@ def test_query_waits_for_the_lock_of_another_program_up_to_a_limit(database, mon
     database.execute("select pg_advisory_lock(1)")
     neighbour, job = holds["asyncio"].enqueue("row"), wants["asyncio"].enqueue("advisory")
     if is_too_long:
-        with pytest.raises(JobFailed, match=IDLE_HOLDER):
+        with pytest.raises(JobFailed, match=UNKNOWN_HOLDER):
             job.result(SECONDS)
     else:
         database.wait_for_lock_waiters(1)
@@ -253,12 +253,13 @@ async def deposit_a_cent():
 
 
 @pytest.mark.usefixtures("short_limits")
-@pytest.mark.parametrize("obstacle", [None, "pooler", "no connection", "another role", "unread rows"])
+@pytest.mark.parametrize("obstacle", [None, "pooler", "no connection", "another role"])
 def test_lone_query_does_not_hang_the_loop_of_the_program(database, monkeypatch, tmp_path, obstacle):
     if obstacle == "pooler":
         hide_process_ids(monkeypatch)
     elif obstacle == "no connection":
-        monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
+        monkeypatch.setattr(django_lock_waits, "_SESSIONS", "select 1 / 0")
+        monkeypatch.setattr(django_lock_waits, "LONGEST_WAIT_SECONDS", 0)
     elif obstacle == "another role":
         database.execute("create role clerk; grant all on shop_account to clerk")
         monkeypatch.setitem(connection.settings_dict["OPTIONS"], "options", "-c role=clerk")
@@ -266,14 +267,26 @@ def test_lone_query_does_not_hang_the_loop_of_the_program(database, monkeypatch,
     deposit = bank.task(runs_in="asyncio", retry=NO_RETRY)(deposit_a_cent)
 
     async def view():
-        async with bank.node(tmp_path, profile="fast", workers=1), lock_of_another_library() as session:
-            rows = session.cursor().stream("select repeat('x', 100000) from generate_series(1, 100)")
-            if obstacle == "unread rows":  # The server reports this session as active.
-                await anext(rows)
-            with pytest.raises(JobFailed, match=IDLE_HOLDER):
+        async with bank.node(tmp_path, profile="fast", workers=1), lock_of_another_library():
+            with pytest.raises(JobFailed, match=UNKNOWN_HOLDER):
                 await (await deposit.aenqueue()).aresult(SECONDS)
-            async for _ in rows:
-                pass
+
+    asyncio.run(view())
+    assert database.balances() == [110]
+
+
+@pytest.mark.usefixtures("short_limits")
+def test_later_jobs_do_not_wait_again_for_the_same_transaction(database, monkeypatch, tmp_path):
+    bank = App("bank")
+    deposit = bank.task(runs_in="asyncio", retry=NO_RETRY)(deposit_a_cent)
+
+    async def view():
+        async with bank.node(tmp_path, profile="fast", workers=1), lock_of_another_library() as session:
+            for _ in range(2):
+                with pytest.raises(JobFailed, match=UNKNOWN_HOLDER):
+                    await (await deposit.aenqueue()).aresult(SECONDS)
+                await session.execute("select 1")
+                monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 2 * SECONDS)
 
     asyncio.run(view())
     assert database.balances() == [110]
@@ -287,7 +300,7 @@ async def holds_the_lock_that_its_subtask_needs():
 
 @pytest.mark.usefixtures("short_limits")
 def test_query_does_not_hang_another_task_of_its_own_job():
-    with pytest.raises(JobFailed, match=IDLE_HOLDER):
+    with pytest.raises(JobFailed, match=UNKNOWN_HOLDER):
         holds_the_lock_that_its_subtask_needs.enqueue().result(SECONDS)
 
 
@@ -308,7 +321,7 @@ def test_holder_gets_the_result_of_a_job_that_waits_behind_the_query(database, t
         database.wait_for_lock_waiters(1)
         assert quote.enqueue().result(SECONDS) == 7
         database.execute("commit")
-        with pytest.raises(JobFailed, match=IDLE_HOLDER):
+        with pytest.raises(JobFailed, match=UNKNOWN_HOLDER):
             job.result(SECONDS)
 
 
@@ -346,7 +359,7 @@ def test_query_on_the_loop_of_the_worker_gives_up_before_the_lease_ends(
     """A view or a sync task may hold the lock and call the App, which needs that loop."""
     monkeypatch.setattr(django_sync_orm, "SHORT_WAIT_SECONDS", 0)
     if not can_ask_server:
-        monkeypatch.setattr(django_lock_waits, "_BLOCKERS", "select 1 / 0")
+        monkeypatch.setattr(django_lock_waits, "_SESSIONS", "select 1 / 0")
         monkeypatch.setattr(django_lock_waits, "UNASKED_SECONDS", 0)
     bank, runs = App("bank"), []
 
@@ -374,8 +387,11 @@ def test_lone_query_keeps_waiting_for_a_lock(database, monkeypatch, tmp_path, lo
     monkeypatch.setattr(django_sync_orm, "SHORT_WAIT_SECONDS", short_wait)
     monkeypatch.setattr(django_sync_orm, "LEASE_RESERVE_SECONDS", reserve)
     monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 0)
+    monkeypatch.setattr(django_lock_waits, "LONGEST_WAIT_SECONDS", 0)
     bank = App("bank")
     deposit = bank.task(runs_in=loop, retry=NO_RETRY)(deposit_a_cent)
+    if loop == "asyncio":
+        bank.on_worker_start(runs_in=loop)(sets_tenant)
     database.execute("begin; select * from shop_account for update")
     with bank.node(tmp_path, workers=1, lease="3m"):
         job = deposit.enqueue()

@@ -1,0 +1,84 @@
+"""Which lock waits end, given what PostgreSQL reports. `project/on_postgres.py` has the tests with
+a real server."""
+
+import asyncio
+from types import SimpleNamespace
+
+import pytest
+import trio
+
+from quorker.runtime import django_lock_waits
+from quorker.runtime.django_lock_waits import _PostgresCalls, _Session
+from quorker.worker.loops import open_asyncio_loop
+
+WAITER, BEHIND_POOLER = 1, -1
+
+
+@pytest.fixture(autouse=True)
+def stalled(monkeypatch):
+    monkeypatch.setattr(django_lock_waits, "_stalled", stalled := set())
+    return stalled
+
+
+def chain(*idle_seconds, began="noon"):
+    """Return the waiting query and further sessions, of which each waits for the next."""
+    last = WAITER + len(idle_seconds)
+    return {
+        pid: _Session(pid, [pid + 1] * (pid < last), idle, None if idle is None else began)
+        for pid, idle in enumerate((0, *idle_seconds), WAITER)
+    }
+
+
+def gives_up(seconds, sessions, pid=WAITER):
+    job = SimpleNamespace(thread=None, neighbours=lambda _: [], endangers_lease=lambda _: False)
+    calls = _PostgresCalls(SimpleNamespace(wrap_database_errors=None), job)
+    calls._ask_for_sessions = lambda: sessions
+    return bool(calls._find_holder(pid, seconds))
+
+
+@pytest.mark.parametrize("pid", [WAITER, BEHIND_POOLER])
+@pytest.mark.parametrize(
+    ("sessions", "limit"),
+    [
+        pytest.param(chain(1000), 30, id="idle holder"),
+        pytest.param(chain(0, 1000), 30, id="idle holder behind another waiter"),
+        pytest.param(chain(None), 30, id="holder of another role"),
+        pytest.param(chain(0), 300, id="long statement"),
+        pytest.param(chain(1), 300, id="holder that polls"),
+        pytest.param(chain(None, 0), 300, id="long statement behind a waiter of another role"),
+        pytest.param({WAITER: _Session(WAITER, [0], 0, "noon")}, 300, id="prepared transaction"),
+        pytest.param({}, 300, id="no answer"),
+    ],
+)
+def test_each_wait_has_a_limit(stalled, sessions, limit, pid):
+    stalled.add("an unrelated transaction")  # The server is then asked about short waits too.
+    assert not gives_up(limit - 1, sessions, pid)
+    assert gives_up(limit, sessions, pid)
+
+
+@pytest.mark.parametrize("pid", [WAITER, BEHIND_POOLER])
+def test_slow_query_has_no_limit(pid):
+    assert not gives_up(1000, chain(), pid)
+
+
+def test_stalled_transaction_is_remembered_until_it_ends(stalled):
+    assert gives_up(30, chain(30))
+    assert not gives_up(0.3, chain(0))  # It runs a statement now.
+    assert gives_up(0.3, chain(0.3))
+    assert not gives_up(0.3, chain(0.3, began="later"))
+    assert not stalled
+
+
+@pytest.mark.parametrize(("idle_seconds", "pid"), [(None, WAITER), (30, BEHIND_POOLER)])
+def test_holder_that_is_only_suspected_is_not_remembered(stalled, idle_seconds, pid):
+    assert gives_up(30, chain(idle_seconds), pid)
+    assert not stalled
+
+
+@pytest.mark.trio
+async def test_no_call_waits_for_the_asyncio_loop_after_a_batch_has_run():
+    async with open_asyncio_loop() as loop:
+        async with trio.open_nursery() as nursery:
+            for _ in range(5):
+                nursery.start_soon(loop.run, lambda: asyncio.sleep(0))
+        assert not loop.has_waiting_calls()

@@ -79,7 +79,7 @@ async def with_own_connections(
     this thread. The call uses those connections instead of new ones, and leaves them open.
     Pass `lease_seconds` if the call runs on the worker's own loop, which all jobs need. It returns
     how much of the worker's lease is left. On other loops, `has_waiting_calls` returns whether a
-    job or hook waits to begin there.
+    job or hook waits to begin or end there.
     """
     if not uses_django_databases():
         return await call()

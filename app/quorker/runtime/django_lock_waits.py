@@ -48,14 +48,16 @@ _SESSIONS: Final = """
     FROM pg_stat_activity WHERE datname = current_database()
 """
 _stalled: Final[set[object]] = set()
-"""Has the open transactions that a query has given up on. Later queries do not wait for them again,
-or a stream of jobs would keep the loop from their owner."""
+"""Has the open transactions that a query on the program's own loop has given up on. Later queries
+do not wait for them again, or a stream of jobs would keep the loop from the views. A separate
+worker does wait again, so that a transaction that someone left open does not fail its backlog."""
 
 
 class Job(Protocol):
     name: str
     own: list[Any]  # Django's connections
     thread: int | None  # None when the job has ended
+    is_on_host_loop: bool  # whether it runs on the program's own asyncio loop
 
     def neighbours(self, seconds: float) -> Sequence[Job]: ...
     def shares_loop(self) -> bool: ...
@@ -211,7 +213,7 @@ class _PostgresCalls(_Calls):
             holders.append(_UNKNOWN)
         if pid in sessions:
             _stalled.intersection_update(each.transaction for each in sessions.values())
-            _stalled.update(each.transaction for each in stalled if each.began)
+            _stalled.update(each.transaction for each in stalled if each.began and self._job.is_on_host_loop)
         may_wait = bool(awaited) if sessions else seconds >= UNASKED_SECONDS
         return holders[0] if may_wait and holders else ""
 
@@ -245,7 +247,7 @@ class _Session(NamedTuple):
         if self.idle_seconds is None:
             return is_overdue
         if self.transaction in _stalled:
-            return self.idle_seconds > 0
+            return self.idle_seconds > 2 * POLL_SECONDS  # Shorter pauses mean that it works again.
         return is_overdue and self.idle_seconds >= UNKNOWN_HOLDER_SECONDS
 
 

@@ -35,7 +35,7 @@ from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, get_connection
 
 from quorker.runtime.django_lock_waits import REMEDY, limit_lock_waits
-from quorker.runtime.loop_choice import HOOKS_TASK_NAME
+from quorker.runtime.loop_choice import HOOKS_TASK_NAME, host_loop
 from quorker.values.aliases import UserFunction
 from quorker_transport.assumptions import assumption
 
@@ -86,6 +86,7 @@ class JobConnections:
         self._lease_seconds = lease_seconds  # None unless the job runs on the worker's own loop
         self._has_waiting_calls = has_waiting_calls
         self._asyncio_loop: asyncio.AbstractEventLoop | None = None
+        self.is_on_host_loop = False
         self.thread: int | None = threading.get_ident()
         self.by_alias = SimpleNamespace(**lent)
         self.own: list[Any] = []
@@ -101,6 +102,7 @@ class JobConnections:
             connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
         with suppress(RuntimeError):  # The job runs on trio.
             self._asyncio_loop = self._asyncio_loop or asyncio.get_running_loop()
+            self.is_on_host_loop = self._asyncio_loop is host_loop()
         limit_lock_waits(connection, self)
 
     def neighbours(self, seconds: float) -> list[JobConnections]:
@@ -110,8 +112,8 @@ class JobConnections:
         return [each for each in _running.copy() - {self} if blocks_all or each.thread == self.thread]
 
     def shares_loop(self) -> bool:
-        """Return whether the job's loop has another asyncio task, or a call that waits to begin.
-        Any thread may call this."""
+        """Return whether the job's loop has another asyncio task, or a call that waits to begin or
+        end. Any thread may call this."""
         if (loop := self._asyncio_loop) is not None:
             others = asyncio.all_tasks(loop) - {asyncio.current_task(loop)}
             if any(each.get_name() != HOOKS_TASK_NAME for each in others):  # A running hook is a neighbour.

@@ -55,8 +55,10 @@ class AsyncioLoop:
         return self._borrowed is not None and self._borrowed.is_running()
 
     def has_waiting_calls(self) -> bool:
-        """Return whether a call waits to begin on the loop. Any thread may call this."""
-        return self._crossing is not None and self._crossing.sent > self._crossing.received
+        """Return whether a call needs the loop to begin, or to report its end. Any thread may call
+        this."""
+        calls = self._crossing.calls.copy() if self._crossing else ()
+        return any(each.task is None or each.task.done() for each in calls)
 
     async def run(self, start: Start) -> object:
         """Run a coroutine function on the asyncio loop, and return its result or raise its error.
@@ -149,7 +151,7 @@ class _Crossing:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.thread: threading.Thread | None = None  # the thread of `loop`
-        self.sent = self.received = 0  # numbers of calls
+        self.calls: set[_AsyncioCall] = set()  # sent, and not yet reported as ended
         self._trio = trio.lowlevel.current_trio_token()
         self._to_start: list[_AsyncioCall] = []
         self._ended: list[_AsyncioCall] = []
@@ -171,13 +173,14 @@ class _Crossing:
 
     def _send_starts(self) -> None:
         calls, self._to_start = self._to_start, []
-        self.sent += len(calls)
+        self.calls.update(calls)
         try:
             self.loop.call_soon_threadsafe(self._create_tasks, calls)
         except RuntimeError:
             self._wake(calls)
 
     def _wake(self, calls: list[_AsyncioCall]) -> None:
+        self.calls.difference_update(calls)
         for each in calls:
             each.end()
 
@@ -185,7 +188,6 @@ class _Crossing:
 
     def _create_tasks(self, calls: list[_AsyncioCall]) -> None:
         self.thread = self.thread or threading.current_thread()
-        self.received += len(calls)
         for each in calls:  # A task factory, such as Sentry's, must see the context of the job.
             each.task = each.context.run(self.loop.create_task, outcome_of(each.start))
             each.task.add_done_callback(partial(self._on_done, each))

@@ -29,8 +29,9 @@ def chain(*idle_seconds, began="noon"):
     }
 
 
-def gives_up(seconds, sessions, pid=WAITER):
+def gives_up(seconds, sessions, pid=WAITER, is_on_host_loop=True):
     job = SimpleNamespace(thread=None, neighbours=lambda _: [], endangers_lease=lambda _: False)
+    job.is_on_host_loop = is_on_host_loop
     calls = _PostgresCalls(SimpleNamespace(wrap_database_errors=None), job)
     calls._ask_for_sessions = lambda: sessions
     return bool(calls._find_holder(pid, seconds))
@@ -61,9 +62,19 @@ def test_slow_query_has_no_limit(pid):
     assert not gives_up(1000, chain(), pid)
 
 
+def test_working_holder_does_not_hide_an_idle_one():
+    waiter = _Session(WAITER, [2, 3], 0, "noon")
+    assert gives_up(30, {WAITER: waiter, 2: _Session(2, [], 0, "noon"), 3: _Session(3, [], 30, "noon")})
+
+
+def test_idle_holder_does_not_fail_the_backlog_of_a_separate_worker():
+    assert gives_up(30, chain(30), is_on_host_loop=False)
+    assert not gives_up(29, chain(59), is_on_host_loop=False)
+
+
 def test_stalled_transaction_is_remembered_until_it_ends(stalled):
     assert gives_up(30, chain(30))
-    assert not gives_up(0.3, chain(0))  # It runs a statement now.
+    assert not gives_up(0.3, chain(0.01))  # It works again.
     assert gives_up(0.3, chain(0.3))
     assert not gives_up(0.3, chain(0.3, began="later"))
     assert not stalled
@@ -82,3 +93,16 @@ async def test_no_call_waits_for_the_asyncio_loop_after_a_batch_has_run():
             for _ in range(5):
                 nursery.start_soon(loop.run, lambda: asyncio.sleep(0))
         assert not loop.has_waiting_calls()
+
+
+@pytest.mark.trio
+async def test_call_waits_for_the_asyncio_loop_until_its_end_is_reported():
+    seen = []
+
+    async def ends():
+        asyncio.get_running_loop().call_soon(lambda: seen.append(loop.has_waiting_calls()))
+        seen.append(loop.has_waiting_calls())
+
+    async with open_asyncio_loop() as loop:
+        await loop.run(ends)
+    assert seen == [False, True]

@@ -287,9 +287,40 @@ def test_later_jobs_do_not_wait_again_for_the_same_transaction(database, monkeyp
                     await (await deposit.aenqueue()).aresult(SECONDS)
                 await session.execute("select 1")
                 monkeypatch.setattr(django_lock_waits, "UNKNOWN_HOLDER_SECONDS", 2 * SECONDS)
+            await session.commit()
+            await session.execute("lock table shop_account")
+            sessions = [
+                django_lock_waits._Session(*row) for row in database.execute(django_lock_waits._SESSIONS)
+            ]
+            assert django_lock_waits._stalled.isdisjoint(each.transaction for each in sessions)
 
     asyncio.run(view())
     assert database.balances() == [110]
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def waits_in_its_last_query():
+    query("select pg_sleep(0.15)")
+    after_first_query = time.monotonic()
+    query("select 1")
+    query("select pg_advisory_lock(1)")
+    return after_first_query
+
+
+def test_limits_count_from_the_start_of_each_query(database, monkeypatch):
+    starts = []
+    monkeypatch.setattr(
+        django_lock_waits._PostgresCalls,
+        "_blocks_others",
+        lambda _, seconds: starts.append(time.monotonic() - seconds),
+    )
+    database.execute("select pg_advisory_lock(1)")
+    job = waits_in_its_last_query.enqueue()
+    database.wait_for_lock_waiters(1)
+    starts.clear()
+    wait_until(lambda: starts)
+    database.execute("select pg_advisory_unlock(1)")
+    assert starts[-1] > job.result(SECONDS)
 
 
 @app.task(runs_in="asyncio", retry=NO_RETRY)

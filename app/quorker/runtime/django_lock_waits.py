@@ -212,10 +212,14 @@ class _PostgresCalls(_Calls):
         if stalled or seconds >= LONGEST_WAIT_SECONDS:
             holders.append(_UNKNOWN)
         if pid in sessions:
-            _stalled.intersection_update(each.transaction for each in sessions.values())
-            _stalled.update(each.transaction for each in stalled if each.began and self._job.is_on_host_loop)
+            self._remember_stalled(stalled, sessions)
         may_wait = bool(awaited) if sessions else seconds >= UNASKED_SECONDS
         return holders[0] if may_wait and holders else ""
+
+    def _remember_stalled(self, stalled: list[_Session], sessions: dict[int, _Session]) -> None:
+        _stalled.intersection_update(each.transaction for each in sessions.values())  # The others have ended.
+        if self._job.is_on_host_loop:
+            _stalled.update(each.transaction for each in stalled if each.began)
 
     def _ask_for_sessions(self) -> dict[int, _Session]:
         connection = self._connection

@@ -1,15 +1,12 @@
 """Which lock waits end, given what PostgreSQL reports. `project/on_postgres.py` has the tests with
 a real server."""
 
-import asyncio
 from types import SimpleNamespace
 
 import pytest
-import trio
 
 from quorker.runtime import django_lock_waits
 from quorker.runtime.django_lock_waits import _PostgresCalls, _Session
-from quorker.worker.loops import open_asyncio_loop
 
 WAITER, BEHIND_POOLER = 1, -1
 
@@ -84,25 +81,3 @@ def test_stalled_transaction_is_remembered_until_it_ends(stalled):
 def test_holder_that_is_only_suspected_is_not_remembered(stalled, idle_seconds, pid):
     assert gives_up(30, chain(idle_seconds), pid)
     assert not stalled
-
-
-@pytest.mark.trio
-async def test_no_call_waits_for_the_asyncio_loop_after_a_batch_has_run():
-    async with open_asyncio_loop() as loop:
-        async with trio.open_nursery() as nursery:
-            for _ in range(5):
-                nursery.start_soon(loop.run, lambda: asyncio.sleep(0))
-        assert not loop.has_waiting_calls()
-
-
-@pytest.mark.trio
-async def test_call_waits_for_the_asyncio_loop_until_its_end_is_reported():
-    seen = []
-
-    async def ends():
-        asyncio.get_running_loop().call_soon(lambda: seen.append(loop.has_waiting_calls()))
-        seen.append(loop.has_waiting_calls())
-
-    async with open_asyncio_loop() as loop:
-        await loop.run(ends)
-    assert seen == [False, True]

@@ -552,3 +552,4 @@ class RunReport:
     committed: int
     sometimes: dict[str, int] = field(default_factory=dict[str, int])
     setup_ns: int = 0  # when the setup of a `Simulation` ended; the times of its case count from then
+    missed: tuple[int, ...] = ()  # the positions in `case.plan` of the faults that had no effect

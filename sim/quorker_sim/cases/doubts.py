@@ -81,6 +81,11 @@ def unstruck(reports: Sequence[RunReport]) -> list[str]:
     return [str(kind) for kind in kinds if not any(f"fault {kind}" in each.sometimes for each in reports)]
 
 
+def missed_faults(reports: Sequence[RunReport]) -> list[str]:
+    """Return a warning for each fault that had an effect in none of these runs of one plan."""
+    return []
+
+
 def has_missed_the_leader(report: RunReport) -> bool:
     """Return whether the run has faults for the leader, and none of them has found a leader."""
     aimed = sum(

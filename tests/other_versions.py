@@ -41,7 +41,7 @@ def lowest_versions(*, only_with_marker: bool) -> list[str]:
     pins = [each.groups(default="") for each in found if each is not None]
     marked = [f"{name}=={version}; {marker}" for name, version, marker in pins if marker]
     plain = [f"{name}=={version}" for name, version, marker in pins if not marker]
-    return marked if only_with_marker else [*marked, *plain, *FOR_OLD_VERSIONS]
+    return [*marked, "django==6.0"] if only_with_marker else [*marked, *plain, *FOR_OLD_VERSIONS]
 
 
 def find_python(version: str) -> str | None:

@@ -18,6 +18,7 @@ CHECKS = (
     *(f"0.3.0/{each}" for each in CHECKS_OF_0_3_0),
     *(f"0.4.0/{each}" for each in CHECKS_OF_0_4_0),
     *(f"0.5.0/{each}" for each in CHECKS_OF_0_4_0),
+    *(f"0.6.0/{each}" for each in (*CHECKS_OF_0_4_0, "check.py outbox")),
 )
 
 

@@ -1,4 +1,4 @@
-"""Values give the same bytes, arrived values, errors and warnings as in the release 0.5.0."""
+"""Values give the same bytes, arrived values, errors and warnings as in earlier releases."""
 
 import json
 import os
@@ -11,7 +11,6 @@ import pytest
 from quorker_jepsen_like.released import python_with
 
 HERE = Path(__file__).parent
-WHEEL = HERE.parents[1] / "released/0.5.0/quorker-0.5.0-py3-none-any.whl"
 SEEDS = "150"
 
 
@@ -21,7 +20,9 @@ def outcomes(python):
 
 
 @pytest.mark.slow
-def test_values_have_the_same_outcome_as_in_0_5_0():
-    old, new = outcomes(python_with(WHEEL)), outcomes(sys.executable)
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0"])
+def test_values_have_the_same_outcome_as_in_a_release(release):
+    wheel = HERE.parents[1] / f"released/{release}/quorker-{release}-py3-none-any.whl"
+    old, new = outcomes(python_with(wheel)), outcomes(sys.executable)
     assert len(old) > 2 * int(SEEDS)
     assert {name: (old[name], new[name]) for name in old if old[name] != new[name]} == {}

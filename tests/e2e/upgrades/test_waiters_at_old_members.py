@@ -34,7 +34,12 @@ async def has_waiters(client, count):
 
 @pytest.mark.parametrize(
     ("kind", "release"),
-    [(MemberOfFirstRelease, "released_python"), (Member, "python_of_0_4"), (Member, "python_of_0_5")],
+    [
+        (MemberOfFirstRelease, "released_python"),
+        (Member, "python_of_0_4"),
+        (Member, "python_of_0_5"),
+        (Member, "python_of_0_6"),
+    ],
 )
 async def test_waiters_for_locks_and_results(tmp_path, monkeypatch, request, kind, release):
     async def take(ttl_ms):

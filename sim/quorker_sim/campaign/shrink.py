@@ -23,6 +23,8 @@ from quorker_sim.cases.case import (
     NetworkKnobs,
     Op,
     RunReport,
+    Step,
+    Target,
     Trap,
 )
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
@@ -280,7 +282,7 @@ def size_of(case: Case) -> tuple[int, ...]:
         jobs.clients + jobs.colocated if jobs is not None else 0,
         len(knobs) + sum(clock != ClockKnobs() for clock in case.clocks),
         sum(map(_weight, [*(fault.for_ns for fault in case.plan), *(trap.for_ns for trap in case.traps)])),
-        sum(trap.nth for trap in case.traps),
+        sum(trap.nth for trap in case.traps) + sum(fault.nth - 1 for fault in case.plan),
         sum(abs(fault.amount).bit_length() for fault in case.plan)
         + sum(op != _with_defaults(op) for op in case.ops),
         sum(measured) + sum(wrong),
@@ -317,18 +319,23 @@ def _unusual_knobs(case: Case) -> list[tuple[str, str, Any]]:
 # ---------------------------------------------------------------------- smaller items
 
 
+def _earlier(nth: int) -> list[int]:
+    return [*(1 << bits for bits in range((nth - 1).bit_length())), nth - 1] if nth > 1 else []
+
+
 def _smaller_fault(fault: Fault) -> Candidates[Fault]:
     for for_ns, lasts in _shorter(fault.for_ns):
         yield replace(fault, for_ns=for_ns), f"a {fault.kind} of {lasts}"
     for amount in _towards_zero(fault.amount):
         yield replace(fault, amount=amount), f"a {fault.kind} of amount {amount}"
+    for nth in _earlier(fault.nth):
+        yield replace(fault, nth=nth), f"a {fault.kind} at step {nth}"
 
 
 def _smaller_trap(trap: Trap) -> Candidates[Trap]:
     """Yield variants of the trap (a planned crash) that strike earlier or restart their member
     sooner."""
-    earlier = [1 << bits for bits in range((trap.nth - 1).bit_length())]
-    for nth in (*earlier, trap.nth - 1) if trap.nth > 1 else ():
+    for nth in _earlier(trap.nth):
         yield replace(trap, nth=nth), f"a trap at {trap.point} number {nth}"
     for for_ns, lasts in _shorter(trap.for_ns):
         yield replace(trap, for_ns=for_ns), f"a crash at {trap.point} of {lasts}"
@@ -495,4 +502,8 @@ def _description(what: Fault | Trap) -> str:
     whom = what.host or (what.target if what.target != "any" else f"n{what.node}")
     name = what.kind if what.kind in OF_NO_MEMBER else f"{what.kind} of {whom}"
     name = f"{what.kind} of c{what.client}" if what.client else name
+    if what.waits:
+        step = {Step.NONE: "message", Step.ANY: "step"}.get(what.step, what.step)
+        name = what.kind if what.target is Target.ALL else name
+        return f"{name} at {step} {what.nth} after {what.at_ns / MS:g} ms {lasts}"
     return f"{name} at {what.at_ns / MS:g} ms {lasts}"

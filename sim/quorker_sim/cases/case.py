@@ -113,6 +113,7 @@ class FaultKind(StrEnum):
     SILENT_CRASH = "silent-crash"
     CLIENT_ISOLATE = "client-isolate"
     CLIENT_CANCEL = "client-cancel"
+    HOLD = "hold"
 
 
 class Target(StrEnum):
@@ -121,7 +122,23 @@ class Target(StrEnum):
     LEADER = "leader"  # the leader; if there is none, `node`
     FOLLOWER = "follower"  # `node`, or the next node if `node` is the leader
     ANY = "any"  # the node that `node` names
-    ALL = "all"  # all nodes; only for `clock-wrong-for-good`
+    ALL = "all"  # all nodes for `clock-wrong-for-good`; for a fault at a step, whoever makes that step
+    BUSIEST = "busiest"  # of `Hosts`: the host that has lately sent most, but not the same twice in a row
+
+
+class Step(StrEnum):
+    """Names the steps of `Programs` and `Hosts` for which a fault can wait."""
+
+    NONE = "none"  # the fault strikes at its time; a `hold` waits for before-send
+    ANY = "any"  # each of the following steps at which the fault can strike
+    BEFORE_SEND = "before-send"  # a message is about to leave
+    MID_SEND = "mid-send"  # of `Programs`: a part of a message of more than one packet has left
+    AFTER_SEND = "after-send"  # a message has left, and outlives a crash at this step
+    AFTER_WRITE = "after-write"  # of `Hosts`: a file has changed, and is not synced
+    BEFORE_SYNC = "before-sync"  # a file or a directory is about to be synced
+    AFTER_SYNC = "after-sync"  # a file or a directory has been synced
+    BEFORE_COMMIT = "before-commit"  # of `Programs`: SQLite is about to commit
+    AFTER_COMMIT = "after-commit"  # of `Programs`: SQLite has committed
 
 
 class Point(StrEnum):
@@ -166,6 +183,13 @@ class Fault:
     host: str = ""  # in a simulation of `Programs`: the host that the fault strikes instead of a node
     client: int = 0  # the client that a `client-` fault strikes, from 1
     others: tuple[str, ...] = ()  # in a simulation of `Programs`: the `peer`, or one side, by name
+    step: Step = Step.NONE  # from `at` on, wait for this step of the target; `for` counts from the step
+    nth: int = within(1, 1, MANY)  # strike when the step is reached for this time
+
+    @property
+    def waits(self) -> bool:
+        """Return whether the fault waits for a step."""
+        return self.step is not Step.NONE or self.kind is FaultKind.HOLD
 
 
 @dataclass(frozen=True, slots=True)
@@ -354,6 +378,7 @@ class NetworkKnobs:
     bytes_per_s: int = within(0, 0, 1 << 40)  # of each link; 0: unlimited
     queue_bytes: int = within(1 << 20, 0, 1 << 40)  # the send queue of a slow link; excess is dropped
     wire_bytes: bool = False  # messages pass through the codecs of the real protocol
+    outlive_ppm: int = chance()  # of `Hosts`: the chance that a link's messages outlive their sender's crash
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,17 +5,18 @@ Released versions accept these cases, so each doubt is a warning. `limits` has t
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
 from quorker_sim.cases.fault_rules import struck_client
-from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, rule_of
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, Strikes, rule_of
 from quorker_sim.cases.oracle_names import OF_JOBS, OF_RAFT
 from quorker_sim.cases.units import duration_text
 from quorker_sim.world.violation import plain_name
 
 K = FaultKind
+MISSED_MAX: Final = 10  # `times` can repeat a fault thousands of times.
 OF_SWITCHES: Final = frozenset({
     K.PAUSE, K.CLIENT_PAUSE, K.DISK_STALL, K.DISK_SLOW, K.DISK_LOW, K.FILE_FULL, K.SLOW_APPLIER, K.WALL_SLEW,
     K.WALL_FREEZE, K.LINE_STALL,
@@ -23,13 +24,15 @@ OF_SWITCHES: Final = frozenset({
 """These faults switch something on, and their end switches it off. They do not add up."""
 
 
-def doubts_of(case: Case) -> Iterator[str]:
+def doubts_of(case: Case, *, is_handwritten: bool = True) -> Iterator[str]:
     """Yield the doubts about the planned faults, each with its key and a remedy. Of the faults of
-    one kind, only the first with each problem is named."""
+    one kind, only the first with each problem is named. Seeds draw values for all keys, so only
+    a handwritten plan is searched for keys without effect."""
     seen: set[tuple[str, str]] = set()
     ends: dict[object, int] = {}
     for number, fault in enumerate(case.plan):
         found = [*doubts_of_amount(fault), *_of_client(fault, case), *_of_length(fault, case)]
+        found += _of_idle_keys(fault) if is_handwritten else ()
         if fault.kind in OF_SWITCHES and not case.simulation:
             key = fault.kind, fault.target, fault.node, fault.client
             if fault.at_ns < ends.get(key, 0):
@@ -49,8 +52,26 @@ def doubts_of_amount(fault: Fault) -> Iterator[str]:
         yield f"amount: {fault.kind} means that {rule.effect}, and the amount is 0; give a {rule.unit.hint}"
 
 
+def _of_idle_keys(fault: Fault) -> Iterator[str]:
+    kind, rule = fault.kind, rule_of(fault.kind)
+    reasons: dict[str, str] = {}
+    if fault.for_ns and not rule.lasts:
+        reasons["for"] = "happens at one instant, and is not undone"
+    if fault.amount and rule.bounds == (0, 0) and "`amount`" not in rule.effect:
+        reasons["amount"] = "has no amount"
+    named = {"target": fault.target is not Target.ANY, "node": fault.node != 1, "host": bool(fault.host)}
+    if rule.strikes is Strikes.SEVERAL:
+        reasons |= {key: "has no single target" for key in named if named[key]}
+    elif rule.strikes is Strikes.CLIENT and named["target"] and not fault.waits:
+        reasons["target"] = "strikes a client"
+    if named["node"] and (fault.client or fault.target in (Target.ALL, Target.BUSIEST)):
+        reasons["node"] = "already names whom it strikes"
+    for key, reason in reasons.items():
+        yield f"{key}: this key has no effect, because this {kind} {reason}; leave it out"
+
+
 def _of_client(fault: Fault, case: Case) -> Iterator[str]:
-    if fault.kind in OF_CLIENTS and not fault.client and case.jobs is not None:
+    if fault.kind in OF_CLIENTS and not fault.client and case.jobs is not None and not fault.waits:
         struck = struck_client(fault, case.jobs)
         whom = "may strike another client" if case.simulation else f"strikes client {struck} in the simulator"
         yield f"node: {fault.kind} with node = {fault.node} {whom}; write `client = N` instead"
@@ -58,7 +79,7 @@ def _of_client(fault: Fault, case: Case) -> Iterator[str]:
 
 def _of_length(fault: Fault, case: Case) -> Iterator[str]:
     end_ns = fault.at_ns + fault.for_ns
-    if rule_of(fault.kind).lasts and end_ns > case.chaos_ns:
+    if rule_of(fault.kind).lasts and end_ns > case.chaos_ns and not fault.waits:
         asked, left, chaos, end = map(
             duration_text, (fault.for_ns, case.chaos_ns - fault.at_ns, case.chaos_ns, end_ns)
         )
@@ -81,9 +102,22 @@ def unstruck(reports: Sequence[RunReport]) -> list[str]:
     return [str(kind) for kind in kinds if not any(f"fault {kind}" in each.sometimes for each in reports)]
 
 
-def missed_faults(reports: Sequence[RunReport]) -> list[str]:
-    """Return a warning for each fault that had an effect in none of these runs of one plan."""
-    return []
+def missed_faults(reports: Sequence[RunReport], known: Container[str] = ()) -> list[str]:
+    """Return a warning for each fault that had an effect in none of these runs of one plan.
+    Faults of the `known` kinds are left out."""
+    missed = sorted(set[int].intersection(*({*report.missed} for report in reports))) if reports else []
+    faults = ((position, reports[0].case.plan[position]) for position in missed)
+    warnings = [_missed_words(position, fault) for position, fault in faults if fault.kind not in known]
+    if len(warnings) > MISSED_MAX:
+        warnings[MISSED_MAX:] = [f"{len(warnings) - MISSED_MAX} more faults of the plan had no effect"]
+    return warnings
+
+
+def _missed_words(position: int, fault: Fault) -> str:
+    remedy = "its target was down, or had nothing to strike; change its time or its target"
+    if fault.waits:
+        remedy = "its step did not come before the end of `chaos`; check `at`, `step` and `nth`"
+    return f"plan[{position}]: the {fault.kind} at {duration_text(fault.at_ns)} had no effect: {remedy}"
 
 
 def has_missed_the_leader(report: RunReport) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Step, Target
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_PAIRS, OF_SIDES, RULES, On, rule_of
 
 K = FaultKind
@@ -17,6 +17,21 @@ DAMAGE: Final = frozenset(
 OF_ALL_LINKS: Final = frozenset({K.ISOLATE, K.DEAF, K.MUTE, K.FLAPPING, K.THROTTLE, K.CONNECTION_RESET})
 """On the host of a program, these faults strike the links to clients too."""
 PAUSE_ENDED: Final = "a crash ended a pause early"
+STEPS: Final = tuple(step for step in Step if step not in (Step.NONE, Step.ANY))
+AT_STEPS: Final[dict[FaultKind, tuple[Step, ...]]] = {
+    K.CRASH: STEPS,
+    K.CLIENT_CRASH: STEPS,
+    K.HOLD: (Step.BEFORE_SEND, Step.MID_SEND),
+    K.CONNECTION_RESET: (Step.MID_SEND,),
+}
+"""Lists the kinds of faults that can wait for a step, with the steps at which they can strike."""
+
+
+def steps_of(fault: Fault) -> tuple[Step, ...]:
+    """Return the steps that a waiting fault counts."""
+    if fault.step is Step.ANY:
+        return AT_STEPS.get(fault.kind, ())
+    return (Step.BEFORE_SEND if fault.step is Step.NONE else fault.step,)
 
 
 def struck_client(fault: Fault, jobs: JobsKnobs) -> int:
@@ -26,15 +41,20 @@ def struck_client(fault: Fault, jobs: JobsKnobs) -> int:
 
 
 def length_of(fault: Fault, case: Case) -> int:
-    """Return how long a planned fault lasts, because the end of the chaos phase ends it too."""
-    return max(0, min(fault.for_ns, case.chaos_ns - fault.at_ns))
+    """Return how long a planned fault lasts, because the end of the chaos phase ends it too. The
+    phase waits for a fault at a step, whose start the plan does not know."""
+    return fault.for_ns if fault.waits else max(0, min(fault.for_ns, case.chaos_ns - fault.at_ns))
 
 
 def why_idle(fault: Fault, case: Case) -> Iterator[str]:
     """Yield the reasons why the fault would have no effect in this case, each with its key and a
     remedy."""
     kind, rule = fault.kind, rule_of(fault.kind)
-    if On.FAST not in rule.on and not case.real:
+    if fault.waits:
+        yield from _of_step(fault, case)
+    elif fault.nth != 1:
+        yield f'nth: {fault.nth} counts steps, and this {kind} waits for none; add a step, such as "any"'
+    elif On.FAST not in rule.on and not case.real:
         yield f"kind: {kind} strikes the real stack only; add real = true, or simulate an App"
     if rule.of == "files" and not case.disk.files and not fault.host:
         yield f"kind: {kind} strikes files only; add disk.files = true"
@@ -46,16 +66,34 @@ def why_idle(fault: Fault, case: Case) -> Iterator[str]:
         yield f"kind: {kind} is about clients of a job store; add [jobs]"
     if rule.of == "wall clocks" and case.jobs is None:
         yield f"kind: {kind} changes nothing for Raft, which looks at no wall clock; add [jobs]"
-    if fault.target is Target.ALL and kind is not K.CLOCK_WRONG_FOR_GOOD:
+    if fault.target is Target.ALL and kind is not K.CLOCK_WRONG_FOR_GOOD and not fault.waits:
         yield f"target: only {K.CLOCK_WRONG_FOR_GOOD} strikes all nodes; name one"
+    if fault.target is Target.BUSIEST and (case.real or not case.simulation):
+        yield "target: only a simulation of Hosts has a busiest host; name a node"
     if (fault.host or fault.others) and not case.simulation:
         yield "host: only the Programs of a simulation have hosts with names; use the numbers of nodes"
-    if len(case.nodes) < rule.members and not (fault.host and kind in OF_ALL_LINKS):
+    if len(case.nodes) < rule.members and not (fault.waits or (fault.host and kind in OF_ALL_LINKS)):
         yield f"kind: {kind} takes {rule.members} nodes, and there are {len(case.nodes)}"
     elif kind in OF_SIDES and not fault.others:
         yield from _why_undivided(fault, case)
     yield from _of_peer(fault, case)
     yield from _of_client(fault, case)
+
+
+def _of_step(fault: Fault, case: Case) -> Iterator[str]:
+    kind = fault.kind
+    if not case.simulation:
+        yield f"step: this {kind} waits for a step of Programs or Hosts; add their simulation, or leave it out"
+    if kind not in AT_STEPS:
+        yield f"step: {kind} cannot wait for a step; leave it out, or use one of: {', '.join(AT_STEPS)}"
+    elif fault.step not in (Step.NONE, Step.ANY, *AT_STEPS[kind]):
+        yield f"step: {kind} cannot strike at {fault.step}; one of: {', '.join(AT_STEPS[kind])}"
+    if fault.target not in (Target.ANY, Target.ALL):
+        yield f'target: a fault at a step cannot aim at the {fault.target}; name a host, or write "all"'
+    elif fault.target is Target.ALL and (fault.host or fault.client):
+        yield f'target: "all" contradicts {fault.host or f"client {fault.client}"}; leave one of the two out'
+    elif fault.target is Target.ANY and kind in OF_CLIENTS and not fault.client:
+        yield f'client: a {kind} at a step needs the number of its client, or target = "all"'
 
 
 def _of_client(fault: Fault, case: Case) -> Iterator[str]:

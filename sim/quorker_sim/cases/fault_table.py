@@ -491,6 +491,11 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         of="clients",
         needs_amount=True,
     ),
+    K.HOLD: FaultRule(
+        "the target's next message is late by `for`, and delays those behind it on its connection",
+        "a message of {who} is held back for {time}",
+        on=On.HOSTS | On.PROGRAMS,
+    ),
 }
 
 

@@ -10,7 +10,7 @@ from dataclasses import MISSING, dataclass, is_dataclass
 from enum import Enum, EnumType
 from typing import Final, get_args, get_origin
 
-from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Target
+from quorker_sim.cases.case import Case, FaultKind, OpKind, Point, Step, Target
 from quorker_sim.cases.data import FieldSpec, slots_of, slots_of_op
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.scenario import Heading
@@ -43,7 +43,13 @@ def sections() -> Iterator[Section]:
     for slot, cls in nested:
         title = f"[[{slot.key}]]" if get_origin(slot.kind) is tuple else f"[{slot.key}]"
         yield Section(title, _meaning(cls), tuple(_rows_of(cls)))
-    words_of = {"plan.kind": FaultKind, "plan.target": Target, "traps.point": Point, "ops.kind": OpKind}
+    words_of = {
+        "plan.kind": FaultKind,
+        "plan.target": Target,
+        "plan.step": Step,
+        "traps.point": Point,
+        "ops.kind": OpKind,
+    }
     for key, words in words_of.items():
         yield Section(key, _meaning(words), tuple(_rows_of_words(words)), ("WORD", "WITH", "MEANING"))
 

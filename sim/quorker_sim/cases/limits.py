@@ -15,6 +15,7 @@ from quorker_core.jobs.steps.commands import WriteStep
 from quorker_core.member.snapshot_plan import MARKS_KEPT
 from quorker_sim.cases import real_stack
 from quorker_sim.cases.case import (
+    DURATION_MAX_NS,
     FASTEST_PPM,
     NODES_MAX,
     Case,
@@ -40,6 +41,7 @@ ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch u
 AFTER_CHAOS_NS: Final = 50 * MS
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ, OpKind.RECONFIGURE})
 OF_CLUSTERS: Final = ("plan", "traps", "ops", "clocks", "jobs", "real", "simulation", "spares", "steady")
+ONLY_OF_HOSTS: Final = "network.outlive: only a simulation of Hosts has this setting; leave it out"
 
 
 def checked_seed(seed: SupportsIndex, where: str) -> int:
@@ -140,6 +142,8 @@ def _of_knobs(case: Case) -> Iterator[str]:
     may_not_raise = case.changes_versions or case.dead_in_calm
     if jobs is not None and jobs.durable_jobs and (jobs.supports < WriteStep.LEVEL or may_not_raise):
         yield f"jobs.durable_jobs: all members must always support level {WriteStep.LEVEL}, and none may stay dead"
+    if case.network.outlive_ppm and not case.simulation:
+        yield ONLY_OF_HOSTS
     if disk.segment_bytes % SECTOR_BYTES:
         yield f"disk.segment_bytes: {disk.segment_bytes} must be a multiple of {SECTOR_BYTES}"
     if jobs is not None and not 0 <= jobs.colocated <= (most := min(jobs.clients, case.voters)):
@@ -169,6 +173,10 @@ def _of_fault(fault: Fault, case: Case) -> Iterator[str]:
         yield f"amount: must be within {FASTEST_PPM / 1e6} of 0, and is {fault.amount / 1e6}"
     if fault.amount < 0 <= low:
         yield f"amount: {fault.amount} must not be negative"
+    if fault.waits and fault.for_ns > DURATION_MAX_NS:
+        asked, most = map(duration_text, (fault.for_ns, DURATION_MAX_NS))
+        yield f"for: {asked} is too long for a fault at a step; give at most {most}"
+    yield from _out_of_range(fault)
     yield from _too_late(fault, case.chaos_ns, case, "strike")
     yield from why_idle(fault, case)
 

@@ -51,6 +51,7 @@ OF_MEMBERSHIP: Final = frozenset({K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.RE
 OF_APPLICATIONS: Final = (K.USE, K.CLOSE)
 REASONS: Final[dict[str, str]] = {
     F.FILTER: "TCP cannot lose one kind of message",
+    F.HOLD: "it strikes only a simulation of Programs or Hosts",
     F.DISK_LOW: "its members measure their free space, which file-full lowers",
     **dict.fromkeys((F.SLOW_NODE, F.SLOW_APPLIER), "code in its event loop takes no time"),
     **dict.fromkeys(DAMAGE, "it has no operator who repairs a damaged disk"),
@@ -99,7 +100,8 @@ def problems(case: Case) -> Iterator[str]:
     if case.jobs and case.jobs.colocated and _removes_members(case):
         yield "jobs.colocated: a real client would end with its removed member; set it to 0"
     ops = (*(OF_APPLICATIONS if case.application else (*OPS, K.USE)), *OF_MEMBERSHIP)
-    for name, kinds in (("plan", kinds_on(On.APP)), ("ops", ops)):
+    faults = kinds_on(On.APP) + (kinds_on(On.PROGRAMS) if case.simulation else ())
+    for name, kinds in (("plan", faults), ("ops", ops)):
         for number, item in enumerate(getattr(case, name)):
             if item.kind not in kinds:
                 yield _refusal(f"{name}[{number}].kind", item.kind)

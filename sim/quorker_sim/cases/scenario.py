@@ -77,6 +77,7 @@ class Found:
     digest: str = ""  # of all events of the run
     oracle: str = ""  # the oracle that reported the failure
     profile: str = ""  # the profile of the campaign that found it
+    idle: tuple[str, ...] = ()  # the faults that did not strike in that run, such as "plan[2]"
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,7 +208,7 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
         raise InvalidInput(f"{where}.{problem}")
     if not {*table} - SAYS_NOTHING:
         raise InvalidInput(f"{where}: this scenario tests nothing: add `[[plan]]`, `[[ops]]` or other keys")
-    for doubt in () if is_drawn else doubts_of(case):
+    for doubt in () if is_drawn else doubts_of(case, is_handwritten=is_handwritten(heading)):
         warn(f"{where}.{doubt}")
     for idle in idle_guarantees(heading.guarantees, case):
         warn(f"{where}.guarantees: {idle!r} is never checked, because this scenario has no job store")
@@ -227,6 +228,11 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
 def is_saved_failure(scenario: Scenario | Heading) -> bool:
     """Return whether a search wrote this scenario, and not a person."""
     return bool(scenario.found.digest or DESCRIPTION_OF_0_4.match(scenario.description))
+
+
+def is_handwritten(scenario: Scenario | Heading) -> bool:
+    """Return whether a person wrote this scenario. A saved run that passed has only a version."""
+    return not (scenario.found.version or is_saved_failure(scenario))
 
 
 def _with_room(case: Case, *, has_budget: bool) -> Case:
@@ -348,8 +354,12 @@ def _copies(item: object, where: str) -> list[object]:
         return [item]
     table = dict(cast("Table", item))
     every, times = table.pop("every", None), table.pop("times", None)
-    if type(times) is not int or not 1 <= times <= REPEATS_MAX:
+    if times is None:
         raise InvalidInput(f"{where}.times: must be from 1 to {REPEATS_MAX}, together with `every`")
+    if type(times) is not int:
+        raise InvalidInput(f"{where}.times: {times!r} must be a whole number without quotes, such as 10")
+    if not 1 <= times <= REPEATS_MAX:
+        raise InvalidInput(f"{where}.times: must be from 1 to {REPEATS_MAX}, and is {times}")
     try:
         step, first = duration_ns(every), duration_ns(table.get("at"))
     except BadValue as wrong:

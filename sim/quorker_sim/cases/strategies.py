@@ -21,6 +21,8 @@ from quorker_sim.cases.case import (
     Fault,
     FaultKind,
     JobsKnobs,
+    NetworkKnobs,
+    Step,
     Target,
     by_time,
 )
@@ -32,6 +34,7 @@ from quorker_sim.world.kernel import MS
 
 SEED_MAX: Final = 15
 FAULTS_MAX: Final = 12
+STEPS_MAX: Final = 16
 
 
 @cache
@@ -47,11 +50,16 @@ def kinds_of_faults(*, jobs: bool, files: bool, spares: int, steady: bool = Fals
 
 @st.composite
 def custom_cases(
-    draw: st.DrawFn, like: Case, counts: Mapping[str, int], kinds: tuple[FaultKind, ...] | None
+    draw: st.DrawFn,
+    like: Case,
+    counts: Mapping[str, int],
+    kinds: tuple[FaultKind, ...] | None,
+    *,
+    has_steps: bool = False,
 ) -> Case:
     """Draw a case with the simulation, the members and the duration of the case `like`. `counts`
     has the most steps that each workload and custom fault may get. `kinds` lists the built-in
-    faults to use, or is None for all."""
+    faults to use, or is None for all. With `has_steps`, a crash may wait for a step."""
     chaos_ms, jobs = like.chaos_ns // MS, JobsKnobs()
     if kinds is None:
         kinds = (
@@ -66,12 +74,15 @@ def custom_cases(
         step = st.builds(CustomStep, instants(chaos_ms), st.just(name), clients, numbers)
         steps += draw(st.lists(step, max_size=most))
     lasting = st.builds(_lasting, faults(kinds, like.voters, chaos_ms), _long_durations(chaos_ms))
+    if has_steps:
+        lasting = st.builds(_at_step, lasting, st.just(0) | st.integers(1, STEPS_MAX))
     case = Case(
         seed=draw(st.integers(0, SEED_MAX)),
         voters=like.voters,
         chaos_ns=like.chaos_ns,
         calm_ns=like.calm_ns,
         events_max=like.events_max,
+        network=NetworkKnobs(outlive_ppm=like.network.outlive_ppm),
         disk=DiskKnobs(files=any(rule_of(kind).of == "files" for kind in kinds)),
         plan=by_time(draw(st.lists(lasting, max_size=FAULTS_MAX))) if kinds else (),
         jobs=jobs,
@@ -84,6 +95,12 @@ def custom_cases(
 
 def _lasting(fault: Fault, for_ns: int) -> Fault:
     return replace(fault, for_ns=for_ns)
+
+
+def _at_step(fault: Fault, nth: int) -> Fault:
+    if fault.waits or (nth and fault.kind is FaultKind.CRASH):
+        return Fault(fault.at_ns, fault.kind, fault.for_ns, Target.ALL, step=Step.ANY, nth=max(1, nth))
+    return fault
 
 
 # Strategies are cached: creating one is slower than drawing from it.

@@ -119,7 +119,7 @@ class SessionClient(ABC):
         self._dial()
         self._arm()
 
-    def crash(self, restart_after_ns: int | None) -> None:
+    def crash(self, restart_after_ns: int | None, *, verb: str = "crashes") -> None:
         if not self.alive:
             return
         if self.paused:
@@ -129,7 +129,7 @@ class SessionClient(ABC):
         self.inbox.clear()
         self._forget()
         if self._world.trace.story is not None:
-            self._world.trace.story.crashed(f"c{self.id}", "crashes")
+            self._world.trace.story.crashed(f"c{self.id}", verb)
         connection, self.connection = self.connection, None
         if connection is not None:
             connection.break_now()

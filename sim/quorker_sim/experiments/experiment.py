@@ -19,13 +19,24 @@ from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.effects import Role
+from quorker_core.version import VERSION
 from quorker_sim.campaign.shrink import RUNS_MAX, ShrinkStep, shrink
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import found_in, warn_of_another_course
-from quorker_sim.cases.doubts import has_missed_the_leader, unstruck
+from quorker_sim.cases.doubts import has_missed_the_leader, missed_faults, unstruck
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
-from quorker_sim.cases.scenario import SUFFIX, Found, Scenario, judge, load, parse, save, warn_of_unreached
+from quorker_sim.cases.scenario import (
+    SUFFIX,
+    Found,
+    Scenario,
+    is_handwritten,
+    judge,
+    load,
+    parse,
+    save,
+    warn_of_unreached,
+)
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import duration_text, instant_ns
 from quorker_sim.experiments.narration.summary import summary
@@ -63,7 +74,7 @@ def run(what: str | Path | Mapping[str, object] | Scenario | Case, seed: int | N
 
 def _scenario_of(what: str | Path | Mapping[str, object] | Scenario | Case) -> Scenario:
     if isinstance(what, Case):
-        return Scenario("case", what)
+        return Scenario("case", what, found=Found(VERSION))  # not handwritten
     if isinstance(what, Scenario):
         return what
     if isinstance(what, Mapping) or (isinstance(what, str) and _is_text(what)):
@@ -81,11 +92,17 @@ def _is_text(what: str) -> bool:
     return "\n" in what or ("=" in what and not what.endswith(SUFFIX))
 
 
-def warn_of_idle_faults(reports: Sequence[RunReport]) -> None:
-    """Warn if these runs passed, although a kind of fault in their plan never had an effect."""
-    if all(each.violation is None for each in reports) and (kinds := unstruck(reports)):
+def warn_of_idle_faults(reports: Sequence[RunReport], scenario: Scenario | None = None) -> None:
+    """Warn if these runs passed, although a kind of fault in their plan never had an effect. If
+    they are all the runs of a handwritten scenario, warn of each single fault too."""
+    if any(each.violation for each in reports):
+        return
+    if kinds := unstruck(reports):
         warn(f"these planned faults had no effect: {', '.join(kinds)}; change their time or their target")
-    if reports and all(each.violation is None and has_missed_the_leader(each) for each in reports):
+    if scenario is not None and is_handwritten(scenario) and len(reports) >= scenario.seeds:
+        for warning in missed_faults(reports, known=kinds):
+            warn(warning)
+    if reports and all(map(has_missed_the_leader, reports)):
         warn(
             "no member led when the faults for the leader began, so they struck their `node`; plan them later"
         )
@@ -129,11 +146,11 @@ class Run(Pictures):
 
     def check(self) -> Run:
         """Return this run if it passed. Otherwise raise its error, with the command that repeats
-        it. Warn if a kind of fault in the plan has had no effect."""
+        it. Warn if a fault of the plan has had no effect."""
         wrong = judge(self.scenario, self.report)
         warn_of_another_course(self.scenario, self.report)
         if not wrong:
-            warn_of_idle_faults([self.report])
+            warn_of_idle_faults([self.report], self.scenario)
             warn_of_unreached(self.scenario, self.report)
             return self
         error = self.violation or AssertionError(f"{self.title}, {wrong}")

@@ -55,11 +55,12 @@ class Nemesis:
             self._strikes.update(strikes)
 
     def start(self) -> None:
-        for fault in self._world.case.plan:
-            self._world.kernel.process(self._perform(fault, length_of(fault, self._world.case)))
+        for position, fault in enumerate(self._world.case.plan):
+            self._world.kernel.process(self._perform(fault, length_of(fault, self._world.case), position))
 
-    def schedule(self, fault: Fault) -> None:
-        self._world.kernel.process(self._perform(fault, fault.for_ns))
+    def schedule(self, fault: Fault, position: int | None = None) -> None:
+        """Perform a fault at its time. `position` is its place in the plan, if it has one."""
+        self._world.kernel.process(self._perform(fault, fault.for_ns, position))
 
     def end_all(self) -> None:
         """Heals disks, resumes frozen processes and restarts dead ones."""
@@ -77,14 +78,14 @@ class Nemesis:
         for faults in self._faults:
             faults.scan()
 
-    def _perform(self, fault: Fault, length_ns: int) -> ProcessGenerator:
+    def _perform(self, fault: Fault, length_ns: int, position: int | None) -> ProcessGenerator:
         """Wait for the fault's time, inject it, wait for its duration, and heal it. The story
         tells `length_ns`, which is shorter if the chaos phase ends first."""
         world = self._world
         yield world.kernel.until(fault.at_ns)
         node = self._target(fault)
         event = self._record(fault, node, length_ns)
-        end = self._strike(fault, node)
+        end = self._strike(fault, node, position)
         if end is None:
             return
         end = self._overlaps.begin(fault.kind, self._name_of(fault, node), end)
@@ -109,7 +110,7 @@ class Nemesis:
         text, details = fault_words(told, who, peer_of(fault, len(nodes)), nodes)
         return trace.story.enter(NEMESIS, EventKind.FAULT, text, node=target, **details)
 
-    def _strike(self, fault: Fault, node: MemberHost) -> End | None:
+    def _strike(self, fault: Fault, node: MemberHost, position: int | None) -> End | None:
         """Begin the fault, and return the function that ends it, if it needs one."""
         strike = self._strikes.get(fault.kind)
         end = strike(node, fault) if strike is not None else missed
@@ -117,7 +118,10 @@ class Nemesis:
             if self._world.trace.story is not None:
                 self._world.trace.story.events[-1].details["missed"] = 1
             return None
-        if fault.kind not in STRIKE_LATE and (fault.kind is not K.PAUSE or node.paused):
+        if fault.kind is K.PAUSE and not node.paused:
+            return end
+        self._world.begun.add(position)
+        if fault.kind not in STRIKE_LATE:
             self._world.note(f"fault {fault.kind}")
         return end
 

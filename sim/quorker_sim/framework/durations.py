@@ -65,4 +65,4 @@ def as_it_happens(case: Case) -> Case:
         client = struck_client(fault, case.jobs) if case.jobs and fault.kind in OF_CLIENTS else 0
         return replace(fault, for_ns=length_of(fault, case), client=client)
 
-    return replace(case, plan=tuple(map(explicit, case.plan)))
+    return replace(case, plan=tuple(fault if fault.waits else explicit(fault) for fault in case.plan))

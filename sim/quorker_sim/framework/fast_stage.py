@@ -56,8 +56,8 @@ class FastStage(Phases[HostT]):
             if node not in self.voters:
                 node.start()
 
-    def begin_fault(self, fault: Fault) -> None:
-        self.nemesis.schedule(fault)
+    def begin_fault(self, fault: Fault, position: int | None) -> None:
+        self.nemesis.schedule(fault, position)
 
     def recover(self) -> ProcessGenerator:
         if fired := len(self.case.traps) - sum(map(len, self.world.traps.armed.values())):

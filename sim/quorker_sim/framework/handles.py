@@ -162,6 +162,8 @@ class SimulatedCluster(ABC):
         ms: float | None = None,
         amount: Duration | Sequence[int] | Sequence[str] = 0,
         peer: int | str = 0,
+        step: str = "none",
+        nth: int = 1,
     ) -> simpy.Timeout:
         """Begin a built-in fault, and return the event of its end. The run waits for that end.
         After the simulation's `duration`, no fault begins.
@@ -175,8 +177,11 @@ class SimulatedCluster(ABC):
             amount: Its size, as in a scenario file: "5s" for a "wall-jump", 0.05 for a
                 "clock-rate", or one side of a "split", such as `[1, 2]` or `["a", "b"]`.
             peer: The number or the name of the other end of a "link" or a "slow-pair".
+            step: A step of `Programs` or `Hosts` for which the fault waits, such as "after-commit".
+                `member` can then be "all". The returned event does not wait for the step.
+            nth: The fault strikes when the step is reached for this time.
         """
-        injection = Injection(self.case, kind, member)
+        injection = Injection(self.case, kind, member, step, nth)
         fault = injection.fault(injection.length_ns(ms, duration), amount, peer, self.resolve)
         for doubt in injection.doubts:
             self.evidence.orders.expect(f"{injection.call}: {doubt}")

@@ -43,7 +43,8 @@ def read_duration(value: object, where: str, unit_ns: int = SECOND) -> int:
 class Injection:
     """Turns one call of `inject` into a fault. `doubts` collects the warnings about that call."""
 
-    def __init__(self, case: Case, kind: str, member: object) -> None:
+    def __init__(self, case: Case, kind: str, member: object, step: object, nth: object) -> None:
+        self._step: Table = {"step": step, "nth": as_toml(nth)}
         self._case, self._kind, self._member = case, fault_kind(kind), as_toml(member)
         self.call = f"inject({str(kind)!r}, {member!r})"
         self.doubts: list[str] = []
@@ -60,7 +61,7 @@ class Injection:
     def fault(self, for_ns: int, amount: object, peer: object, resolve: Callable[[Fault], Fault]) -> Fault:
         """Return the fault. Raises `InvalidInput`."""
         table = {"kind": self._kind.value, "at": "0s", "for": f"{for_ns}ns", "peer": as_toml(peer or 0)}
-        table |= self._target() | {"amount": self._amount(as_toml(amount))}
+        table |= self._target() | self._step | {"amount": self._amount(as_toml(amount))}
         case, fault = self._case, resolve(from_table(Fault, table, self.call))
         if rule_of(self._kind).of == "losses":  # Whether the disks have files depends on the seed.
             case = replace(case, disk=replace(case.disk, files=False))

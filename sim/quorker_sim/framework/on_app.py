@@ -163,9 +163,9 @@ class RealRun(RealStack, ABC):
     def begin_chaos(self) -> None:
         self._operations.start_soon(self._ask_all, self.kernel.now)
 
-    def begin_fault(self, fault: Fault) -> None:
+    def begin_fault(self, fault: Fault, position: int | None) -> None:
         if not self.site.is_over:
-            self._faults.start_soon(self.strike(fault).perform, fault.for_ns)
+            self._faults.start_soon(self.strike(fault).perform, fault.for_ns, position)
 
     def recover(self) -> ProcessGenerator:
         self._faults.cancel_scope.cancel()

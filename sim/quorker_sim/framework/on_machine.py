@@ -16,6 +16,7 @@ from quorker_core.raft.messages import NodeId
 from quorker_core.session import SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport
 from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.cases.limits import ONLY_OF_HOSTS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.framework.director import Part
 from quorker_sim.framework.fast_stage import FastStage
@@ -69,6 +70,8 @@ class MachineSubject(Subject):
         return machine_case(seed, members)
 
     def run(self, case: Case, trace: Trace, parts: Mapping[str, Part]) -> tuple[RunReport, SimulatedCluster]:
+        if case.network.outlive_ppm:
+            raise InvalidInput(ONLY_OF_HOSTS)
         run = MachineRun(case, trace, self._machine, parts, self.resolved)
         return run.timeline.concluded(report_of(run))
 

@@ -2,7 +2,8 @@
 
     setup      The world is healthy. Once it is ready, the `setup` methods run.
     chaos      Requests and faults begin. Their planned times count from the end of the setup. After
-               the duration no fault begins, but the phase waits for the end of injected faults.
+               the duration no fault begins, but the phase waits for the end of injected faults,
+               and of those that have struck at a step.
     recovery   All faults end, and all requests must end.
     check      The `check` methods run.
 
@@ -15,6 +16,7 @@ start of the run.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final, Protocol, TypeAlias
@@ -27,6 +29,7 @@ from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.director import Director, Part
 from quorker_sim.framework.handles import SimulatedCluster
+from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.violation import Violation
 
@@ -51,8 +54,8 @@ class Stage(Protocol):
     def begin_chaos(self) -> None:
         """Give the world the troubles and the operations of the case, other than its faults."""
 
-    def begin_fault(self, fault: Fault) -> None:
-        """Begin a fault now, and end it after its duration."""
+    def begin_fault(self, fault: Fault, position: int | None) -> None:
+        """Begin a fault now, and end it after its duration. `position` is its place in the plan."""
 
     def recover(self) -> ProcessGenerator:
         """End all faults, and wait until the code under test has recovered. Raises `Violation`."""
@@ -69,7 +72,8 @@ class Timeline:
         self._stage, self._env, self._case = stage, cluster.env, cluster.case
         self._plan = [*map(resolve, cluster.case.plan)]
         self._origin_ns: int | None = None  # the end of the setup
-        self._injected_until_ns = 0
+        self.steps = StepFaults(self._on_step_fault)
+        self._faults_until_ns = 0  # the end of the faults that may outlast the duration
         self._takes_faults = True
         self._injected: list[Fault] = []
         cluster.resolve, cluster.on_inject = resolve, self._inject
@@ -111,14 +115,15 @@ class Timeline:
         self._origin_ns = origin_ns = 0 if self._case.cold_start else env.now
         self._stage.begin_chaos()
         self.director.start(origin_ns)
-        for fault in self._plan:
-            env.process(self._perform(replace(fault, for_ns=length_of(fault, self._case)), origin_ns))
+        for position, fault in enumerate(self._plan):
+            env.process(self._perform(fault, position, origin_ns))
         # A millisecond more lets what is due at the last instant happen first.
         yield env.timeout(self._case.chaos_ns + MS)
         while env.now - self._origin_ns < SHORTEST_NS and self.director.owed():
             yield env.timeout(POLL_NS)
         self._takes_faults = False
-        yield env.until(self._injected_until_ns + MS)
+        self.steps.clear()
+        yield env.until(self._faults_until_ns + MS)
 
     def _wait_for_timeouts(self) -> ProcessGenerator:
         """After the silent crash of a host, a call may rightly wait until its own timeout or that
@@ -130,14 +135,22 @@ class Timeline:
             while any(call.returned_ns is None for call in calls) and self._env.now < deadline_ns:
                 yield self._env.timeout(SECOND)
 
-    def _perform(self, fault: Fault, origin_ns: int) -> ProcessGenerator:
+    def _perform(self, fault: Fault, position: int, origin_ns: int) -> ProcessGenerator:
         yield self._env.until(origin_ns + fault.at_ns)
-        self._begin(fault)
+        self._begin(replace(fault, for_ns=length_of(fault, self._case)), position)
 
-    def _begin(self, fault: Fault) -> None:
+    def _begin(self, fault: Fault, position: int | None = None) -> None:
+        if fault.waits:
+            self.steps.add(fault, position)
+            return
         shutdown_ns = SHUTDOWN_NS if fault.kind is FaultKind.STOP else 0
         self.cluster.note_fault(shutdown_ns + fault.for_ns if rule_of(fault.kind).lasts else 0)
-        self._stage.begin_fault(fault)
+        self._stage.begin_fault(fault, position)
+
+    def _on_step_fault(self, fault: Fault, now_ns: int) -> None:
+        end_ns = now_ns + (fault.for_ns if rule_of(fault.kind).lasts else 0)
+        self.cluster.note_fault(end_ns - self._env.now)
+        self._faults_until_ns = max(self._faults_until_ns, end_ns)
 
     def _inject(self, fault: Fault, call: str) -> None:
         """Begin a fault for `inject`, unless the duration is over. `call` names it in warnings."""
@@ -158,13 +171,13 @@ class Timeline:
                     f"{call} ends with the duration, and not after {asked}: ask for at most {most}"
                 )
                 fault = replace(fault, for_ns=length_of(fault, self._case))
-            self._injected_until_ns = max(self._injected_until_ns, now_ns + fault.for_ns)
+            self._faults_until_ns = max(self._faults_until_ns, now_ns + fault.for_ns)
         self._injected.append(fault)
         self._begin(fault)
 
     def concluded(self, report: RunReport) -> tuple[RunReport, SimulatedCluster]:
         """Complete the engine's report and the cluster's evidence, and return both."""
-        evidence = self.cluster.evidence
+        evidence, report = self.cluster.evidence, self._with_step_faults(report)
         for what, count in report.sometimes.items():
             if what.startswith("fault "):
                 evidence.struck[what.removeprefix("fault ")] = count
@@ -176,7 +189,9 @@ class Timeline:
         # Drawn faults may get in the way of an injected one, so a single such run proves nothing.
         demands = evidence.proofs if self._plan or self._case.traps else evidence.orders
         for fault in self._injected:
-            demands.expect(no_effect_words(fault.kind), met=fault.kind in evidence.struck)
+            has_struck = (fault, None) in self.steps.struck if fault.waits else fault.kind in evidence.struck
+            name = f"{fault.kind} at a step" if fault.waits else fault.kind
+            demands.expect(no_effect_words(name), met=has_struck)
         if any(fault.kind in (FaultKind.PAUSE, FaultKind.CLIENT_PAUSE) for fault in self._injected):
             evidence.remarks |= {PAUSE_ENDED} & {*report.sometimes}
             demands.expect(
@@ -184,7 +199,17 @@ class Timeline:
                 met=PAUSE_ENDED not in report.sometimes,
             )
         sometimes = {**report.sometimes, **+evidence.sometimes}
-        return replace(report, sometimes=sometimes, setup_ns=self._origin_ns or 0), self.cluster
+        plan = enumerate(self._plan)
+        missed = tuple(at for at, fault in plan if at in report.missed or fault.kind not in evidence.struck)
+        return replace(
+            report, sometimes=sometimes, setup_ns=self._origin_ns or 0, missed=missed
+        ), self.cluster
+
+    def _with_step_faults(self, report: RunReport) -> RunReport:
+        """Add the faults that have struck at steps, which the engine has not counted."""
+        counts = Counter(f"fault {fault.kind}" for fault, _ in self.steps.struck) + Counter(report.sometimes)
+        missed = {*report.missed} - {position for _, position in self.steps.struck}
+        return replace(report, sometimes=dict(sorted(counts.items())), missed=tuple(sorted(missed)))
 
 
 def no_effect_words(kind: str) -> str:

@@ -142,8 +142,9 @@ class MemberHost(ABC):
         self.observer.on_started(raft, self.applied_index)
         self.settle()
 
-    def crash(self, restart_after_ns: int | None) -> None:
-        """Kill the process, which loses its memory and restarts after `restart_after_ns`."""
+    def crash(self, restart_after_ns: int | None, *, verb: str = "crashes") -> None:
+        """Kill the process, which loses its memory and restarts after `restart_after_ns`. The story
+        tells its end with `verb`."""
         raft, self.raft = self.raft, None
         if raft is None:
             return
@@ -160,7 +161,7 @@ class MemberHost(ABC):
         self.world.running.discard(self.id)
         for tell in self.world.on_ended:
             tell(self.id)
-        self.observer.on_crashed(raft, self.disk.crash(), restart_after_ns)
+        self.observer.on_crashed(raft, self.disk.crash(), restart_after_ns, verb)
         if restart_after_ns is not None:
             self._kernel.after(restart_after_ns, self._restart, self.incarnation)
 

@@ -57,7 +57,7 @@ class ColocatedClient(SessionOwner, Protocol):
 
     def start(self) -> None: ...
 
-    def crash(self, restart_after_ns: int | None) -> None: ...
+    def crash(self, restart_after_ns: int | None, *, verb: str = ...) -> None: ...
 
     def pause(self) -> None: ...
 
@@ -220,7 +220,9 @@ class MemberNode(MemberHost):
         def end() -> None:
             if led and not self.replica.is_leader:
                 self.world.note("leader handed over before it stopped")
-            self.crash(restart_after_ns)
+            for client in self.colocated:
+                client.crash(None, verb="stops")
+            self.crash(restart_after_ns, verb="stops")
 
         def look() -> None:
             if shutdown.is_over(self.connected, self.now_ms):

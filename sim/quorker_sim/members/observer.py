@@ -79,7 +79,7 @@ class Observer:
             if raft.rejoining is not None:
                 self._story.add(self._lane, EventKind.NOTE, REJOINS)
 
-    def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None) -> None:
+    def on_crashed(self, raft: Raft, survived: int, restart_after_ns: int | None, verb: str) -> None:
         self._view = None
         self._read_floors.clear()
         self._world.elections.on_crash(self._id)
@@ -89,7 +89,7 @@ class Observer:
         if restart_after_ns is not None and restart_after_ns < AT_ONCE_NS:
             self._world.note("restarted within 5 ms")
         if self._story is not None:
-            self._story.crashed(self._lane, f"crashes; {survived} unacknowledged writes survive")
+            self._story.crashed(self._lane, f"{verb}; {survived} unacknowledged writes survive")
 
     def on_inbox_read(self) -> None:
         """Record in the story that everything in the inbox is a cause of the events that follow,

@@ -11,8 +11,8 @@ from functools import partial
 from statistics import median
 from typing import Final
 
-from quorker_sim.campaign.fuzz import open_processes
 from quorker_sim.campaign.interpreter import Interpreter
+from quorker_sim.campaign.processes import open_processes
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, run_fingerprint

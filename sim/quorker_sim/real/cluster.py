@@ -41,8 +41,8 @@ class RealCluster(RealStack):
 
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:
-            for fault in self.site.case.plan:
-                faults.start_soon(self.strike(fault).perform, length_of(fault, self.site.case))
+            for position, fault in enumerate(self.site.case.plan):
+                faults.start_soon(self.strike(fault).perform, length_of(fault, self.site.case), position)
             await trio.sleep(self.site.case.chaos_ns / SECOND)
             faults.cancel_scope.cancel()
         self.site.is_calm = True

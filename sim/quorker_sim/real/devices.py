@@ -69,6 +69,7 @@ class Site:
         self.slow_readers = Counter[str]()  # the computers whose threads deliver their results late
         self.frozen: set[Process] = set()
         self.struck: set[str] = set()  # the computers that faults have harmed
+        self.begun: set[int | None] = set()  # the positions of the faults that found a target
         self.overlaps = Overlaps(case)
         self.events_max = case.events_max  # a `Simulation` renews this budget as time passes
         self.sometimes = Counter[str]()

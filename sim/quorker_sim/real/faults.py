@@ -48,9 +48,9 @@ class Strike:
         self._draw = draws_of(fault, self._site.case.seed)
         self._undo = ExitStack()
 
-    async def perform(self, length_ns: int) -> None:
+    async def perform(self, length_ns: int, position: int | None = None) -> None:
         """Start the fault at its time, and end it after its duration or when cancelled. `length_ns`
-        is the time until the first of the two."""
+        is the time until the first of the two, and `position` the fault's place in the plan."""
         site, fault, self._length_ns = self._site, self._fault, length_ns
         await trio.sleep_until(fault.at_ns / SECOND)
         if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
@@ -62,9 +62,8 @@ class Strike:
         text, details = self._words(name)
         if self._misses():
             details["missed"] = 1
-        elif fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
-            site.note(f"fault {fault.kind}")
-            site.struck.add(name)
+        else:
+            self._count(name, position)
         began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
         if "missed" in details and site.case.simulation and not site.case.cold_start:
             return  # The end of a crash would restart a process that another fault keeps down.
@@ -76,6 +75,12 @@ class Strike:
             )
             await getattr(self, fault.kind.name.lower())()
             await trio.sleep_forever()
+
+    def _count(self, name: str, position: int | None) -> None:
+        self._site.begun.add(position)
+        if self._fault.kind is not K.CLIENT_CANCEL:  # That fault counts when it cancels a call.
+            self._site.note(f"fault {self._fault.kind}")
+            self._site.struck.add(name)
 
     def _misses(self) -> bool:
         """Return whether the fault needs a process that is down, or links a node to itself."""

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
@@ -87,6 +87,7 @@ def report_of(cluster: AnyPhases) -> RunReport:
         true_ns=world.kernel.now,
         committed=world.oracles.commit_index - FIRST,
         sometimes=dict(sorted(world.sometimes.items())),
+        missed=_missed(case, world.begun, world.sometimes),
     )
 
 
@@ -107,7 +108,15 @@ def report_of_real(cluster: RealStack) -> RunReport:
         true_ns=site.run_ns(),
         committed=committed,
         sometimes=sometimes,
+        missed=_missed(case, site.begun, sometimes),
     )
+
+
+def _missed(case: Case, begun: Container[int | None], noted: Container[str]) -> tuple[int, ...]:
+    """Return the positions of the faults that found no target, or whose kind takes effect later and
+    never did."""
+    plan = enumerate(case.plan)
+    return tuple(at for at, fault in plan if at not in begun or f"fault {fault.kind}" not in noted)
 
 
 @runtime_checkable

@@ -150,7 +150,8 @@ class Narration:
             case EventKind.FAULT | EventKind.FAULT_END | EventKind.PHASE:
                 self._on_fault(event)
             case EventKind.CRASH if not any(self._is_told_crash(cause) for cause in event.causes):
-                self._say(sentence_of(f"{event.lane} crashes"), "warn")
+                verb = "stops" if event.text.startswith(("stops", "ends")) else "crashes"
+                self._say(sentence_of(f"{event.lane} {verb}"), "warn")
             case EventKind.START:
                 self._on_start(event)
             case EventKind.HOLD:

@@ -27,9 +27,10 @@ from typing import Any, Final, TypeVar, cast
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
+from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs import files
 from quorker_sim.framework.programs.process import ProgramProcess, here, refuse
-from quorker_sim.framework.programs.switching import die, pause, wait_until, wake
+from quorker_sim.framework.programs.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
@@ -44,6 +45,7 @@ CANNOT_OPEN: Final = "unable to open database file"
 CHARACTERS_SHOWN: Final = 160
 SUBCLASSES_KEPT: Final = 2
 WRITING: Final = re.compile(r"\s*(insert|update|delete|replace|create|drop|alter)\b", re.IGNORECASE)
+OF_SCHEMA: Final = re.compile(r"\s*(create|drop|alter)\b", re.IGNORECASE)
 WITHOUT_DATA: Final = re.compile(r"\s*(pragma\b|select\b(?!.*\bfrom\b))", re.IGNORECASE | re.DOTALL)
 COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
 READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
@@ -66,7 +68,7 @@ class _Cursor(sqlite3.Cursor):
         return self.connection.perform(sql, partial(super().executemany, sql, [*parameters]))
 
     def executescript(self, sql: str, /) -> Any:
-        return self.connection.perform(sql, partial(super().executescript, sql))
+        return self.connection.perform(sql, partial(super().executescript, sql), is_script=True)
 
 
 class _Connection(sqlite3.Connection):
@@ -139,7 +141,7 @@ class _Connection(sqlite3.Connection):
                 "SQLite objects created in a thread can only be used in that same thread"
             )
 
-    def perform(self, sql: str, call: Callable[[], T], parameters: Any = ()) -> T:
+    def perform(self, sql: str, call: Callable[[], T], parameters: Any = (), *, is_script: bool = False) -> T:
         """Make the call that executes `sql`."""
         if not hasattr(self, "_process"):
             return call()
@@ -149,6 +151,8 @@ class _Connection(sqlite3.Connection):
         if not WITHOUT_DATA.match(sql):
             pause()
         writes_alone = not self.in_transaction and bool(WRITING.match(sql))
+        if commits := self._commits(sql, is_script=is_script):
+            crash_point(self._process, Step.BEFORE_COMMIT)
         if writes_alone or COMMITTING.match(sql):
             self._meet_fault()
         if writes_alone and RETURNING.search(
@@ -164,7 +168,19 @@ class _Connection(sqlite3.Connection):
             super().execute("pragma busy_timeout = 0")
         if not self.in_transaction:
             wake(self._process.computer.name)
+        if commits and not RETURNING.search(sql):
+            crash_point(self._process, Step.AFTER_COMMIT)
         return result
+
+    def _commits(self, sql: str, *, is_script: bool) -> bool:
+        """Return whether `sql` commits. By default, Python begins a transaction before a statement
+        that changes rows. A script that writes counts as one commit."""
+        if is_script:
+            return any(map(WRITING.match, sql.split(";")))
+        if self.in_transaction:
+            return bool(COMMITTING.match(sql))
+        autocommits = self.isolation_level is None or getattr(self, "autocommit", None) is True
+        return bool((WRITING if autocommits else OF_SCHEMA).match(sql))
 
     def _meet_fault(self) -> None:
         """Let a fault strike that waits for an `fsync`."""
@@ -246,7 +262,8 @@ def _narrate(process: ProgramProcess, sql: str) -> None:
     if not WITHOUT_DATA.match(sql):
         text = re.sub(r'"\w+"\.(?=")|"', "", " ".join(sql.split()))
         shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:CHARACTERS_SHOWN]}..."
-        process.site.tell(process.name, EventKind.PERSIST, f"SQL: {shown}", outlined=int(process.up.is_set()))
+        kind = EventKind.READ if text.lower().startswith("select") else EventKind.PERSIST
+        process.site.tell(process.name, kind, f"SQL: {shown}", outlined=int(process.up.is_set()))
 
 
 # ---------------------------------------------------------------------- time and chance in SQL

@@ -44,7 +44,7 @@ class FaultDrawing:
     def __init__(self, hosts: Sequence[str], *, is_beside_app: bool) -> None:
         self._hosts, self._is_beside_app = hosts, is_beside_app
         self.possible = OF_ONE_HOST if is_beside_app else kinds_on(On.PROGRAMS)
-        self.defaults = tuple(kind for kind in (*DRAWN, *OF_NETWORK_CLIENTS) if kind in self.possible)
+        self.defaults = tuple(kind for kind in (*DRAWN, *OF_NETWORK_CLIENTS, K.HOLD) if kind in self.possible)
 
     def drawn(self, case: Case, kinds: Sequence[FaultKind] | None) -> list[Fault]:
         """Return the faults of a case. `kinds` is None for the default kinds."""

@@ -25,8 +25,9 @@ from typing import Any, Final, NoReturn
 from zlib import crc32
 
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
+from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.process import FIRST_DESCRIPTOR, here, refuse
-from quorker_sim.framework.programs.switching import die, pause, wait_until, wake
+from quorker_sim.framework.programs.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.framework.programs.tcp import error_of, shown
 from quorker_sim.real.faults import RESTART_SECONDS
 from quorker_sim.real.threads import in_loop
@@ -185,8 +186,9 @@ class Descriptor:
         return _status(None if self._handle is None else self._files.size(self._handle), self.inode)
 
     def fsync(self) -> None:
-        """Make the file durable. A planned crash strikes just before that."""
+        """Make the file durable. A planned crash may strike just before or after that."""
         process = self._process
+        crash_point(process, Step.BEFORE_SYNC)
         if strike := process.before_call.pop("fdatasync", None):
             in_loop(strike)
         if process.is_dead:
@@ -198,6 +200,7 @@ class Descriptor:
             self._files.fdatasync(self._handle)
         _save_name(name)
         process.note(EventKind.DURABLE, f"syncs {self._name or process.data_dir}")
+        crash_point(process, Step.AFTER_SYNC)
 
     fdatasync = fsync
 

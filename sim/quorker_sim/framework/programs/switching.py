@@ -20,6 +20,7 @@ from typing import Final, NoReturn
 
 import trio
 
+from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.lines import this_thread
 from quorker_sim.framework.programs.process import Died, ProgramProcess, block, current, here
 from quorker_sim.real.threads import Nap, call_in_loop, in_loop, is_simulated_thread
@@ -49,6 +50,13 @@ def pause() -> None:
         call_in_loop(Nap(seconds * process.computer.disk_slowness, is_optional=True))
         if process.is_dead:
             die()
+
+
+def crash_point(process: ProgramProcess, step: Step) -> None:
+    """Count a sync or a commit, and stop the caller if a crash waits for it."""
+    if not is_collecting() and (fault := process.fault_at(step)):
+        process.crash_for(fault)
+        die()
 
 
 def die() -> NoReturn:

@@ -1,0 +1,78 @@
+"""Lets faults wait for a step of the code under test: a send, a write, a sync or a commit.
+
+Code takes no simulated time, so a fault at a fixed time never falls between two steps of one
+handler. `Programs` and `Hosts` therefore report each step here, and perform the fault that is due.
+
+Each fault counts the steps for itself, so that shrinking can remove it without moving the others.
+A waiting fault has no timer and draws no random number: up to its step, a run is the same with and
+without it. A fault that never reaches its step appears in neither the story nor the evidence.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from quorker_sim.cases.case import Fault, FaultKind, Step, Target
+from quorker_sim.cases.fault_rules import steps_of
+from quorker_sim.cases.fault_words import step_words
+
+
+@dataclass(slots=True, eq=False)
+class _Waiting:
+    fault: Fault
+    position: int | None  # in the plan
+    steps: tuple[Step, ...]
+    left: int
+
+
+@dataclass(frozen=True, slots=True)
+class Due:
+    """Holds a fault that strikes now, with the text and the details of its event in the story."""
+
+    fault: Fault
+    text: str
+    details: dict[str, Any]
+
+
+class StepFaults:
+    """Holds the faults of one run that wait. `on_due` gets each fault that strikes, and when."""
+
+    def __init__(self, on_due: Callable[[Fault, int], None]) -> None:
+        self.struck: list[tuple[Fault, int | None]] = []  # each with its position in the plan
+        self._waiting: list[_Waiting] = []
+        self._on_due = on_due
+
+    def add(self, fault: Fault, position: int | None) -> None:
+        self._waiting.append(_Waiting(fault, position, steps_of(fault), fault.nth))
+
+    def clear(self) -> None:
+        self._waiting.clear()
+
+    def reach(
+        self, step: Step, who: str, now_ns: int, *, is_client: bool = False, can_hold: bool = True
+    ) -> Due | None:
+        """Count a step of the process `who`, and return the fault that the caller must perform. If
+        several are due, the others take their next step."""
+        due = None
+        for each in self._waiting:
+            is_possible = step in each.steps and (can_hold or each.fault.kind is not FaultKind.HOLD)
+            if is_possible and _aims_at(each.fault, who, is_client=is_client):
+                each.left -= 1
+                if each.left <= 0 and due is None:
+                    due = each
+        if due is None:
+            return None
+        self._waiting.remove(due)
+        self.struck.append((due.fault, due.position))
+        self._on_due(due.fault, now_ns)
+        return Due(due.fault, *step_words(due.fault, who, step))
+
+
+def _aims_at(fault: Fault, who: str, *, is_client: bool) -> bool:
+    if fault.kind is FaultKind.CLIENT_CRASH:
+        return is_client and (fault.target is Target.ALL or who == f"c{fault.client}")
+    if fault.target is Target.ALL:
+        return not (is_client and fault.kind is FaultKind.CRASH)
+    return who == (fault.host or f"n{fault.node}")

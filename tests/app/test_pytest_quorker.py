@@ -22,10 +22,13 @@ async def send_welcome(user_id: int) -> str:
 """
 TESTS = """
 import sys
+from datetime import UTC, datetime, timedelta
+
+import pytest
 
 
 def test_plugin_imports_nothing_until_its_fixture_is_used():
-    assert "quorker" not in sys.modules
+    assert not [name for name in sys.modules if name.startswith("quorker")]
 
 
 def test_welcome(quorker):
@@ -39,6 +42,17 @@ def test_welcome(quorker):
 
 def test_every_test_has_a_store_of_its_own(quorker):
     assert quorker.jobs() == []
+
+
+@pytest.mark.parametrize("quorker_start", [datetime(2040, 5, 1, tzinfo=UTC)])
+def test_clock_begins_at_the_chosen_time(quorker, quorker_start):
+    from tasks import send_welcome
+
+    send_welcome.using(at=quorker_start + timedelta(hours=1)).enqueue(42)
+    for succeeded in (0, 1):
+        quorker.advance(minutes=40)
+        quorker.drain()
+        assert len(quorker.jobs(state="succeeded")) == succeeded
 """
 OPTION = "[pytest]\nquorker_app = tasks:app\npythonpath = .\naddopts = -p no:cacheprovider -W error\n"
 
@@ -53,7 +67,7 @@ def run_pytest(project: Path, tests: str, ini: str) -> subprocess.CompletedProce
 
 def test_pytest_fixture_is_available_wherever_the_package_is_installed(tmp_path: Path) -> None:
     ran = run_pytest(tmp_path, TESTS, OPTION)
-    assert (ran.returncode, "3 passed" in ran.stdout) == (0, True), ran.stdout + ran.stderr
+    assert (ran.returncode, "4 passed" in ran.stdout) == (0, True), ran.stdout + ran.stderr
 
 
 def test_fixture_explains_how_to_configure_an_app_if_there_is_none(tmp_path: Path) -> None:

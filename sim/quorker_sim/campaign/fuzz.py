@@ -9,23 +9,22 @@ from __future__ import annotations
 import json
 import os
 import signal
-import threading
 import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wait
-from contextlib import contextmanager, nullcontext, suppress
+from contextlib import nullcontext, suppress
 from dataclasses import asdict, dataclass, field
 from hashlib import blake2b
 from itertools import count
-from multiprocessing import get_context, parent_process
 from multiprocessing.synchronize import Event
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import TYPE_CHECKING, Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.campaign.processes import SPAWN, interrupts_wait, on_interrupt, open_processes
 from quorker_sim.cases.course import found_in
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import code_hash, replay_line, seed_line
@@ -34,10 +33,6 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.selftest.score.functions import function_probe
 from quorker_sim.world.violation import plain_name
 
-if TYPE_CHECKING:
-    from collections.abc import Generator
-
-SPAWN: Final = get_context("spawn")  # unlike a fork, a new process inherits no state
 CHUNKS: Final = {"short": 50, "churn": 50, "long": 2, "real": 5}
 CHUNK_OF_OTHERS: Final = 10
 AHEAD: Final = 2  # how many chunks of seeds are queued for each process
@@ -145,7 +140,7 @@ class FuzzCampaign:
                 return
 
     def _run_and_take(self, chunk: Chunk) -> None:
-        with _interrupts_wait(once=True) as came:
+        with interrupts_wait(once=True) as came:
             part = _run_planned(chunk, self._plan, lambda: bool(came) or self._is_late())
             self._take(part)
 
@@ -154,7 +149,7 @@ class FuzzCampaign:
         with open_processes(self._plan.jobs, _begin, stop) as pool:
             waiting: set[Future[Totals]] = set()
             try:
-                with _on_interrupt(signal.SIG_IGN):  # the new processes then ignore Ctrl-C too
+                with on_interrupt(signal.SIG_IGN):  # the new processes then ignore Ctrl-C too
                     self._submit(pool, waiting)
                 self._collect(pool, waiting)
             finally:
@@ -168,10 +163,10 @@ class FuzzCampaign:
             left = None if self._deadline is None else max(self._deadline - time.monotonic(), 0)
             finished, _ = wait(waiting, left, FIRST_COMPLETED)
             for future in sorted(finished, key=lambda future: future.result().done[0].first):
-                with _interrupts_wait():
+                with interrupts_wait():
                     waiting.remove(future)
                     self._take(future.result())
-            with _interrupts_wait():
+            with interrupts_wait():
                 self._submit(pool, waiting)
 
     def _submit(self, pool: ProcessPoolExecutor, waiting: set[Future[Totals]]) -> None:
@@ -181,7 +176,7 @@ class FuzzCampaign:
     def _take(self, part: Totals) -> None:
         """Add the results of a chunk to the totals. Ctrl-C cannot interrupt this halfway."""
         if part.runs:
-            with _interrupts_wait():
+            with interrupts_wait():
                 self.totals.add(part)
                 self._on_chunk(self.totals, part)
 
@@ -260,26 +255,7 @@ def run_chunk(
     return part
 
 
-# ---------------------------------------------------------------------- processes and Ctrl-C
-
-
-def open_processes(count: int, begin: Callable[..., object] = tuple, *args: object) -> ProcessPoolExecutor:
-    """Return a pool of `count` processes that each call `begin(*args)` first. They end with this
-    process."""
-    return ProcessPoolExecutor(count, SPAWN, _end_with_parent, (begin, args))
-
-
-def _end_with_parent(begin: Callable[..., object], args: tuple[object, ...]) -> None:
-    """Start a pool process that exits with its parent, because a killed parent cannot stop it."""
-    parent = parent_process()
-    assert parent is not None
-
-    def end() -> None:
-        parent.join()
-        os._exit(1)
-
-    threading.Thread(target=end, daemon=True).start()
-    begin(*args)
+# ---------------------------------------------------------------------- in a process of the pool
 
 
 _stops: list[Event] = []  # the event that stops this process
@@ -294,39 +270,6 @@ def _begin(stop: Event) -> None:
 
 def _run_unless_stopped(chunk: Chunk, plan: FuzzPlan) -> Totals:
     return _run_planned(chunk, plan, _stops[0].is_set)
-
-
-@contextmanager
-def _on_interrupt(handler: Any) -> Generator[None]:
-    """Handle Ctrl-C with `handler` in this block. Do nothing outside the main thread, because other
-    threads cannot set signal handlers."""
-    if threading.current_thread() is not threading.main_thread():
-        yield
-        return
-    before = signal.signal(signal.SIGINT, handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, before)
-
-
-@contextmanager
-def _interrupts_wait(*, once: bool = False) -> Generator[list[int]]:
-    """Delay Ctrl-C until the end of the block. With `once`, a second Ctrl-C interrupts immediately.
-
-    Yield a list that stays empty until Ctrl-C is pressed.
-    """
-    came: list[int] = []
-
-    def note(number: int, _: object) -> None:
-        if came and once:
-            raise KeyboardInterrupt
-        came.append(number)
-
-    with _on_interrupt(note):
-        yield came
-    if came:
-        raise KeyboardInterrupt
 
 
 # ---------------------------------------------------------------------- files

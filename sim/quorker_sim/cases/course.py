@@ -8,6 +8,7 @@ saved failure records its version and its digest, in the table `[found]`.
 from __future__ import annotations
 
 import warnings
+from collections.abc import Sequence
 
 from quorker_core.version import VERSION
 from quorker_sim.cases.case import RunReport
@@ -24,7 +25,8 @@ def found_in(report: RunReport, profile: str = "") -> Found:
     """Return what a saved failure records about its run."""
     if report.violation is None:
         return Found()
-    return Found(VERSION, code_hash(), report.digest, plain_name(report.violation.oracle), profile)
+    idle = tuple(f"plan[{position}]" for position in report.missed if report.case.simulation)
+    return Found(VERSION, code_hash(), report.digest, plain_name(report.violation.oracle), profile, idle)
 
 
 def change_of_course(scenario: Scenario, report: RunReport) -> str:
@@ -60,6 +62,25 @@ def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:
     """Issue `CourseChanged` if a saved failure passes, but may no longer reach its bug."""
     if report.violation is None and (change := change_of_course(scenario, report)):
         warnings.warn(change, CourseChanged, stacklevel=3)
+
+
+def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped: bool) -> str:
+    """Return a warning if a fault of a saved failure has struck in none of these runs, or else "".
+    Faults that did not strike in the failure itself are left out."""
+    lost = [
+        f"the {fault.kind} of plan[{position}]"
+        for position, fault in enumerate(scenario.case.plan)
+        if f"plan[{position}]" not in scenario.found.idle and all(position in each.missed for each in reports)
+    ]
+    if scenario.case.traps and not has_trapped:
+        lost.append("the crashes of `traps`")
+    if not lost:
+        return ""
+    return (
+        f"{scenario.name} may no longer reach its bug, because {' and '.join(lost)} struck in none of "
+        f"{len(reports)} runs. Undo the fix, find the failure again with {_search(scenario)}, and replace the "
+        f"file. If the fix has removed the step at which a fault struck, delete the file"
+    )
 
 
 def _search(scenario: Scenario) -> str:

@@ -82,3 +82,8 @@ def replay_line(case: Case, mutant: str = "") -> str:
 def seed_line(seed: int, profile: str) -> str:
     """Return the command that repeats a seed and prints its events."""
     return f"quorker sim replay --seed {seed} --profile {profile} --trace"
+
+
+def simulation_seed_line(seed: int, simulation: str) -> str:
+    """Return the command that repeats a seed of a user's simulation and prints its events."""
+    return f"quorker sim replay --seed {seed} --simulation {shlex.quote(simulation)} --trace"

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import importlib
 import os
-import sys
 from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.import_paths import make_importable
 
 DEFAULT_NAME: Final = "simulation"
 
@@ -37,14 +37,12 @@ def moved(reference: str, source: Path, target: Path) -> str:
 
 
 def import_variable(reference: str) -> object:
-    """Import the file that `reference` names, with its folder on `sys.path`, and return the named
-    variable. Raises `InvalidInput`, or any error that importing the file raises."""
+    """Import the file that `reference` names, and return the named variable. Raises `InvalidInput`,
+    or any error that importing the file raises."""
     file, name = split(reference)
     if file.suffix != ".py" or not file.is_file():
         raise InvalidInput(f"simulation {reference!r}: no such Python file; write FILE.py or FILE.py:NAME")
-    if (folder := str(file.resolve().parent)) not in sys.path:
-        sys.path.insert(0, folder)
-    module = importlib.import_module(file.stem)
+    module = importlib.import_module(make_importable(file.resolve()))
     if Path(module.__file__ or "").resolve() != file.resolve():
         raise InvalidInput(f"simulation {reference!r}: {module!r} has the same name; rename your file")
     if not hasattr(module, name):

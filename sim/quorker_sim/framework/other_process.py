@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import logging
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import redirect_stdout
 from pkgutil import resolve_name
 from typing import Final
@@ -35,17 +35,20 @@ CHILD: Final = f"from {__name__} import answer_stdin; answer_stdin()"
 ADVICE: Final = "do not use hash(), id(), the process id or the order of a set"
 
 
-def repeat_elsewhere(journals: Mapping[int, Journal]) -> None:
+def packed_journal(seed: int, journal: Journal | None) -> bytes:
+    """Return what another process needs to repeat the commands of a run. That is nothing if the run
+    has no state machine, or if that process could not import the class."""
+    if journal is None or not journal.saved or not all(names := [*map(_import_name, journal.deployed)]):
+        return b""
+    return packing.packb((seed, names, journal.first, journal.changes, journal.saved))
+
+
+def repeat_elsewhere(journals: Sequence[bytes]) -> None:
     """Raise a `Violation` if another process gets other results or another state from the commands
-    of these seeds. Nothing is checked if that process could not import the class."""
-    runs = [
-        (seed, names, each.first, each.changes, each.saved)
-        for seed, each in journals.items()
-        if all(names := [*map(_import_name, each.deployed)])
-    ]
-    if not runs or IS_CHILD in sys.argv:
+    of these packed journals."""
+    if not journals or IS_CHILD in sys.argv:
         return
-    question = {"path": [*map(str, sys.path)], "runs": packing.packb(runs).hex()}
+    question = {"path": [*map(str, sys.path)], "runs": [each.hex() for each in journals]}
     for hash_seed in HASH_SEEDS:
         try:
             difference = ask(Interpreter(hash_seed=hash_seed), question, CHILD)
@@ -88,7 +91,7 @@ def answer_stdin() -> None:
         if "cases" in question:
             found: object = [*map(_digest_of, question["cases"])]
         else:
-            runs = packing.unpackb(bytes.fromhex(question["runs"]), use_list=False)
+            runs = (packing.unpackb(bytes.fromhex(each), use_list=False) for each in question["runs"])
             found = next(
                 (f"in seed {seed}, {text}" for seed, *run in runs if (text := _difference(*run))), ""
             )

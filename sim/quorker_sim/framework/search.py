@@ -14,16 +14,46 @@ from quorker_sim.cases.case import (
     RunReport,
 )
 from quorker_sim.framework.evidence import Demands, Evidence
-from quorker_sim.framework.other_process import repeat_elsewhere, rerun_elsewhere
+from quorker_sim.framework.other_process import packed_journal, repeat_elsewhere, rerun_elsewhere
 from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun, unreliable_words
-from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
-PROGRESS_SECONDS: Final = 10  # of CPU time, between two lines about a long search
+PROGRESS_SECONDS: Final = 10  # between two lines about a long search
 WIDTH: Final = 100
 SEEDS: Final = 100
+CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
+
+
+@dataclass(frozen=True, slots=True)
+class Result:
+    """Holds what a search takes from one run. All but `failure` can be sent to another process."""
+
+    report: RunReport
+    evidence: Evidence
+    calls: Counter[str]
+    is_undecided: bool
+    is_repeated: bool
+    difference: str
+    journal: bytes
+    failure: SimulationRun | None
+    warnings: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, run: SimulationRun, evidence: Evidence) -> Result:
+        return cls(
+            report=run.report,
+            evidence=evidence,
+            calls=Counter(
+                "ok" if call.ok else "failed" if call.failed else "unknown" for call in run.history
+            ),
+            is_undecided=bool(run.undecided),
+            is_repeated=run.is_repeated,
+            difference=run.difference,
+            journal=packed_journal(run.case.seed, run.journal),
+            failure=run if run.violation is not None else None,
+        )
 
 
 @dataclass(slots=True)
@@ -50,28 +80,35 @@ class Search:
     _remarks: Counter[str] = field(default_factory=Counter[str], repr=False)
     _switches: Counter[int] = field(default_factory=Counter[int], repr=False)
     _demands: Demands = field(default_factory=Demands, repr=False)
-    _shown_at: float = field(default_factory=time.process_time, repr=False, compare=False)
-    _journals: dict[int, Journal] = field(default_factory=dict[int, Journal], repr=False)
+    _orders: Demands = field(default_factory=Demands, repr=False)
+    _shown_at: float = field(default_factory=time.monotonic, repr=False, compare=False)
+    _journals: list[bytes] = field(default_factory=list[bytes], repr=False)
     _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
+    _number: int = field(default=0, repr=False, compare=False)  # among the searches of its test
+    is_replay: bool = field(default=False, repr=False)
 
-    def add(self, run: SimulationRun) -> None:
+    def add(self, result: Result) -> None:
+        case = result.report.case
         self.runs += 1
-        if run.difference:
-            self._unreliable = self._unreliable or unreliable_words(run.case.seed, run.difference)
-        self.calls.update("ok" if call.ok else "failed" if call.failed else "unknown" for call in run.history)
-        self.failure = run if run.violation is not None else None
-        self.undecided += bool(run.undecided)
-        if run.journal is not None and run.journal.saved and len(self._journals) < SEEDS:
-            self._journals[run.case.seed] = run.journal
-        if run.is_repeated and len(self._reports) < REPEATED_FIRST and run.case.simulation != UNNAMED:
-            self._reports.append(run.report)
+        if result.difference:
+            self._unreliable = self._unreliable or unreliable_words(case.seed, result.difference)
+        self.calls.update(result.calls)
+        self.undecided += result.is_undecided
+        if result.journal and len(self._journals) < SEEDS:
+            self._journals.append(result.journal)
+        if result.is_repeated and len(self._reports) < REPEATED_FIRST and case.simulation != UNNAMED:
+            self._reports.append(result.report)
+        self._weigh(case.seed, result.evidence)
+        if result.failure is None:
+            self._show_progress(case.seed)
+        else:
+            self.failure, result.failure.search_number = result.failure, self._number
 
-    @property
-    def should_repeat(self) -> bool:
-        """Return whether to repeat the next run, even if it passes."""
-        return not self._unreliable and (self.runs < REPEATED_FIRST or not self.runs % REPEATED_EVERY)
+    def should_repeat(self, number: int) -> bool:
+        """Return whether to repeat the run with this number, from 0, even if it passes."""
+        return not self._unreliable and (number < REPEATED_FIRST or not number % REPEATED_EVERY)
 
-    def weigh(self, seed: int, evidence: Evidence) -> None:
+    def _weigh(self, seed: int, evidence: Evidence) -> None:
         for kind, text in evidence.suspicions.items():
             self._suspicions.setdefault(kind, f"in seed {seed}, {text}")
         self.faults += evidence.struck.total()
@@ -79,13 +116,14 @@ class Search:
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
         self._remarks.update(evidence.remarks)
         self._switches.update({version: int(is_done) for version, is_done in evidence.switches.items()})
+        self._orders.add(evidence.orders)
         self._demands.add(evidence.orders)
         self._demands.add(evidence.steps)
         self._demands.add(evidence.proofs)
 
-    def show_progress(self, seed: int) -> None:
-        if time.process_time() - self._shown_at >= PROGRESS_SECONDS:
-            self._shown_at = time.process_time()
+    def _show_progress(self, seed: int) -> None:
+        if time.monotonic() - self._shown_at >= PROGRESS_SECONDS:
+            self._shown_at = time.monotonic()
             sys.stderr.write(f"no failure up to seed {seed}: {self}\n")
             sys.stderr.flush()
 
@@ -95,6 +133,11 @@ class Search:
         proved less than it should."""
         doubts = [*self._suspicions.values(), *self._demands.unmet(), *self._unreached()]
         return [*filter(None, [self._unreliable]), *(() if self.failure else doubts)]
+
+    @property
+    def warnings_of_any_run(self) -> list[str]:
+        # A shrunk case need not use every workload and fault, as a whole search must.
+        return [*filter(None, [self._unreliable]), *self._orders.unmet()]
 
     def _unreached(self) -> list[str]:
         advice = "run more seeds, or change the requests, the faults or the `duration`"

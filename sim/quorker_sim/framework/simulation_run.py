@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import shlex
+from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
 from itertools import zip_longest
@@ -17,6 +19,7 @@ from quorker_sim.cases.course import found_in
 from quorker_sim.cases.replay import replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.framework.handles import ClientCall
+from quorker_sim.framework.steering import STEERING
 from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.pictures.methods import Pictures
 from quorker_sim.runs.reports import consequences_in
@@ -57,6 +60,7 @@ class SimulationRun(Pictures):
     ) -> None:
         self.journal, self.undecided = journal, undecided
         self.is_repeated = False
+        self.search_number = 0  # which search of a test has found this failure, from 1
         self.difference = ""  # how a repetition has differed from this run
         self._simulation, self.report, self.history = simulation, report, history
 
@@ -84,10 +88,19 @@ class SimulationRun(Pictures):
         return self.report.sometimes
 
     @property
+    def needs_two_runs(self) -> bool:
+        return self.violation is not None and self.violation.oracle == DETERMINISTIC
+
+    @property
     def replay(self) -> str:
         """Return the command or the call that repeats this run."""
-        is_named = self.case.simulation != UNNAMED
-        return replay_line(self.case) if is_named else f"simulation.run({token_of(self.case)!r})"
+        seed, reference = self.case.seed, self._simulation.printed_reference
+        if self.needs_two_runs and self.case == self._simulation.case(seed):
+            command = f"quorker sim test {shlex.quote(reference)} --first {seed} --seeds 1"
+            return f"simulation.check([{seed}])" if reference == UNNAMED else command
+        if reference == UNNAMED:
+            return f"simulation.run({token_of(self.case)!r})"
+        return replay_line(replace(self.case, simulation=reference))
 
     def check(self) -> SimulationRun:
         """Return this run if it passed. Otherwise raise its `Violation`, with the story."""
@@ -97,6 +110,7 @@ class SimulationRun(Pictures):
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
         story = "\n".join([self.outline(), *consequences_in(self.case, self.violation), *unreliable])
         self.violation.__notes__ = [f"\n{describe(self.case)}:\n{story}\n", f"Again: {self.replay}"]
+        STEERING.raised = self
         raise self.violation.with_traceback(None)
 
     def repeated(self) -> SimulationRun:
@@ -122,16 +136,19 @@ class SimulationRun(Pictures):
         violation = Violation(DETERMINISTIC, f"{self.difference}{first}")
         return SimulationRun(simulation, replace(self.report, violation=violation), self.history)
 
-    def shrink(self, runs: int = SHRINK_RUNS) -> SimulationRun:
-        """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""
+    def shrink(
+        self, runs: int = SHRINK_RUNS, *, is_stopped: Callable[[], bool] = lambda: False
+    ) -> SimulationRun:
+        """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
+        as soon as `is_stopped` returns true."""
         case = self.case
-        if self.violation is not None and self.violation.oracle == DETERMINISTIC:
+        if self.needs_two_runs:
             return self
 
         def run_alike(candidate: Case) -> RunReport:
             """Run a smaller case, but skip it if it changes the heartbeat interval. Faster
             heartbeats would clutter the report."""
-            if candidate.raft.heartbeat_ms != case.raft.heartbeat_ms:
+            if candidate.raft.heartbeat_ms != case.raft.heartbeat_ms or is_stopped():
                 return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())
 
@@ -142,7 +159,7 @@ class SimulationRun(Pictures):
                 raise
             return self  # The failure is not deterministic, and must not get lost.
         run = self._simulation.run(replace(smallest, events_max=case.events_max))
-        run.difference = self.difference
+        run.difference, run.search_number = self.difference, self.search_number
         return self if run.violation is None else run
 
     @cached_property
@@ -167,8 +184,9 @@ class SimulationRun(Pictures):
             verdict = "No guarantee broke, but Linearizable reached no verdict."
         return "\n".join([self.outline(), "", *experience(self.story.calls), verdict])
 
-    def save_scenario(self, path: str | Path) -> None:
+    def save_scenario(self, path: str | Path, *, name: str = "") -> None:
         """Write the case as a scenario file that expects the run to pass. The file of a failure
-        records its version and its course."""
+        records its version and its course. The scenario's `name` is that of the file by default."""
+        case = replace(self.case, simulation=self._simulation.reference)  # The directory may have changed.
         broke = f"This case broke {self.violation}" if self.violation else ""
-        save(Scenario(Path(path).stem, self.case, broke, found=found_in(self.report)), Path(path))
+        save(Scenario(name or Path(path).stem, case, broke, found=found_in(self.report)), Path(path))

@@ -9,7 +9,7 @@ import pytest
 
 SCRIPT = """
 import os, signal, time
-from quorker_sim.campaign.fuzz import open_processes
+from quorker_sim.campaign.processes import open_processes
 
 if __name__ == "__main__":
     with open_processes(2, time.sleep, 0) as pool:

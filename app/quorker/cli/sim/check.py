@@ -3,23 +3,37 @@ test`, which runs a user's own simulation."""
 
 from __future__ import annotations
 
+import shlex
 import traceback
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_result
-from quorker.cli.sim.runs import Bug, Output, check_writable, with_bug, writing
-from quorker.cli.values import check_range, option
+from quorker.cli.sim.runs import (
+    Bug,
+    Jobs,
+    Output,
+    Time,
+    check_budget,
+    check_writable,
+    process_count,
+    with_bug,
+    writing,
+)
+from quorker.cli.values import option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe
-from quorker_sim.framework.search import SEEDS
-from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.cases.limits import checked_seed
+from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
+from quorker_sim.framework.seed_runs import Budget, seed_range
+from quorker_sim.framework.simulation import search_within, simulation_at
 from quorker_sim.framework.simulation_run import SHRINK_RUNS, SimulationRun
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
-from quorker_sim.world.warning import printed_warnings
+from quorker_sim.world.warning import printed_warnings, warn
 
 COUNT_MAX: Final = 7
 """The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
@@ -30,8 +44,16 @@ def run_tests(
     simulation: Annotated[str, option("Your simulation, as FILE.py or FILE.py:NAME.")],
     /,
     *,
-    seeds: Annotated[int, option("Number of seeds to try.")] = SEEDS,
+    seeds: Annotated[
+        int | None,
+        option(
+            f"Number of seeds to try. Default, unless --time is given: {CHEAP_SEEDS} for a state machine or "
+            f"Hosts, and {SEEDS} for an App or Programs."
+        ),
+    ] = None,
+    time: Time = None,
     first: Annotated[int, option("The first seed.")] = 0,
+    jobs: Jobs = 0,
     runs: Annotated[int, option("Maximum number of runs for shrinking.")] = SHRINK_RUNS,
     to: Annotated[Path, option("Scenario file for the shrunk run.")] = Path("shrunk.toml"),
     output: Output = "table",
@@ -40,38 +62,73 @@ def run_tests(
 
     The first failing run is shrunk, printed as a story, and saved as a scenario file. A pass says
     what was tested. The exit code is also 1 if no run reaches a situation of `sometimes`.
+
+    Ctrl-C stops after the current runs, and reports what was found.
     """
-    check_range("--seeds", seeds, 1)
+    check_budget(seeds, time, jobs)
+    checked_seed(first, "--first")
     check_writable(to)
     with printed_warnings() as warnings:
-        found = simulation_at(simulation).search(range(first, first + seeds))
-    document = {"runs": found.runs, "faults": found.faults, "calls": dict(found.calls), "wrong": ""}
-    document |= {"struck": dict(found.struck), "sometimes": dict(found.sometimes), "warnings": warnings}
-    if found.failure is None:
-        found.require_success()
-        try:
-            with printed_warnings() as more:
-                found.repeat_in_other_processes()
-            warnings += more
-        except Violation as violation:
-            print_result(output, {**document, "wrong": str(violation)}, f"another process breaks {violation}")
-            return EXIT_REFUSED
-        try:
-            found.require_situations()
-        except Violation as violation:
-            lines = f"too little was tested: {found.evidence()}".splitlines()
-            print_result(output, {**document, "wrong": str(violation)}, *lines)
-            return EXIT_REFUSED
-        print_result(output, document, *f"every guarantee held: {found.evidence()}".splitlines())
-        return EXIT_OK
-    seed, smallest = found.failure.case.seed, found.failure.shrink(runs)
+        tested = simulation_at(simulation)
+        wanted = seed_range(first, seeds, time, SEEDS if tested.case(first).real else CHEAP_SEEDS)
+        with interrupts_wait(once=True) as came:
+            budget = Budget(wanted, time, process_count(jobs), lambda: bool(came))
+            found = search_within(tested, budget)
+            for warning in found.warnings:
+                warn(warning)
+            document = _document(found, warnings)
+            if found.failure is not None:
+                smallest = found.failure.shrink(runs, is_stopped=budget.is_stopped)
+                document["interrupted"] = bool(came)
+                return _report_failure(found.failure, smallest, to, document, output)
+            if came:
+                lines = f"interrupted: {found.evidence()}\nto continue, pass --first {first + found.runs}"
+                print_result(output, {**document, "interrupted": True}, *lines.splitlines())
+        return _judge_pass(found, document, output)
+
+
+def _document(found: Search, warnings: list[str]) -> dict[str, object]:
+    return {
+        "runs": found.runs,
+        "faults": found.faults,
+        "calls": dict(found.calls),
+        "wrong": "",
+        "struck": dict(found.struck),
+        "sometimes": dict(found.sometimes),
+        "warnings": warnings,
+        "interrupted": False,
+    }
+
+
+def _judge_pass(found: Search, document: dict[str, object], output: Output) -> int:
+    found.require_success()
+    try:
+        found.repeat_in_other_processes()
+    except Violation as violation:
+        print_result(output, {**document, "wrong": str(violation)}, f"another process breaks {violation}")
+        return EXIT_REFUSED
+    try:
+        found.require_situations()
+    except Violation as violation:
+        lines = f"too little was tested: {found.evidence()}".splitlines()
+        print_result(output, {**document, "wrong": str(violation)}, *lines)
+        return EXIT_REFUSED
+    print_result(output, document, *f"every guarantee held: {found.evidence()}".splitlines())
+    return EXIT_OK
+
+
+def _report_failure(
+    failure: SimulationRun, smallest: SimulationRun, to: Path, document: dict[str, object], output: Output
+) -> int:
+    seed = failure.case.seed
     with writing(to):
         smallest.save_scenario(to)
+    again = smallest.replay if smallest.needs_two_runs else f"quorker sim replay {shlex.quote(to.as_posix())}"
     story = smallest.outline().splitlines()
     print_result(
         output,
         {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},
-        f"seed {seed} breaks {found.failure.violation}",
+        f"seed {seed} breaks {failure.violation}",
         f"shrunk to {describe(smallest.case)}:",
         *(
             "",
@@ -80,7 +137,7 @@ def run_tests(
             *_traceback_of(smallest),
             "",
         ),
-        f"written: {to} (quorker sim replay {to})",
+        f"written: {to} ({again})",
     )
     return EXIT_REFUSED
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Generator, Sequence
@@ -14,8 +13,8 @@ from typing import Annotated, Final
 from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
-from quorker.cli.sim.runs import Output, writing
-from quorker.cli.values import DurationOption, check_range, option
+from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count, writing
+from quorker.cli.values import option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
     FuzzCampaign,
@@ -38,7 +37,6 @@ from quorker_sim.world.violation import plain_name
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
 LINE_EVERY_S: Final = 10.0
 REDRAW_EVERY_S: Final = 0.2
-JOBS_MAX: Final = 256
 
 
 @Parameter(name="*")
@@ -49,7 +47,7 @@ class FuzzOptions:
     seeds: Annotated[
         int | None, option(f"Seeds of each profile. Default: {SEEDS}, unless --time is given.")
     ] = None
-    time: Annotated[DurationOption, option("Stop after this time: 90s, 10m, 2h.")] = None
+    time: Time = None
     profile: Annotated[
         str | None,
         option(
@@ -57,7 +55,7 @@ class FuzzOptions:
         ),
     ] = None
     start: Annotated[int, option("First seed.")] = 0
-    jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0
+    jobs: Jobs = 0
     keep_going: Annotated[bool, option("Continue after the first failing seed.", negative="")] = False
     state: Annotated[Path | None, option("File that remembers finished seeds, to continue later.")] = None
     failures: Annotated[Path, option("Directory for the cases that fail.")] = Path("failures")
@@ -75,19 +73,15 @@ class FuzzOptions:
         for name in profiles:
             if name not in PROFILES:
                 raise InvalidInput(f"--profile {name!r} does not exist. Known: {','.join(PROFILES)}")
-        check_range("--seeds", self.seeds, 1)
-        check_range("--jobs", self.jobs, 0, JOBS_MAX)
-        if self.time is not None and not self.time:
-            raise InvalidInput("--time is 0: nothing would run")
+        check_budget(self.seeds, self.time, self.jobs)
         seeds = SEEDS if self.seeds is None and self.time is None else self.seeds
-        jobs = self.jobs or min(JOBS_MAX, os.cpu_count() or 1)
         start = checked_seed(self.start, "--start")
         return FuzzPlan(
             profiles=profiles,
             seeds=seeds,
             start=start,
             seconds=self.time,
-            jobs=jobs,
+            jobs=process_count(self.jobs),
             keep_going=self.keep_going,
             watches_functions=self.require_functions,
             aside=REAL.name if self.profile is None else "",

@@ -6,6 +6,7 @@ The other `sim` commands also use this module to select a run, plant a bug and p
 
 from __future__ import annotations
 
+import shlex
 import sys
 import traceback
 from collections import Counter
@@ -19,9 +20,11 @@ from typing import Annotated, Final, TypeAlias
 from cyclopts import Parameter
 
 from quorker.cli.output import Format, print_fields, print_json, print_note, print_result, print_table
-from quorker.cli.values import option
+from quorker.cli.values import DurationOption, check_range, option
+from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.wire.recording import Recording, read_recording
+from quorker_sim.campaign.processes import JOBS_MAX
 from quorker_sim.campaign.shrink import (
     RESEEDS,
     RUNS_MAX,
@@ -61,6 +64,8 @@ Counts: TypeAlias = Annotated[
     bool, option("Print counts and digests instead of the story.", "--counts", negative="")
 ]
 Bug: TypeAlias = Annotated[str, option("Plant this bug first. `quorker sim ls` lists them.", "--mutant")]
+Time: TypeAlias = Annotated[DurationOption, option("Stop after this time: 90s, 10m, 2h.")]
+Jobs: TypeAlias = Annotated[int, option("Number of processes. 0: one for each core.")]
 Source: TypeAlias = Annotated[str | None, option("A replay token (rs1:..., in single quotes) or a scenario.")]
 
 
@@ -106,6 +111,18 @@ class WhichRun:
         if source is None:
             return f"seed {self.seed} of {self.simulation or self.profile or SHORT.name}"
         return "a replayed run" if source.startswith(PREFIX) else source
+
+
+def check_budget(seeds: int | None, time: float | None, jobs: int) -> None:
+    """Raise `InvalidInput` if --seeds, --time or --jobs is out of range."""
+    check_range("--seeds", seeds, 1)
+    check_range("--jobs", jobs, 0, JOBS_MAX)
+    if time is not None and not time:
+        raise InvalidInput("--time is 0: nothing would run")
+
+
+def process_count(jobs: int) -> int:
+    return jobs or min(JOBS_MAX, usable_cpus())
 
 
 def warn_unused(reason: str, **options: object) -> None:
@@ -396,7 +413,8 @@ def shrink(
             replace(_scenario(found, to.stem, mutant), found=found_in(found.report, which.profile or "")), to
         )
     if output == "table":
-        print(f"written: {to} (quorker sim run {to}{f' --mutant {mutant}' if mutant else ''})")
+        planting = f" --mutant {mutant}" if mutant else ""
+        print(f"written: {to} (quorker sim run {shlex.quote(to.as_posix())}{planting})")
     return EXIT_INTERRUPTED if is_interrupted else EXIT_REFUSED
 
 

@@ -72,3 +72,57 @@ def test_sim_explain_accepts_a_seed_of_a_users_own_simulation(capsys):
 def test_sim_test_refuses_a_name_that_does_not_lead_to_a_simulation(name, problem, capsys):
     assert main(["sim", "test", name]) == EXIT_USAGE
     assert problem in capsys.readouterr().err
+
+
+MODULE = "from echo_code import doubting as simulation\n"
+LAYOUTS = {
+    "code at the root": {"echo_code.py": SOURCE, "checks/test_echo.py": MODULE},
+    "src": {"src/echo_code.py": SOURCE, "checks/test_echo.py": MODULE},
+    "pythonpath in TOML": {
+        "pyproject.toml": "[tool.pytest]\npythonpath = ['lib']",
+        "lib/echo_code.py": SOURCE,
+        "checks/test_echo.py": MODULE,
+    },
+    "pythonpath in INI": {
+        "pytest.ini": "[pytest]\npythonpath = . lib",
+        "lib/echo_code.py": SOURCE,
+        "checks/test_echo.py": MODULE,
+    },
+    "tests that mirror the code": {
+        "src/echo_code.py": SOURCE,
+        "checks/__init__.py": "",
+        "checks/echo_code/__init__.py": "",
+        "checks/test_echo.py": MODULE,
+    },
+    "namespace package": {"checks/echo_code.py": SOURCE, "checks/unit/sim.py": MODULE.replace(" e", " ..e")},
+    "module of a package": {
+        "lib/checks/__init__.py": "",
+        "lib/checks/echo_code.py": SOURCE,
+        "lib/checks/sim.py": MODULE.replace(" e", " checks.e"),
+    },
+    "script in a package": {
+        "checks/__init__.py": "1 / 0",
+        "checks/echo_code.py": SOURCE,
+        "checks/echo.py": MODULE,
+    },
+    "made by a function": {
+        "echo_code.py": SOURCE.replace("doubting =", "def make(): return"),
+        "echo.py": "from echo_code import make\nsimulation = make()",
+    },
+}
+
+
+@pytest.mark.parametrize("layout", LAYOUTS)
+def test_printed_command_replays_the_failure_in_each_layout(layout, tmp_path, capsys):
+    for name, text in LAYOUTS[layout].items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    try:
+        assert main(["sim", "test", name, "--runs", "1", "--to", "found/a b.toml"]) == EXIT_REFUSED
+        command = capsys.readouterr().out.rpartition("(quorker ")[2].rstrip(")\n")
+        assert main(shlex.split(command)) == EXIT_REFUSED
+        assert "breaks Doubts: it answers" in capsys.readouterr().out
+    finally:
+        for module in [*sys.modules]:
+            if module.partition(".")[0] in ("checks", "echo", "echo_code", "test_echo"):
+                del sys.modules[module]

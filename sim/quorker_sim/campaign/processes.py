@@ -1,0 +1,183 @@
+"""Starts the processes of campaigns and searches, and ends them with their parent.
+
+Only the parent handles Ctrl-C. quorker's own cases run in the standard pool of `open_processes`.
+Users' code may hang or end its process, so it runs in `map_in_order`, which can kill a process, and
+knows what a dead process was doing.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import threading
+import time
+from collections.abc import Callable, Generator, Iterator
+from concurrent.futures import ProcessPoolExecutor
+from contextlib import contextmanager, suppress
+from itertools import count, islice
+from multiprocessing import get_context, parent_process
+from multiprocessing.connection import Connection, wait
+from multiprocessing.process import BaseProcess
+from typing import Any, Final, Generic, NamedTuple, TypeVar
+
+SPAWN: Final = get_context("spawn")  # unlike a fork, a new process inherits no state
+JOBS_MAX: Final = 256
+WINDOWS_JOBS_MAX: Final = 61  # Windows cannot wait for more pipes at once.
+ANSWERS_AHEAD: Final = 100  # for each process, while an earlier answer is missing
+SLOW_SECONDS: Final = 30
+EXIT_SECONDS: Final = 2  # in which a process can end its task, and delete its temporary files
+TaskT = TypeVar("TaskT")
+AnswerT = TypeVar("AnswerT")
+
+
+def open_processes(count: int, begin: Callable[..., object] = tuple, *args: object) -> ProcessPoolExecutor:
+    """Return a pool of `count` processes that each call `begin(*args)` first. They end with this
+    process."""
+    return ProcessPoolExecutor(_possible(count), SPAWN, _end_with_parent, (begin, args))
+
+
+def _possible(jobs: int) -> int:
+    return min(jobs, WINDOWS_JOBS_MAX) if sys.platform == "win32" else jobs
+
+
+def _end_with_parent(begin: Callable[..., object], args: tuple[object, ...]) -> None:
+    """Start a pool process that exits with its parent, because a killed parent cannot stop it."""
+    parent, exit_now = parent_process(), os._exit  # A simulated run replaces functions of `os`.
+    assert parent is not None
+
+    def end() -> None:
+        parent.join()
+        exit_now(1)
+
+    threading.Thread(target=end, daemon=True).start()
+    begin(*args)
+
+
+# ---------------------------------------------------------------------- answers in order
+
+
+class Died(NamedTuple):
+    """Stands for the answer of a process that has ended instead."""
+
+    exit_code: int | None
+
+
+def map_in_order(
+    work: Callable[[TaskT], AnswerT], tasks: Iterator[TaskT], jobs: int, on_slow: Callable[[TaskT], None]
+) -> Generator[AnswerT | Died]:
+    """Call `work` in up to `jobs` processes, and yield the answers in the order of the tasks.
+    `on_slow` is called now and then while the next answer takes long. Closing the generator ends
+    the processes."""
+    pool = _Pool(work, tasks, _possible(jobs))
+    try:
+        for number in count():
+            pool.assign()
+            if number not in pool.tasks:
+                return
+            yield pool.wait_for(number, on_slow)
+    finally:
+        pool.close()
+
+
+class _Pool(Generic[TaskT, AnswerT]):
+    """Gives each process one task at a time, over a pipe of its own."""
+
+    def __init__(self, work: Callable[[TaskT], AnswerT], tasks: Iterator[TaskT], jobs: int) -> None:
+        self._work, self._unassigned, self._jobs = work, enumerate(tasks), jobs
+        self.tasks: dict[int, TaskT] = {}  # by their numbers, until their answers are taken
+        self._answers: dict[int, AnswerT | Died] = {}
+        self._processes: dict[Connection, BaseProcess] = {}
+        self._busy: dict[Connection, int] = {}
+
+    def assign(self) -> None:
+        room = min(self._jobs - len(self._busy), ANSWERS_AHEAD * self._jobs - len(self.tasks))
+        for number, task in islice(self._unassigned, room):
+            pipe = next((each for each in self._processes if each not in self._busy), None) or self._start()
+            self.tasks[number], self._busy[pipe] = task, number
+            with suppress(OSError):  # `_receive` reports a dead process.
+                pipe.send(task)
+
+    def _start(self) -> Connection:
+        ours, theirs = SPAWN.Pipe()
+        process = SPAWN.Process(target=_end_with_parent, args=(_serve, (self._work, theirs)), daemon=True)
+        with theirs, on_interrupt(signal.SIG_IGN):  # The new process then ignores Ctrl-C from its start.
+            process.start()
+            self._processes[ours] = process
+        return ours
+
+    def wait_for(self, number: int, on_slow: Callable[[TaskT], None]) -> AnswerT | Died:
+        while number not in self._answers:
+            if not (ready := wait([*self._busy], SLOW_SECONDS)):
+                on_slow(self.tasks[number])
+            for pipe in [each for each in self._busy if each in ready]:
+                self._answers[self._busy.pop(pipe)] = self._receive(pipe)
+            if number not in self._answers:
+                self.assign()
+        del self.tasks[number]
+        return self._answers.pop(number)
+
+    def _receive(self, pipe: Connection) -> AnswerT | Died:
+        try:
+            answer: AnswerT = pipe.recv()
+        except (EOFError, OSError):
+            self._processes[pipe].join(EXIT_SECONDS)
+            return Died(self._processes[pipe].exitcode)
+        return answer
+
+    def close(self) -> None:
+        deadline = time.monotonic() + EXIT_SECONDS
+        with interrupts_wait():
+            for pipe in self._processes:
+                pipe.close()
+            for process in self._processes.values():
+                process.join(max(deadline - time.monotonic(), 0))
+                process.kill()
+                process.join()
+
+
+def _serve(work: Callable[[Any], object], pipe: Connection) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_IGN)
+    with pipe, suppress(EOFError, ConnectionError):  # The parent has closed the pipe.
+        while True:
+            pipe.send(work(pipe.recv()))
+
+
+# ---------------------------------------------------------------------- Ctrl-C
+
+
+@contextmanager
+def on_interrupt(handler: Any) -> Generator[None]:
+    """Handle Ctrl-C with `handler` in this block. Do nothing outside the main thread, because other
+    threads cannot set signal handlers."""
+    if threading.current_thread() is not threading.main_thread():
+        yield
+        return
+    before = signal.signal(signal.SIGINT, handler)
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+@contextmanager
+def interrupts_wait(*, once: bool = False) -> Generator[list[int]]:
+    """Delay Ctrl-C until the end of the block. With `once`, a second Ctrl-C interrupts immediately.
+
+    Yield a list that stays empty until Ctrl-C is pressed.
+    """
+    came: list[int] = []
+    write = os.write  # `sys.stderr` may be in use, or belong to a simulated program.
+
+    def note(number: int, _: object) -> None:
+        if came and once:
+            raise KeyboardInterrupt
+        came.append(number)
+        if once:
+            with suppress(OSError):
+                write(2, b"stopping after the current runs; press Ctrl-C again to stop at once\n")
+
+    with on_interrupt(note):
+        yield came
+    if came:
+        raise KeyboardInterrupt

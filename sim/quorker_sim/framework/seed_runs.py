@@ -1,0 +1,177 @@
+"""Runs the seeds of a search within its budget, in this process or in several.
+
+Other processes only save time. Their results count in the order of the seeds, so any number of
+processes finds the same first failure. As soon as a result is not a pass, they all end, and this
+process runs that seed again. A failure or an error thus has its real traceback and history.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+import warnings
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import closing
+from dataclasses import dataclass, replace
+from functools import cache, partial
+from itertools import takewhile, tee
+from multiprocessing import current_process
+from typing import TYPE_CHECKING, Any, Final
+
+from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_sim.campaign.processes import JOBS_MAX, Died, map_in_order
+from quorker_sim.cases.replay import simulation_seed_line
+from quorker_sim.framework.search import Result, Search
+from quorker_sim.framework.simulation_run import UNNAMED, SimulationRun
+from quorker_sim.world.violation import Violation, error_words
+from quorker_sim.world.warning import SimulationWarning, warn
+
+if TYPE_CHECKING:
+    from quorker_sim.framework.simulation import Simulation
+
+SEEDS_END: Final = 1 << 63
+ALONE_SECONDS: Final = 1.0  # A search that ends sooner would only lose time by starting processes.
+
+
+@dataclass(frozen=True, slots=True)
+class Budget:
+    """Says which seeds a search runs, for how many real seconds, and in how many processes. The
+    search runs at least one seed, and finishes the runs that it has begun."""
+
+    seeds: Iterable[int]
+    seconds: float | None = None
+    jobs: int = 1
+    is_stopped: Callable[[], bool] = lambda: False
+
+    def __post_init__(self) -> None:
+        if type(self.jobs) is not int or not 1 <= self.jobs <= JOBS_MAX:
+            raise InvalidInput(f"jobs is {self.jobs!r}: it must be a whole number from 1 to {JOBS_MAX}")
+
+
+def seed_range(first: int, count: int | None, seconds: float | None, default: int) -> range:
+    """Return `count` seeds. Without a count, only the time limits them, or else `default`."""
+    if count is None and seconds is not None:
+        return range(first, SEEDS_END)
+    return range(first, first + (default if count is None else count))
+
+
+class SeedRuns:
+    """Adds the runs of one budget to a search. `load` imports a simulation by its reference."""
+
+    def __init__(
+        self, simulation: Simulation, search: Search, budget: Budget, load: Callable[[str], Simulation]
+    ) -> None:
+        self._simulation, self._search, self._budget, self._load = simulation, search, budget, load
+        self._begun = time.monotonic()
+
+    def run(self) -> None:
+        seeds, is_parallel = iter(self._budget.seeds), self._budget.jobs > 1 and self._can_be_parallel()
+        if is_parallel:
+            self._run_here(seeds, lambda: self._is_over() or time.monotonic() - self._begun >= ALONE_SECONDS)
+            seeds = self._run_elsewhere(seeds)
+        if not (is_parallel and self._is_over()):
+            self._run_here(seeds, self._is_over)
+
+    def _can_be_parallel(self) -> bool:
+        if self._simulation.reference == UNNAMED:
+            reason = "other processes cannot import this simulation: make it a variable of a module"
+        elif current_process().daemon:
+            reason = "a daemon process cannot start other processes: search with one job"
+        else:
+            return True
+        warn(f"the search runs in one process instead of {self._budget.jobs}, because {reason}")
+        return False
+
+    def _is_over(self) -> bool:
+        seconds = self._budget.seconds
+        is_late = seconds is not None and time.monotonic() - self._begun >= seconds
+        return self._search.failure is not None or is_late or self._budget.is_stopped()
+
+    def _run_here(self, seeds: Iterator[int], is_over: Callable[[], bool]) -> None:
+        simulation, search = self._simulation, self._search
+        for seed in seeds:
+            search.add(simulation.judge(simulation.case(seed), repeats=search.should_repeat(search.runs)))
+            if is_over():
+                return
+
+    def _run_elsewhere(self, seeds: Iterator[int]) -> Iterator[int]:
+        """Run seeds in other processes while they pass, and return the seeds that are left."""
+        search, (ahead, left) = self._search, tee(seeds)
+        numbered = enumerate(takewhile(lambda _: not self._is_over(), ahead), search.runs)
+        tasks = ((seed, search.should_repeat(number)) for number, seed in numbered)
+        work = partial(_answer, self._load, self._simulation.reference)
+        with closing(map_in_order(work, tasks, self._budget.jobs, self._tell_of_slow_run)) as answers:
+            for answer, seed in zip(answers, left, strict=False):  # noqa: B007  # used after the loop
+                if not isinstance(answer, Result) or answer.report.violation is not None:
+                    break
+                self._add_pass(answer)
+            else:
+                return left
+        self._confirm(seed, answer)
+        return left
+
+    def _add_pass(self, result: Result) -> None:
+        for text in result.warnings:
+            warn(text)
+        self._search.add(result)
+
+    def _tell_of_slow_run(self, task: tuple[int, bool]) -> None:
+        sys.stderr.write(f"seed {task[0]} is still running; to see why, run {self._command(task[0])}\n")
+
+    def _command(self, seed: int) -> str:
+        return f"`{simulation_seed_line(seed, self._simulation.reference)}`"
+
+    def _confirm(self, seed: int, answer: Result | str | Died) -> None:
+        """Run a seed that has not passed in another process."""
+        simulation = self._simulation
+        if isinstance(answer, Died):  # The seed might end this process too, and even with code 0.
+            raise QuorkerError(
+                f"the process that ran seed {seed} ended with exit code {answer.exit_code}: try that seed "
+                f"with {self._command(seed)}, or use fewer jobs if memory ran out"
+            )
+        result = simulation.judge(simulation.case(seed), repeats=True, is_suspect=True)
+        if result.failure is not None:
+            self._search.add(result)
+        elif isinstance(answer, Result) and (result.difference or simulation.requires_determinism):
+            run = SimulationRun(simulation, answer.report, [])  # A failure by chance must not get lost.
+            run.difference = result.difference or "it fails only in another process"
+            self._search.add(replace(answer, failure=run, difference=run.difference))
+        else:
+            outcome = f"broke {answer.report.violation}" if isinstance(answer, Result) else f"raised {answer}"
+            warn(
+                f"seed {seed} passes twice in this process, but in another it {outcome}. The search continues "
+                f"in one process. Look for real files or ports that runs share, `random`, or the order of a set"
+            )
+            self._search.add(result)
+
+
+_warnings: list[str] = []  # the texts of `SimulationWarning` from the current run of another process
+
+
+@cache
+def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation:
+    """Import the simulation in another process, and keep its warnings for the parent."""
+    usual = warnings.showwarning
+
+    def show(message: Warning | str, category: type[Warning], *place: Any, **more: Any) -> None:
+        if category is SimulationWarning:
+            _warnings.append(str(message))
+        else:
+            usual(message, category, *place, **more)
+
+    warnings.showwarning = show
+    return load(reference)
+
+
+def _answer(load: Callable[[str], Simulation], reference: str, task: tuple[int, bool]) -> Result | str:
+    """Run a seed in another process. Return its result without users' objects, or its error."""
+    seed, repeats = task
+    try:
+        simulation = _prepare(load, reference)
+        _warnings.clear()
+        result = simulation.judge(simulation.case(seed), repeats=repeats)
+    except BaseException as error:  # noqa: BLE001  # The parent raises it, by running the seed again.
+        return error_words(error)
+    broken = result.report.violation
+    report = replace(result.report, violation=broken and Violation(broken.oracle, broken.detail))
+    return replace(result, report=report, failure=None, warnings=tuple(_warnings))

@@ -1,0 +1,235 @@
+"""A search keeps its budget, and has the same outcome in any number of processes."""
+
+import itertools
+import json
+import multiprocessing
+import os
+import signal
+import subprocess
+import sys
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from quorker.cli import main
+from quorker_core.errors import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, InvalidInput, QuorkerError
+from quorker_sim import Simulation, SimulationWarning, Workload
+from quorker_sim.cases.scenario import load
+from quorker_sim.framework import seed_runs
+from quorker_sim.framework.simulation import simulation_at
+from tests.sim.framework.targets import TARGETS
+
+SOURCE = """
+import itertools, multiprocessing, os, pathlib, signal, time
+from quorker_sim import Host, Hosts, Simulation, Workload
+from quorker_sim.world.warning import warn
+
+is_child, counter = multiprocessing.parent_process() is not None, itertools.count()
+
+def wait_for(name):
+    while is_child and not os.path.exists(name):
+        time.sleep(0.01)
+
+class Echo(Host):
+    def on_request(self, request, reply): reply(request)
+    def on_message(self, source, message): pass
+
+class Asks(Workload):
+    requests = 4
+    def request(self, client, draw):
+        yield client.ask(1, "hello")
+    def check(self, client):
+        seed = self.cluster.case.seed
+        {}
+
+simulation = Simulation(Hosts(Echo), Asks, faults=[])
+"""
+FILE = "budget_sim.py"
+
+
+@pytest.fixture
+def checking(tmp_path, monkeypatch):
+    """Return a function that makes a simulation whose runs end with these lines."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    monkeypatch.setattr(seed_runs, "ALONE_SECONDS", 0)
+    before = multiprocessing.active_children()
+
+    def make(*lines):
+        (tmp_path / FILE).write_text(SOURCE.format("\n        ".join(lines)))
+        return simulation_at(FILE)
+
+    yield make
+    sys.modules.pop("budget_sim", None)
+    assert {*multiprocessing.active_children()} <= {*before}
+
+
+def asking(kind, wait_ms=lambda: 0, **options):
+    target, ask = TARGETS[kind]
+
+    class Asks(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield self.cluster.sleep(wait_ms())
+            yield ask(client)
+
+    return Simulation(target, Asks, faults=[], **options)
+
+
+def test_search_in_python_runs_100_seeds_in_its_own_process(checking):
+    assert checking("assert not is_child").search().runs == 100
+
+
+@pytest.mark.parametrize(("seeds", "limit", "runs"), [(None, "2m", 120), (7, 120, 7), (7, 3, 3), (7, 0.1, 1)])
+def test_search_ends_at_its_time_or_its_count(checking, monkeypatch, seeds, limit, runs):
+    monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    assert checking().search(seeds, time=limit).runs == runs
+
+
+@pytest.mark.parametrize("given", [{"time": 0}, {"time": "soon"}, {"jobs": 0}, {"jobs": 257}, {"seeds": []}])
+def test_impossible_budget_is_refused(checking, given):
+    with pytest.raises(InvalidInput, match=f"^{next(iter(given))}"):
+        checking().search(**given)
+
+
+@pytest.mark.parametrize("given", ["--time=0", "--jobs=-1", "--seeds=0", "--first=-1"])
+def test_command_refuses_an_impossible_budget(given, capsys):
+    assert main(["sim", "test", FILE, given]) == EXIT_USAGE
+    assert given.partition("=")[0] in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("kind", "count"), [("machine", 1000), ("hosts", 1000), ("app", 100), ("programs", 100)]
+)
+def test_command_gives_cheap_simulations_more_seeds_and_uses_all_cores(kind, count, checking, monkeypatch):
+    budgets = []
+
+    def note(_, budget):
+        budgets.append(budget)
+        raise InvalidInput("enough")
+
+    monkeypatch.setattr("quorker.cli.sim.check.simulation_at", lambda _: asking(kind))
+    monkeypatch.setattr("quorker.cli.sim.check.search_within", note)
+    monkeypatch.setattr("quorker.cli.sim.runs.usable_cpus", lambda: 6)
+    main(["sim", "test", FILE, "--first", "5"])
+    main(["sim", "test", FILE, "--time", "2m", "--jobs", "3"])
+    assert [(each.seeds, each.seconds, each.jobs) for each in budgets] == [
+        (range(5, 5 + count), None, 6),
+        (range(1 << 63), 120, 3),
+    ]
+
+
+def test_simulation_that_cannot_be_imported_stays_in_its_process():
+    with pytest.warns(SimulationWarning, match="one process instead of 2.*variable of a module"):
+        assert asking("hosts").search(3, jobs=2).runs == 3
+
+
+@pytest.mark.slow
+def test_processes_give_the_same_evidence_and_pass_on_warnings(checking, tmp_path):
+    simulation = checking(
+        "pathlib.Path(f'{os.getpid()}.pid').touch()",
+        "self.cluster.sometimes('odd', seed % 2)",
+        "if seed == 20: warn('a doubt')",
+    )
+    searches = []
+    for jobs in (1, 2):
+        with pytest.warns(SimulationWarning, match="a doubt"):
+            searches.append(simulation.search(30, jobs=jobs))
+    assert searches[0] == searches[1]
+    assert len([*tmp_path.glob("*.pid")]) == 3
+
+
+@pytest.mark.slow
+def test_first_failure_wins_although_later_seeds_fail_sooner_or_hang(checking, capsys):
+    checking(
+        "if seed == 3: wait_for('later')",
+        "if seed == 5: pathlib.Path('later').touch(); wait_for('ever')",
+        "assert seed not in (3, 4)",
+    )
+    outcomes = []
+    for jobs in "12":
+        assert main(["sim", "test", FILE, "--jobs", jobs, "--runs", "5", "-o", "json"]) == EXIT_REFUSED
+        outcomes.append((json.loads(capsys.readouterr().out), load("shrunk.toml")))
+    assert outcomes[0] == outcomes[1]
+    assert outcomes[0][0]["seed"] == 3
+
+
+@pytest.mark.slow
+def test_process_that_dies_is_an_error_that_names_its_seed(checking):
+    with pytest.raises(QuorkerError, match="seed 1 ended with exit code 0") as raised:
+        checking("if is_child: os._exit(0)").search(2, jobs=2)
+    assert main(str(raised.value).split("`")[1].split()[1:]) == 0
+
+
+@pytest.mark.slow
+def test_error_of_another_process_is_raised_here(checking):
+    with pytest.raises(SystemExit, match="misuse"):
+        checking("if seed == 1: raise SystemExit('misuse')").search(2, jobs=2)
+
+
+@pytest.mark.slow
+def test_search_continues_alone_if_only_other_processes_fail(checking):
+    simulation = checking("assert not is_child, 'the file is locked'", "assert seed != 6")
+    with pytest.warns(SimulationWarning, match="seed 1 passes twice .* the file is locked"):
+        search = simulation.search(9, jobs=2)
+    assert (search.runs, search.failure.case.seed) == (7, 6)
+
+
+@pytest.mark.slow
+def test_failure_of_a_run_that_is_not_deterministic_is_not_lost(checking):
+    simulation = checking(
+        "yield self.cluster.sleep(next(counter))",
+        "yield client.ask(1, 0)",
+        "assert not is_child, 'by chance'",
+    )
+    with pytest.warns(SimulationWarning, match="not deterministic"):
+        assert "by chance" in str(simulation.search(2, jobs=2).failure.shrink().violation)
+
+
+@pytest.mark.slow
+def test_slow_seed_is_named(checking, monkeypatch, capsys):
+    monkeypatch.setattr("quorker_sim.campaign.processes.SLOW_SECONDS", 0.01)
+    checking("time.sleep(0.1)").search(2, jobs=2)
+    assert "seed 1 is still running" in capsys.readouterr().err
+
+
+def test_ctrl_c_keeps_a_failure_without_shrinking_it_further(checking, capsys):
+    simulation = checking("if next(counter) == 0: signal.raise_signal(signal.SIGINT)", "assert False")
+    with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
+        main(["sim", "test", FILE])
+    assert load("shrunk.toml").case.custom == simulation.case(0).custom
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("hangs", [False, True])
+def test_ctrl_c_ends_all_processes(checking, tmp_path, hangs):
+    checking("if is_child: pathlib.Path('begun').touch()", "wait_for('ever')" * hangs)
+    command = [sys.executable, "-m", "quorker", "sim", "test", FILE, "--time", "5m", "--jobs", "2"]
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
+    with subprocess.Popen(command, start_new_session=True, **pipes) as search:
+        while not (tmp_path / "begun").exists() and search.poll() is None:
+            time.sleep(0.05)
+        os.killpg(search.pid, signal.SIGINT)
+        next(line for line in search.stdout if "Ctrl-C again" in line)
+        if hangs:
+            os.killpg(search.pid, signal.SIGINT)
+        printed = search.stdout.read()  # A surviving process would keep the pipe open.
+    assert (search.returncode, "Traceback" in printed) == (EXIT_INTERRUPTED, False)
+    assert hangs or "to continue, pass --first" in printed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", TARGETS)
+def test_every_kind_of_simulation_can_require_determinism(kind):
+    assert asking(kind, require_determinism=True).search(2).failure is None
+    failure = asking(kind, itertools.count().__next__, require_determinism=True).search(2).failure
+    assert failure.violation.oracle == "runs are deterministic"
+
+
+def test_printed_command_shows_a_difference_between_runs_again(checking, capsys):
+    checking("yield self.cluster.sleep(next(counter))", "yield client.ask(1, 0)").requires_determinism = True
+    assert main(["sim", "test", FILE, "--first", "4"]) == EXIT_REFUSED
+    assert main(capsys.readouterr().out.rpartition("(quorker ")[2].rstrip(")\n").split()) == EXIT_REFUSED
+    assert "seed 4 breaks runs are deterministic" in capsys.readouterr().out

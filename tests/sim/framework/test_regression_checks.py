@@ -1,0 +1,124 @@
+"""`check_regression` finds a saved bug after a harmless edit, or says that it may not."""
+
+from dataclasses import replace
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim import CourseChanged, Host, Hosts, Simulation, Violation, Workload
+from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, Point, Step, Trap
+from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.nearby import SCHEDULES, nearby
+from quorker_sim.world.kernel import MS
+from tests.sim.framework.targets import TARGETS
+
+CRASH = Fault(106 * MS, FaultKind.CRASH, 10 * MS)
+AT_SEND = Fault(99 * MS, FaultKind.CRASH, 10 * MS, step=Step.AFTER_SEND)
+
+
+def counting(*, wait_ms=1, is_fixed=False, answers=True):
+    """Return the simulation of a counter that a crash resets."""
+
+    class Counter(Host):
+        count = 0
+
+        def on_request(self, request, reply):
+            self.count += 1
+            if answers:
+                self.after(wait_ms, lambda: reply(request if is_fixed else self.count))
+
+        def on_message(self, source, message):
+            pass
+
+    class Takes(Workload):
+        def setup(self, client):
+            self.taken = set()
+
+        def request(self, client, draw):
+            yield from self.check(client)
+
+        def check(self, client):
+            if (call := (yield client.ask(1, self.cluster.env.now))).ok:
+                assert call.value not in self.taken, "issued twice"
+                self.taken.add(call.value)
+
+    return Simulation(Hosts(Counter), Takes)
+
+
+@pytest.fixture
+def save(tmp_path):
+    def save(*plan, **more):
+        steps, jobs = (CustomStep(100 * MS, "Takes"),), JobsKnobs(clients=1, colocated=0)
+        run = counting().run(Case(voters=1, chaos_ns=200 * MS, plan=plan, custom=steps, jobs=jobs, **more))
+        assert run.violation.detail == "issued twice"
+        run.save_scenario(tmp_path / "saved.toml")
+        return tmp_path / "saved.toml"
+
+    return save
+
+
+@pytest.mark.parametrize("wait_ms", [6, 10, 30])
+def test_bug_is_found_after_an_edit_that_the_exact_replay_misses(save, wait_ms):
+    file, simulation = save(CRASH), counting(wait_ms=wait_ms)
+    simulation.run(file).check()
+    with pytest.raises(Violation, match="issued twice") as raised:
+        simulation.check_regression(file)
+    assert eval(raised.value.__notes__[-1].removeprefix("Again: ")).violation is not None
+
+
+def test_first_run_is_the_exact_replay(save):
+    with pytest.raises(Violation, match="issued twice"):
+        counting().check_regression(save(CRASH), schedules=0)
+
+
+def test_fix_passes_in_silence_even_if_a_saved_fault_never_struck(save):
+    file = save(replace(AT_SEND, nth=50), CRASH)
+    assert counting(is_fixed=True).check_regression(file).runs == 1 + SCHEDULES
+
+
+def test_fault_that_no_longer_strikes_causes_a_warning(save):
+    with pytest.warns(CourseChanged, match=r"the crash of plan\[0\] struck in none of 21 runs") as caught:
+        counting(answers=False).check_regression(save(AT_SEND))
+    assert caught[0].filename == __file__
+
+
+def test_traps_cause_a_warning_only_if_none_strikes(save):
+    trap = Trap(Point.AFTER_SEND, 1, 10 * MS)
+    file = save(CRASH, traps=(replace(trap, nth=50),))
+    with pytest.warns(CourseChanged, match="the crashes of `traps`"):
+        counting(is_fixed=True).check_regression(file)
+    file.write_text(file.read_text().replace("nth = 50", "nth = 1"))
+    counting(is_fixed=True).check_regression(file)
+
+
+@pytest.mark.parametrize(
+    ("file", "schedules", "problem"),
+    [
+        ("a.toml", -1, "schedules is -1"),
+        (7, 1, "not a file"),
+        ("rs1:a", 1, "not a file"),
+        ("a.toml", 1, "no such"),
+    ],
+)
+def test_bad_arguments_are_refused(file, schedules, problem):
+    with pytest.raises(InvalidInput, match=problem):
+        counting().check_regression(file, schedules=schedules)
+
+
+@pytest.mark.parametrize("kind", TARGETS)
+def test_nearby_cases_are_valid_and_different_and_keep_the_order(kind):
+    class Idle(Workload):
+        def request(self, client, draw):
+            pass
+
+    def order(case):
+        items = [*case.plan, *case.custom]
+        return sorted(range(len(items)), key=lambda position: items[position].at_ns)
+
+    for case in map(Simulation(TARGETS[kind][0], Idle).case, range(4)):
+        cases = {nearby(case, number) for number in range(SCHEDULES)} - {case}
+        assert len(cases) == SCHEDULES
+        assert sum(each.custom != case.custom for each in cases) > SCHEDULES // 2
+        for each in cases:
+            check_case(each, "nearby")
+            assert order(each) == order(case)

@@ -27,13 +27,13 @@ ROOT: Final = Path(__file__).absolute().parents[1]
 GALLERY: Final = ROOT / "examples/bug_gallery"
 sys.path += [str(ROOT), str(GALLERY)]
 
-from bug_trial import Budget  # noqa: E402
-from report import print_table  # noqa: E402
-from servers import LAST_RELEASE, RELEASED  # noqa: E402
+from bug_trial import Budget
+from report import print_table
+from servers import LAST_RELEASE, RELEASED
 
-from quorker_jepsen_like.released import python_with  # noqa: E402
-from quorker_sim import Simulation  # noqa: E402
-from tests.published_bugs import catalogue  # noqa: E402
+from quorker_jepsen_like.released import python_with
+from quorker_sim import Simulation
+from tests.published_bugs import catalogue
 
 SEEDS: Final = {"Hosts": (1_000, 3_000), "Programs": (100, 100), "published": (100, 300)}
 """The seeds of a default search, and those of a trial that has found nothing in them."""

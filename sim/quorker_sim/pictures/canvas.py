@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.stories.spans import StorySpan
+from quorker_sim.stories.spans import StorySpan, host_of
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.world.kernel import MS
 
@@ -149,7 +149,7 @@ def faults_among(story: Story, spans: Iterable[StorySpan]) -> Iterator[StorySpan
         details = story[span.number].details
         if span.kind == "fault" and "missed" not in details:
             kind = "crash" if details["fault"] == "trap" else details["fault"]
-            yield replace(span, text=f"{kind} n{details['node']}" if details.get("node") else str(kind))
+            yield replace(span, text=f"{kind} {host_of(story[span.number])}".rstrip())
 
 
 def members_in(story: Story) -> list[str]:

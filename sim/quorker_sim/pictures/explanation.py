@@ -3,20 +3,23 @@ and a row for each event. The rows are in order, but not to scale, so no two lab
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Mapping
 from typing import Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.pictures import canvas as c
+from quorker_sim.stories.arrivals import sending_of, surprising_arrivals
 from quorker_sim.stories.diagram import lanes_of
-from quorker_sim.stories.explain import chosen
+from quorker_sim.stories.explain import chosen, chosen_steps
+from quorker_sim.stories.folding import folded, is_of_protocol
 from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import events_about
 
 LIMIT_MAX: Final = 200
 COLUMN_INCHES: Final = 0.62
 BOLD_INCHES: Final = 0.074  # the average width of a bold character
+ARROW: Final = re.compile(r"(?:^|(?<=; ))(?:->|<-)")
 K = EventKind
 MARKS: Final = {  # the marker, its color and size, and its name in the legend
     K.VIOLATION: ("*", c.RED, 14, ""),
@@ -33,17 +36,18 @@ USUAL_MARK: Final = ("o", c.INK, 5, "")
 
 
 def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) -> None:
-    """Draw at most `limit` of the events that `explain` lists. A message is one row, and key
-    events are bold."""
+    """Draw at most `limit` of the events that `explain` lists. Key events are bold."""
     violation = c.violation_in(story)
     if violation is None:
         raise InvalidInput("this run has nothing to explain, because it kept every guarantee")
     if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
         raise InvalidInput(f"limit is {limit!r}: it must be from 1 to {LIMIT_MAX}")
-    numbers = {_sent(story[number]) or number for number in chosen(story, violation.number, limit)[0]}
-    events = [story[number] for number in sorted(numbers)]
-    arrivals = {_sent(event): event for event in reversed(story.events) if _sent(event) in numbers}
-    used = {_process(lane) for event in events for lane in (event.lane, str(event.details.get("to", RUN)))}
+    steps = chosen_steps(story, _rows(story, violation.number, limit))
+    events = folded(steps)
+    sends = {each.number for each in events if each.kind is K.SEND} | {*filter(None, map(sending_of, events))}
+    arrivals = {sending_of(each): each for each in (*reversed(story.events), *events)}
+    drawn = (*events, *(story[each] for each in sends))
+    used = {_process(lane) for event in drawn for lane in (event.lane, str(event.details.get("to", RUN)))}
     lanes = [lane for lane in lanes_of(story) if lane in used - {NEMESIS, RUN}]
     apart = max(COLUMN_INCHES, *((len(lane) + 2) * BOLD_INCHES for lane in lanes), 0)
     columns = {lane: (position + 0.4) * apart for position, lane in enumerate(lanes)}
@@ -58,15 +62,19 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     for row, event in enumerate(events):
         if not row or c.ms_text(event.at_ns) != c.ms_text(events[row - 1].at_ns):
             c.write_left(axes, row + 1.5, c.ms_text(event.at_ns), color=c.GREY, size=8)
-        _draw_event(axes, event, row + 1.5, columns, is_key=event.number in keys)
-        if event.kind is K.SEND:
-            _draw_message(axes, events, row, arrivals.get(event.number), columns)
+        _draw_event(axes, event, row + 1.5, columns, is_key=any(each.number in keys for each in steps[row]))
+    rows = {each.number: row for row, step in enumerate(steps) for each in step}
+    for sent in sorted(sends):
+        _draw_message(axes, story[sent], arrivals.get(sent), rows, columns)
     c.legend(axes, below_points=8)
 
 
-def _sent(event: StoryEvent) -> int:
-    """Return the event that sent the message which arrives in `event`, or 0."""
-    return int(str(event.details.get("sent", 0))) if event.kind is K.DELIVER else 0
+def _rows(story: Story, violation: int, limit: int) -> list[int]:
+    """Return the event of each row. A message has only the row of its sending, unless its arrival
+    is surprising, or begins a step of a protocol."""
+    numbers = chosen(story, violation, limit)[0]
+    kept = numbers if is_of_protocol(story.events) else surprising_arrivals(story)
+    return sorted({each if each in kept else sending_of(story[each]) or each for each in numbers})
 
 
 def _process(lane: str) -> str:
@@ -75,7 +83,7 @@ def _process(lane: str) -> str:
 
 
 def _words(event: StoryEvent) -> str:
-    text = event.text.replace("->", "→", 1) if event.kind is K.SEND else event.text
+    text = ARROW.sub(lambda arrow: "→" if arrow[0] == "->" else "←", event.text)
     return text if event.lane in (NEMESIS, RUN) else f"{_process(event.lane)} {text}"
 
 
@@ -95,21 +103,25 @@ def _draw_event(
 
 def _draw_message(
     axes: c.Drawing,
-    events: Sequence[StoryEvent],
-    row: int,
+    send: StoryEvent,
     arrival: StoryEvent | None,
+    rows: Mapping[int, int],
     columns: Mapping[str, float],
 ) -> None:
-    """Draw an arrow to just before the first row after the arrival, or a stump if none arrives."""
-    send = events[row]
+    """Draw an arrow, or a stump if the message does not arrive."""
+    y = _height(send, rows)
     start, end = columns.get(send.lane), columns.get(str(send.details.get("to")))
     if start is None or end is None:
         return
     if arrival is None:
         middle = start + (end - start) * 0.4
-        axes.plot(
-            [start, middle], [row + 1.5, row + 1.8], ":", color=c.BLUE, label="message that has not arrived"
-        )
+        axes.plot([start, middle], [y, y + 0.3], ":", color=c.BLUE, label="message that has not arrived")
         return
-    after = bisect_left(events, arrival.number, key=lambda event: event.number)
-    c.arrow(axes, (start, row + 1.5), (end, after + 1.1), c.BLUE)
+    c.arrow(axes, (start, y), (end, _height(arrival, rows)), c.BLUE)
+
+
+def _height(event: StoryEvent, rows: Mapping[int, int]) -> float:
+    """Return the middle of an event's row. An event without a row lies just before the next row."""
+    if event.number in rows:
+        return rows[event.number] + 1.5
+    return max((row for number, row in rows.items() if number < event.number), default=-1) + 2.1

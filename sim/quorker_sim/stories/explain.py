@@ -4,7 +4,7 @@ The past of an event is its causes and what its process did before, back to the 
 long past, the key events come first: the life of the job, command, log entry or election that the
 event names. Then follow the nearest direct causes, faults and leaders, what became of related
 things, and the last steps of the blamed member. Spare lines show the latest calls and
-decisions, or the messages of a user's protocol.
+decisions, or else messages. `protocols` chooses the lines for a user's protocol.
 """
 
 from __future__ import annotations
@@ -15,8 +15,11 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from math import ceil
 from typing import Final
 
+from quorker_sim.stories.arrivals import surprising_arrivals, with_delay
+from quorker_sim.stories.folding import Step, folded, is_of_protocol, steps_of
 from quorker_sim.stories.glossary import glossary
 from quorker_sim.stories.logs import log_table
+from quorker_sim.stories.protocols import telling_steps
 from quorker_sim.stories.story import LOG, NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import ENTRY, JOB, REPEATS_MAX, events_about, events_around, subjects_of
 
@@ -106,14 +109,21 @@ def _reached(number: int, back: Callable[[int], Iterable[int]]) -> set[int]:
 
 def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     """Return at most `limit` events that led to event `number`, in order, and how many there are in
-    all."""
+    all. An event stands for the whole step that it begins."""
     about = _key_events(story, number, limit)
     troubles = _troubles(story.events[: number - 1])
     is_violation = story[number].kind is EventKind.VIOLATION  # A silent peer is no cause, but matters.
     past = sorted({*causal_past(story, number), *about, *(troubles if is_violation else ())})
-    related = _about_same_jobs(story, past, [*about, number])
-    if len(past) <= limit:
-        return related, len(past)
+    in_past = {*past}
+    steps = [step for step in _steps_to(story, number) if any(each.number in in_past for each in step)]
+    whole = sum(map(len, steps))
+    if whole > limit and is_of_protocol(story.events):
+        causes = {*direct_past(story, number)}
+        return telling_steps(steps, limit, keys={*about}, direct=causes, troubles={*troubles}), whole
+    firsts = [step[0].number for step in steps]
+    related = _about_same_jobs(story, firsts, [*about, number])
+    if whole <= limit:
+        return related, whole
     news = _without_background(story, related)
     nearest = {*story[number].causes} & {*related}  # They count even if they are heartbeats.
     direct = sorted({*direct_past(story, number)} & {*news, *nearest})
@@ -121,13 +131,14 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     blamed = {story[number].lane, story[number].lane.replace("n", "d", 1)}
     has_raft = any("term" in story[each].details for each in past)
     has_subject = any(JOB.search(story[each].text) for each in (*about, number))
-    of_programs = [each for each in past if story[each].details.get("outlined")]
+    of_programs = [each for each in firsts if story[each].details.get("outlined")]
     kept = {number}
     for group, share in (
         (about, 1),
         ([each for each in of_programs if story[each].kind is EventKind.PERSIST], 1 / 5),
+        (sorted(surprising_arrivals(story) & in_past), 1 / 5),
         (direct, 1 / 8),
-        (sorted({*troubles} & {*past}), 1 / 3),
+        (sorted({*troubles} & in_past), 1 / 3),
         (sorted({*_causes_of(story, about)} & {*related}), 1 / 4),
         ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
         ([each for each in things if _is_call(story[each], has_subject=has_subject)], 1),
@@ -136,7 +147,21 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     ):
         latest = [each for each in reversed(group) if each not in kept]
         kept.update(latest[: min(ceil(limit * share), limit - len(kept))])
-    return sorted(kept), len(past)
+    return sorted(kept), whole
+
+
+def _steps_to(story: Story, number: int) -> list[Step]:
+    """Return the steps before event `number`, and that event as a step of its own."""
+    earlier = steps_of(story.events[: number - 1], of_protocol=is_of_protocol(story.events))
+    return [*earlier, [story[number]]]
+
+
+def chosen_steps(story: Story, numbers: Sequence[int]) -> list[Step]:
+    """Return the steps that have these events, which must be in order."""
+    wanted = {*numbers}
+    steps = (step for step in _steps_to(story, numbers[-1]) if any(each.number in wanted for each in step))
+    arrivals = wanted if is_of_protocol(story.events) else surprising_arrivals(story)
+    return [[with_delay(story, each) if each.number in arrivals else each for each in step] for step in steps]
 
 
 def _key_events(story: Story, number: int, limit: int) -> list[int]:
@@ -234,17 +259,14 @@ def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) ->
     yield f"{CULPRITS.get(event.lane, event.lane)} {_short(_with_rule(event))}"
     yield from str(event.details.get("consequences", "")).splitlines()
     yield ""
-    yield f"{len(shown)} of the {whole} events that led to it:"
+    steps = chosen_steps(story, shown)
+    yield f"{sum(map(len, steps))} of the {whole} events that led to it:"
     yield from glossary([story[each] for each in shown])
     yield from ["* marks the key events."] if keys else []
     yield ""
-    for each in shown:
-        yield _line(
-            story[each],
-            len(str(event.number)),
-            "*" if each in keys else " ",
-            _causes_shown(story, each, shown),
-        )
+    for step, line in zip(steps, folded(steps), strict=True):
+        mark = "*" if any(each.number in keys for each in step) else " "
+        yield _line(line, len(str(event.number)), mark, _causes_shown(story, line, shown))
     yield from _logs(story, event)
 
 
@@ -253,10 +275,9 @@ def _with_rule(event: StoryEvent) -> str:
     return event.text.replace(f"breaks {rule}", f'breaks the rule "{rule}"', 1) if rule else event.text
 
 
-def _causes_shown(story: Story, number: int, shown: Container[int]) -> list[str]:
+def _causes_shown(story: Story, event: StoryEvent, shown: Container[int]) -> list[str]:
     """Return the causes that are worth naming. A decision always follows the previous one, and a
     violation the last event of each process that it names."""
-    event = story[number]
     causes = event.causes[:1] if event.kind is EventKind.VIOLATION else event.causes
     return [f"#{each}" for each in causes if each in shown and not story[each].lane == LOG == event.lane]
 
@@ -282,9 +303,9 @@ def _logs(story: Story, event: StoryEvent) -> Iterator[str]:
 
 
 def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
-    """Yield the story without its messages: faults, leaders, calls and decisions. Of a long story,
-    it yields `limit` events from the beginning and the end."""
-    events = outlined(story)
+    """Yield the story without the members' messages: faults, leaders, calls and decisions. Of a
+    long story, it yields `limit` events from the beginning and the end."""
+    events = folded(steps_of([with_delay(story, each) for each in outlined(story)]))
     lines = [f"{event.at_ns / 1e6:9.1f} ms  {event.lane:<7} {event.text}" for event in events]
     if len(lines) > limit:
         lines[limit // 3 : limit // 3 - limit] = [f"{'':14}… {len(lines) - limit} more"]
@@ -293,10 +314,9 @@ def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
 
 def outlined(story: Story) -> list[StoryEvent]:
     """Return the events that tell the course of the run without its messages."""
-    probes = story.facts.probe_jobs
-    events = [
-        each for each in story.events if _is_outlined(each) and probes.isdisjoint(JOB.findall(each.text))
-    ]
+    probes, arrivals = story.facts.probe_jobs, surprising_arrivals(story)
+    events = [each for each in story.events if _is_outlined(each) or each.number in arrivals]
+    events = [each for each in events if probes.isdisjoint(JOB.findall(each.text))]
     while events and events[-1].kind is EventKind.CRASH:  # the power cut that ends every run
         events.pop()
     return events

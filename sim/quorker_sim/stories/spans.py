@@ -112,8 +112,13 @@ class _Spans:
 def _label(fault: StoryEvent) -> str:
     """Return words for a fault that are short enough for its band in a diagram."""
     kind, is_described, _ = fault.text.partition(": ")
+    return f"{kind} on {host_of(fault)}" if is_described and host_of(fault) else kind
+
+
+def host_of(fault: StoryEvent) -> str:
+    """Return the member or host that a fault strikes, or "" if it has no single target."""
     node = fault.details.get("node")
-    return f"{kind} on n{node}" if is_described and node else kind
+    return str(fault.details.get("host", f"n{node}" if node else ""))
 
 
 def _held(event: StoryEvent) -> str:

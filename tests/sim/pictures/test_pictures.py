@@ -1,6 +1,7 @@
 """The pictures of a run show what happened in it, and keep users' text as text."""
 
 import asyncio
+import sqlite3
 import sys
 import time
 from functools import cache
@@ -12,7 +13,7 @@ import pytest
 from quorker import App
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
-from quorker_sim import Programs, Simulation, Workload, run
+from quorker_sim import Host, Hosts, Programs, Simulation, Workload, run
 from quorker_sim.cases.scenario import parse
 from quorker_sim.stories.facts import IN_SNAPSHOT
 
@@ -171,6 +172,39 @@ def test_calls_show_each_request_with_its_result_and_the_violation():
 def test_hosts_of_programs_are_drawn_by_their_names():
     assert "web-server" in texts(ran("programs").plot_members())
     assert "web-server" in texts(ran("programs").plot_explanation())
+    assert "crash web-server" in texts(ran("programs").plot_calls())
+
+
+@pytest.mark.sim_self_test
+@pytest.mark.parametrize(("statement", "is_write"), [("select 1", False), ("create table t (a)", True)])
+def test_explanation_does_not_mark_a_select_as_a_disk_write(statement, is_write):
+    async def main():
+        await asyncio.sleep(0.01)
+        sqlite3.connect("/data/db").execute(statement)
+        raise AssertionError("done")
+
+    picture = Simulation(Programs({"web-server": main}), Calls, faults=[]).run(0).plot_explanation()
+    assert f"web-server SQL: {statement}" in texts(picture)
+    assert ("disk write" in picture.figure.axes[0].get_legend_handles_labels()[1]) == is_write
+
+
+@pytest.mark.sim_self_test
+def test_explanation_draws_a_step_of_a_protocol_in_one_row():
+    class Server(Host):
+        def on_request(self, request, reply):
+            self.send(2, request)
+
+        def on_message(self, source, message):
+            raise AssertionError("unexpected")
+
+    class Asks(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield client.ask(1, "ping")
+
+    drawn = texts(Simulation(Hosts(Server, Server), Asks, faults=[]).run(0).plot_explanation())
+    assert {"n1 ← c1 request 1: 'ping'; → n2 'ping'", "n2 ← n1 'ping'"} <= {*drawn}
 
 
 @pytest.mark.sim_self_test

@@ -25,6 +25,7 @@ from quorker.jobs import Parent
 from quorker.tasks import AppHost, RegisteredTask
 from quorker.values.failure import describe, one_line
 from quorker.values.folders import load
+from quorker.values.marking import in_durable_job
 from quorker.values.payload import decode_call, decode_result
 from quorker.values.typed_values import typed_arguments
 from quorker_core.errors import InvalidInput
@@ -203,6 +204,7 @@ def _arguments(task: RegisteredTask, job: SavedJob) -> tuple[Sequence[object], M
 def _replay(task: RegisteredTask, run: BodyRun, args: Sequence[object], kwargs: Mapping[str, object]) -> None:
     parent = Parent(run.grant, cast("Gateway", None), task.host.read_result)  # A replay needs no gateway.
     enter_job(job_context(run.grant, JobLogWriter(lambda: None), parent, _NeverStopped(), time.monotonic()))
+    in_durable_job.set(True)
 
     async def main() -> None:
         with suppress(Suspended):

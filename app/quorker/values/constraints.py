@@ -44,12 +44,12 @@ def broken_constraint(model: UserValue, name: str, value: object) -> str:
     """Return which constraint of a model's field a value breaks, or "". The text has no value,
     because that may be secret."""
     adapter = _adapters(model.__class__).get(name)
-    if adapter is None or (name not in model.model_fields_set and _is_default(model, name)):
+    if adapter is None or _is_untouched(model, name):
         return ""  # pydantic does not validate defaults either.
     try:
         adapter.validate_python(value)
     except sys.modules["pydantic"].ValidationError as error:
-        return str(error.errors()[0]["msg"])
+        return "" if _is_default(model, name, value) else str(error.errors()[0]["msg"])
     return ""
 
 
@@ -80,11 +80,17 @@ def fails_a_validator(model: UserValue) -> bool:
     return False
 
 
-def _is_default(model: UserValue, name: str) -> bool:
+def _is_untouched(model: UserValue, name: str) -> bool:
+    if name in model.model_fields_set:
+        return False
+    return not hasattr(model, name) or _is_default(model, name, getattr(model, name))
+
+
+def _is_default(model: UserValue, name: str, value: object) -> bool:
     field = model.__class__.model_fields[name]
     with suppress(Exception):  # A factory or a comparison may raise anything.
-        return bool(getattr(model, name) == field.get_default(call_default_factory=True))
-    return True
+        return bool(value == field.get_default(call_default_factory=True))
+    return name not in model.model_fields_set
 
 
 @lru_cache(_CLASSES_MAX)

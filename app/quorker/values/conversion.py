@@ -60,7 +60,15 @@ from quorker.values.marks import (
     marks_in,
     named_class,
 )
-from quorker.values.objects import assembled, from_data, from_field_data, in_zone, is_secret, with_secrets
+from quorker.values.objects import (
+    assembled,
+    from_data,
+    from_field_data,
+    in_zone,
+    is_secret,
+    to_data,
+    with_secrets,
+)
 from quorker_core.packing import Decoded, UserValue
 
 _COLLECTIONS: Final[dict[Annotation, UserFunction]] = {
@@ -407,6 +415,8 @@ def _settled_containers(wanted: Annotation, where: str, values: Column, data: Co
     if choices[1:] or kind in (set, frozenset):
         pairs = zip(values, data, strict=True)
         return [to_type(each, wanted, where) if has_extras(each) else value for value, each in pairs]
+    if kind is dict:
+        data = [*map(_in_order_of_keys, values, data)]
     hints = flat([content_types(choices[0], each) or () for each in data])
     items, parts = map(values_of if kind is dict else flat, (values, data))
     runs = in_runs(map_by_hint(partial(_settled, where=where), hints, items, parts), map(len, data))
@@ -418,6 +428,16 @@ def _settled_containers(wanted: Annotation, where: str, values: Column, data: Co
         else:
             value[:] = run
     return values
+
+
+def _in_order_of_keys(value: UserValue, data: Decoded) -> Decoded:
+    """Return the data of a dict in the order of the value's keys, which a `TypedDict` or a
+    validator may have changed. Keys that a validator has renamed are paired by position."""
+    if [*value] != [*data]:
+        with suppress(BadPayload, KeyError, TypeError):
+            ordered = {key: data[key] for key in to_data([*value], Any, "")}
+            return ordered if len(ordered) == len(data) else data
+    return data
 
 
 def _with_settled_fields(

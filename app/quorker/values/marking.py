@@ -13,10 +13,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from typing import Any, Final, NamedTuple
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
+from quorker.values.columns import flat
 from quorker.values.constraints import broken_constraint, fails_a_validator, may_change_its_fields
 from quorker.values.conversion import to_field, to_type
 from quorker.values.differences import SCALARS, attributes_of, details_needed, warn_once, without_warnings
@@ -39,6 +41,9 @@ from quorker_core.packing import Decoded, UserValue
 
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
 _FAILED: Final = object()
+in_durable_job: Final = ContextVar("quorker_in_durable_job", default=False)
+"""A durable job passes on values that were stored long ago, under other rules. Nobody can correct
+them, and a refusal would undo the job's steps. So an invalid field gives only a warning there."""
 
 
 class _Rules(NamedTuple):
@@ -159,7 +164,8 @@ def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
     for field in fields_of(model.__class__):
         if broken := broken_constraint(model, field.name, getattr(model, field.name, None)):
             problem = f"{where}: {name}.{field.name} is invalid ({broken}): correct the value"
-            warn_once(problem) if may_change_its_fields(model.__class__) else _refuse(problem, rules)
+            is_excused = in_durable_job.get() or may_change_its_fields(model.__class__)
+            warn_once(problem) if is_excused else _refuse(problem, rules)
             return
     if fails_a_validator(model):
         warn_once(
@@ -199,6 +205,7 @@ def _unreadable_fields(
             is_model(value.__class__)
             and not _is_equal(sent, got)
             and broken_constraint(value, field.name, got)
+            and not (in_durable_job.get() and broken_constraint(value, field.name, sent))
         ):
             _refuse(
                 f"{where}: the serializer of {value.__class__.__qualname__}.{field.name} returns a value that the "
@@ -293,7 +300,9 @@ def classes_in(value: UserValue) -> object:
     if is_record(kind):
         return kind, *[classes_in(getattr(value, each.name, None)) for each in fields_of(kind)]
     if issubclass(kind, dict):
-        return classes_in([*value, *value.values()])
+        # The order of the keys is no difference.
+        items = sorted(value.items(), key=lambda item: repr(item[0]))
+        return classes_in(flat(items))
     if issubclass(kind, (set, frozenset)):
         return frozenset(map(classes_in, value)) - {None} or None
     if issubclass(kind, (list, tuple)):

@@ -73,6 +73,8 @@ _ADVICE: Final = {
     "complex": "use [value.real, value.imag]",
     "JobHandle": "use value.id",
 }
+_TYPED: Final = ("datetime", "date", "time", "timedelta", "Decimal", "UUID")
+_ANNOTATE: Final = ", or annotate its type in the @app.task and install quorker[typed]"
 
 
 def encode_call(args: Sequence[object], kwargs: Mapping[str, object], *, bytes_max: int) -> bytes:
@@ -354,7 +356,7 @@ def _fault_of_text(value: str, where: str) -> str | None:
 def _advice(value: object) -> str:
     name = type(value).__name__
     if name in _ADVICE:
-        return _ADVICE[name]
+        return _ADVICE[name] + (_ANNOTATE if name in _TYPED else "")
     if hasattr(value, "__dataclass_fields__"):
         return "use dataclasses.asdict(value)"
     if hasattr(value, "__fspath__"):

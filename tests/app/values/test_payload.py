@@ -46,6 +46,9 @@ def encode(*args: object, **kwargs: object) -> bytes:
     return encode_call(args, kwargs, bytes_max=65536)
 
 
+OR_ANNOTATE = ", or annotate its type in the @app.task and install quorker[typed]"
+
+
 def refusal(*args: object, **kwargs: object) -> str:
     with pytest.raises(BadPayload) as caught:
         encode(*args, **kwargs)
@@ -79,10 +82,10 @@ def test_infinities_are_accepted() -> None:
     [
         (
             datetime(2027, 1, 1, tzinfo=UTC),
-            "datetime is not encodable; use value.isoformat() or value.timestamp()",
+            "datetime is not encodable; use value.isoformat() or value.timestamp()" + OR_ANNOTATE,
         ),
-        (Decimal("1.5"), "Decimal is not encodable; use str(value)"),
-        (UUID(int=1), "UUID is not encodable; use str(value)"),
+        (Decimal("1.5"), "Decimal is not encodable; use str(value)" + OR_ANNOTATE),
+        (UUID(int=1), "UUID is not encodable; use str(value)" + OR_ANNOTATE),
         (App("shop").job("1"), "JobHandle is not encodable; use value.id"),
         ({1, 2}, "set is not encodable; use sorted(value) or list(value)"),
         (Path("/tmp"), "PosixPath is not encodable; use str(value)"),

@@ -22,7 +22,7 @@ from pydantic import (
 )
 from typing_extensions import TypedDict
 
-from quorker import App, BadPayload
+from quorker import App, BadPayload, current_job
 from quorker.values.payload import decode_result
 from quorker.values.typed_values import packed_result, typed_result
 from tests.app.values.test_kinds import annotated, as_argument, as_result
@@ -223,3 +223,39 @@ def test_dataclass_whose_keys_a_model_has_renamed_gives_no_warning(caplog):
     order = create_model("Order", __config__={"alias_generator": str.upper}, line=(line, ...))(LINE=line(1))
     assert after_deploy(order, type(order)) == order
     assert not caplog.text
+
+
+@pytest.mark.filterwarnings("ignore:Pydantic serializer warnings")
+def test_field_that_was_set_to_its_own_default_is_accepted(caplog):
+    order = create_model("Order", note=(str, None))(note="ring twice")
+    order.note = None
+    arrived = as_argument(order, type(order))
+    assert (arrived.note, arrived.model_fields_set, caplog.text) == (None, {"note"}, "")
+    order.note = 7
+    with pytest.raises(BadPayload, match="note is invalid"):
+        as_argument(order, type(order))
+
+
+def test_workflow_passes_on_an_invalid_value_from_the_store(app, quorker, caplog):
+    @app.task
+    def book(charge: Charge) -> int:
+        return charge.cents
+
+    @app.step
+    def load() -> Charge:
+        return Charge.model_construct(cents=-5)
+
+    @app.step
+    def book_in_step(charge: Charge) -> None:
+        book.enqueue(charge)
+
+    @app.task(durable=True)
+    def refund() -> int:
+        book_in_step(charge := load())
+        current_job.publish("charge", charge)
+        return book.enqueue(charge).result()
+
+    assert refund.enqueue().result() == -5
+    assert "args[0]: Charge.cents is invalid" in caplog.text
+    with pytest.raises(BadPayload):
+        book.enqueue(Charge.model_construct(cents=-5))

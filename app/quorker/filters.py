@@ -387,7 +387,8 @@ class FilterChain:
         self.applied = self._hooks("applied")[::-1]
         pairs = [(_hook(each, "performing"), _hook(each, "performed")) for each in self.filters]
         self.around_attempts = [pair for pair in pairs if pair != (None, None)]
-        in_worker = (*self.electing, *self.applied, *(hook for pair in pairs for hook in pair))
+        self.next_to_task = (*(hook for pair in pairs for hook in pair if hook), *self.electing)
+        in_worker = (*self.next_to_task, *self.applied)
         self.has_async_worker_hooks = any(map(inspect.iscoroutinefunction, in_worker))
         self.is_for_clients = bool(self.enqueuing or self.enqueued)
         others = [each for each in self.filters if not isinstance(each, RetryOnErrors | RetryDelays)]

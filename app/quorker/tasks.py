@@ -63,6 +63,7 @@ class AppHost(OperationHost, Protocol):
     enqueue_seconds: float | None
     loop_choice: LoopChoice
     outboxes: list[BaseOutbox]
+    is_under_test: bool  # is true inside `app.testing()`
     has_started_relays: bool  # is true while a worker runs, which relays no outbox that is added later
     # A worker process uses the following attributes to build the same App.
     identity: AppIdentity
@@ -149,11 +150,7 @@ class Task(Generic[P, R]):
     def only_avoids_asyncio(self) -> bool:
         """Return whether the task is on trio only because asyncio would refuse its sync code."""
         chain = self.host.filters_for(self.name)
-        hooks = [
-            *(each for pair in chain.around_attempts for each in pair if each),
-            *chain.electing,
-            *chain.applied,
-        ]
+        hooks = (*chain.next_to_task, *chain.applied)
         return self._runs_in is None and self.host.loop_choice.only_avoids_asyncio(self.function, hooks)
 
     # Hide `__getattr__` from type checkers, which would otherwise accept any attribute.

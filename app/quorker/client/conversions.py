@@ -5,7 +5,8 @@ blocked for so long renews no lease and sends no heartbeat. So a large value is 
 thread. A small one is converted in place, which is faster than the change of threads. So is any
 value in sync or asyncio code, because leases are never renewed there, and any value in virtual
 time, which must stay deterministic. The arguments of `aenqueue` are converted in place too, because
-other tasks could change them during an `await`, and key functions may read thread-local state.
+other tasks could change them during an `await`, and key functions may read thread-local state. So
+are the values of a task that shares its thread with its filters (`quorker.worker.executor`).
 
 Like the plain call that it replaces, a conversion in a thread cannot be cancelled. A job that has
 done its work therefore does not time out while its result is converted.

@@ -132,6 +132,8 @@ class BodyRun:
         self.generation = self._granted.generation
         self.closing = self._granted.closing
         self.only_replays = bool(self.closing) or gateway is None
+        self.is_prepared = False
+        self.error_before_body: BaseException | None = None
         self.report: Command | None = None
         self.waits: list[str] = []  # the names of the records that suspended branches wait for
         self.alarms: list[str] = []  # the record ids of timers that must also wake the job
@@ -159,7 +161,7 @@ class BodyRun:
         self.made_in_handlers: set[str] = set()  # enqueues inside an `except` or `finally` block
         self.continuations: set[str] = set()  # enqueues of jobs that wait for this job
         self._has_begun_step = self._is_cancelled = False
-        self._context = copy_context()  # Threads of the body find the job through this copy.
+        self.context = copy_context()  # Threads of the body find the job through this copy.
         self._seen_wt = 0  # An earlier run has already seen the waits that ended up to this wall time.
         self._polled = 0, 0
         self._keyed_steps: list[Future[None]] = []
@@ -400,7 +402,7 @@ class BodyRun:
         """Write a warning to the log of the worker and to that of the job."""
         if self.gateway is not None:
             logger.warning("job %s (%s): %s", self.grant.job_id, self.grant.task, printable(problem))
-        if (job := self._context.copy().run(current_job.get)) is not None:
+        if (job := self.context.copy().run(current_job.get)) is not None:
             job.journal.log(problem)
 
     def mismatch(self, problem: str) -> NoReturn:
@@ -463,13 +465,13 @@ class BodyRun:
         """Give a thread of the body the context variables of its job during this block. Variables
         that the thread has set keep their values, unless it has inherited them from another job."""
         own = copy_context()
-        if self._context.copy().run(is_of_current_job, own):
+        if self.context.copy().run(is_of_current_job, own):
             yield
             return
         is_stale = bool(in_job())
         tokens = [
             variable.set(value)
-            for variable, value in self._context.items()
+            for variable, value in self.context.items()
             if (is_stale or variable not in own) and variable.name != LOOP_VARIABLE
         ]
         try:

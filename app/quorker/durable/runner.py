@@ -6,6 +6,7 @@ import inspect
 import logging
 import sys
 from contextlib import AbstractContextManager, nullcontext, suppress
+from contextvars import copy_context
 from copy import deepcopy
 from functools import cache, partial
 
@@ -25,6 +26,7 @@ from quorker.hooks import with_job_hooks
 from quorker.tasks import ON_LOOPS, RegisteredTask
 from quorker.values.aliases import Args, Kwargs, UserFunction
 from quorker.values.earlier_releases import Release
+from quorker.values.marking import in_durable_job
 from quorker_core.jobs.commands.catalogue import Command, EndRun, JobGrant
 
 
@@ -56,14 +58,13 @@ def durable_function(
     code = code_of(task)
     if replays_at_end:
         code = code._replace(replays_at_end=True, is_alone=task.runs_in == "process")
-    return body_function(task.host, code, grant, gateway or task.host.gateway())
+    return body_function(task.host, BodyRun(code, grant, gateway or task.host.gateway()))
 
 
-def body_function(app: object, code: BodyCode, grant: JobGrant, gateway: Gateway) -> UserFunction:
+def body_function(app: object, run: BodyRun) -> UserFunction:
     """Return a function that runs the body inside the app's `around_job` hooks. That function
     raises `RunEnded` only after it has left the hooks, so that they do not mistake a durable wait
     for an error."""
-    run = BodyRun(code, grant, gateway)
 
     def finish(result: object) -> object:
         if run.report is not None:
@@ -74,20 +75,38 @@ def body_function(app: object, code: BodyCode, grant: JobGrant, gateway: Gateway
         return finish(with_job_hooks(app, lambda: run_now(_run(run, args, kwargs)))())
 
     async def acall(*args: object, **kwargs: object) -> object:
+        await prepare_run(run)
         return finish(await with_job_hooks(app, _run, is_async=True)(run, args, kwargs))
 
-    return acall if code.is_async else call
+    return acall if run.code.is_async else call
 
 
-async def _run(run: BodyRun, args: Args, kwargs: Kwargs) -> object:
-    """Return the result of the body, or raise its error. If the run ends with a command for the
-    store instead (`run.report`), as when the job must wait, return None."""
+async def prepare_run(run: BodyRun) -> None:
+    """Make the requests that precede the body, unless they are made. An async job does this before
+    its hooks, so that no other job runs between them and the body. An error is kept for `_run`,
+    because the hooks must see it."""
+    if run.is_prepared:
+        return
+    run.is_prepared = True
     try:
         await run.load()
         if not run.closing:
             await record_policy(run)
         if run.code.options.deadline_ms and not run.closing:
             await watch_deadline(run)
+    except (Suspended, Exception) as error:  # noqa: BLE001
+        run.error_before_body = error
+
+
+async def _run(run: BodyRun, args: Args, kwargs: Kwargs) -> object:
+    """Return the result of the body, or raise its error. If the run ends with a command for the
+    store instead (`run.report`), as when the job must wait, return None."""
+    outer = in_durable_job.set(True)
+    run.context = copy_context()  # The hooks may have set variables.
+    try:
+        await prepare_run(run)
+        if run.error_before_body is not None:
+            raise run.error_before_body
         untouched = deepcopy((args, kwargs)) if run.code.replays_at_end else None
         ending = await replay(run, args, kwargs)
         if run.closing:
@@ -102,6 +121,7 @@ async def _run(run: BodyRun, args: Args, kwargs: Kwargs) -> object:
         return None
     finally:
         run.is_over, run.has_ended = True, run.report is None
+        in_durable_job.reset(outer)
 
 
 async def _replay_again(run: BodyRun, result: object, args: Args, kwargs: Kwargs) -> None:

@@ -113,19 +113,22 @@ class LoopChoice:
         """Return whether the function gets trio for its sync code alone, so that another thread can
         run it. It stays on the worker's loop if the program may hand it trio objects, or if a hook
         of the user runs there, which may set or clear thread-local state such as a tenant."""
-        of_filters = [
-            (each, None)
-            for each in filter_hooks
-            if not str(getattr(each, "__module__", "")).startswith("quorker.")
-        ]
         return (
             self.choice_of(function) in (_NEVER_AWAITS, _STARTS_LOOP)
             and self._choice_of_program().loop == "asyncio"
-            and all(
-                inspect.iscoroutinefunction(hook) and (runs_in or self.choice_of(hook).loop) == "asyncio"
-                for hook, runs_in in (*self._worker_hooks, *of_filters)
-            )
+            and all(self._is_on_asyncio(hook, runs_in) for hook, runs_in in self._worker_hooks)
+            and not self.has_user_hook_on_trio(filter_hooks)
         )
+
+    def has_user_hook_on_trio(self, filter_hooks: Iterable[UserFunction]) -> bool:
+        """Return whether one of these hooks is the user's, and runs on the worker's own loop."""
+        return not all(
+            str(getattr(hook, "__module__", "")).startswith("quorker.") or self._is_on_asyncio(hook)
+            for hook in filter_hooks
+        )
+
+    def _is_on_asyncio(self, hook: UserFunction, runs_in: str | None = None) -> bool:
+        return inspect.iscoroutinefunction(hook) and (runs_in or self.choice_of(hook).loop) == "asyncio"
 
     def log_choices(self) -> None:
         """Log the event loop of each async task and hook, with one line for each reason."""

@@ -126,7 +126,7 @@ class Attempts:
                     scope.cancel()
                 elif timeout is not None:
                     scope.cancel_after(timeout, runs_user_code=runs_in == "trio" or filtered is not None)
-                ended = None if filtered is None else await filtered.begin()
+                ended = None if filtered is None else await filtered.begin(await self._prepare(task, job))
                 ended = ended or await self._executor.run(task, job, run)
         except RunEnded as suspended:
             ended = Done(b"", suspended.report)
@@ -147,6 +147,13 @@ class Attempts:
         if type(ended) is not Done and isinstance(ended, Failure) and not job.stop_reason:
             return self._unless_unfit(job, task, ended)
         return ended
+
+    async def _prepare(self, task: RegisteredTask, job: GrantedJob) -> bytes:
+        """Load what the hooks of filters and the task need, and return the packed arguments."""
+        enter_job(job.context())
+        arguments = await load_arguments(job.grant) if job.grant.args[:1] == MARK else job.grant.args
+        await self._executor.prepare(task, job, arguments)
+        return arguments
 
     def _unless_unfit(self, job: GrantedJob, task: RegisteredTask, failure: Failure) -> Ended:
         """Return the failure, unless the task was not called because it cannot take the job's
@@ -285,15 +292,12 @@ class FilteredAttempt:
         self._grant = grant
         self._job = job
         self._to_follow: list[Hook] = []
-        self._began = 0.0
+        self._began = trio.current_time()
 
-    async def begin(self) -> Delete | None:
+    async def begin(self, arguments: bytes) -> Delete | None:
         """Call the `performing` hooks, and raise their errors. Return `Delete` if one cancels the
         job."""
-        enter_job(self._job)
-        self._began = trio.current_time()
-        args = self._grant.args
-        performing = Performing(self._job, await load_arguments(self._grant) if args[:1] == MARK else args)
+        performing = Performing(self._job, arguments)
         for before, after in self._chain.around_attempts:
             if before is not None:
                 await call_hook(before, performing)

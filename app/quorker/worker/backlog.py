@@ -23,6 +23,7 @@ from typing import Final
 import trio
 
 from quorker.context import JobContext
+from quorker.durable.run import BodyRun
 from quorker.worker.scopes import ReusedScope
 from quorker_core.jobs.commands.catalogue import PrefetchJobs
 from quorker_core.jobs.commands.new_job import JobGrant
@@ -52,6 +53,8 @@ class GrantedJob:
     has_lost_lease: bool = False
     postpone_ms: int = 0
     knows_time_is_up: bool = False
+    arguments: bytes | None = None  # These two are set if they were loaded before the hooks of filters.
+    body_run: BodyRun | None = None
     _context: JobContext | None = None
 
     def context(self) -> JobContext:

@@ -26,7 +26,7 @@ from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import reading_arguments
 from quorker.client.lock_requests import GrantedLock, why_over
 from quorker.context import JobContext, JobLogWriter, enter_job, job_context, sole_job
-from quorker.durable.run import BodyCode
+from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.runner import RunEnded, body_function
 from quorker.durable.step_calls import not_interrupted
 from quorker.errors import NotConnected
@@ -473,7 +473,7 @@ class WorkerProcess:
             is_alone=True,
             has_signals=True,
         )
-        return body_function(self._app, code, grant, self._gateway)
+        return body_function(self._app, BodyRun(code, grant, self._gateway))
 
     def _attempt(self, call: ChildCall, grant: JobGrant, job_log: PipeJobLog) -> Frame:
         interrupts = self._pipe.interrupts

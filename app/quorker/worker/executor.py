@@ -1,4 +1,10 @@
-"""Calls the function of a task: on an event loop, in a thread or in a worker process."""
+"""Calls the function of a task: on an event loop, in a thread or in a worker process.
+
+A trio task shares its thread with the hooks of its filters, which may keep a tenant or a database
+session in thread-local state. Any other job could change that state during an `await`. So there is
+none between these hooks and the task: what must be loaded is loaded before the hooks, and values
+are converted in place.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +21,8 @@ from quorker.client.conversions import in_thread, is_slow_to_read, is_slow_to_wr
 from quorker.client.gateway import wait_for
 from quorker.client.large_values import ArgumentsUnavailable, reading_arguments
 from quorker.context import Notes, StopState, enter_job, own_task, timeout_seconds
-from quorker.durable.runner import body_function, code_of, durable_function
+from quorker.durable.run import BodyRun
+from quorker.durable.runner import body_function, code_of, prepare_run
 from quorker.hooks import RunOnAsyncio
 from quorker.runtime.django_connections import (
     as_django_request,
@@ -25,6 +32,7 @@ from quorker.runtime.django_connections import (
     with_own_connections,
 )
 from quorker.tasks import RegisteredTask
+from quorker.values.aliases import UserFunction
 from quorker.values.failure import Failure, qualified_name
 from quorker.values.job_arguments import job_arguments
 from quorker.values.payload import NO_RESULT
@@ -52,6 +60,10 @@ class RunsAttempts(Protocol):
     def run_on_asyncio(self) -> RunOnAsyncio | None:
         """Return the function that runs the asyncio hooks of filters, or None to run them on
         trio."""
+
+    async def prepare(self, task: RegisteredTask, job: GrantedJob, arguments: bytes, /) -> None:
+        """Do what `run` would otherwise await before it calls the task. This is called before the
+        hooks of filters, if there are any, with the job's loaded arguments."""
 
     async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /) -> Done | Failure:
         """Run one attempt. If `run` is given, the executor may add prefetched jobs to it, which
@@ -82,6 +94,13 @@ class Executor:
         # threads, which the worker needs.
         self._threads = trio.CapacityLimiter(math.inf)
 
+    async def prepare(self, task: RegisteredTask, job: GrantedJob, arguments: bytes) -> None:
+        if task.runs_in != "process":
+            job.arguments = arguments
+        if task.options.version and _shares_thread_with_filters(task):
+            job.body_run = BodyRun(code_of(task), job.grant, self._gateway)
+            await prepare_run(job.body_run)
+
     async def run(self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None) -> Done | Failure:
         """Run one attempt. It sets `current_job`, so call it with the job's own context."""
         runs_in = task.runs_in
@@ -96,12 +115,16 @@ class Executor:
             job.ended = ended.ended if isinstance(ended, Done) else None
             return ended
         enter_job(job.context)
-        packed = await load_arguments(job.grant) if job.grant.args[:1] == MARK else job.grant.args
-        read = partial(job_arguments, task.function, packed)
-        args, kwargs = await in_thread(read) if is_slow_to_read(packed) else read()
-        function = (
-            durable_function(task, job.grant, self._gateway) if task.options.version else task.job_function()
-        )
+        packed = job.grant.args
+        if packed[:1] == MARK:
+            packed = job.arguments or await load_arguments(job.grant)
+        if is_slow_to_read(packed) and not _shares_thread_with_filters(task):
+            args, kwargs = await in_thread(partial(job_arguments, task.function, packed))
+            if job.stop_reason:  # The conversion cannot be cancelled, but the task must not begin.
+                await trio.lowlevel.checkpoint_if_cancelled()
+        else:
+            args, kwargs = job_arguments(task.function, packed)
+        function = self._durable_function(task, job) if task.options.version else task.job_function()
         if runs_in == "trio" and "django.db" in sys.modules and not has_database_in_memory():
             result = await self._on_trio_with_django(task, job, partial(function, *args, **kwargs))
         elif runs_in == "trio":
@@ -115,7 +138,11 @@ class Executor:
         if result is None:
             return _NO_RESULT
         write = partial(packed_result, task.function, result, self._result_bytes_max)
-        return Done(await in_thread(write) if is_slow_to_write(result) else write())
+        uses_thread = is_slow_to_write(result) and not _shares_thread_with_filters(task)
+        return Done(await in_thread(write) if uses_thread else write())
+
+    def _durable_function(self, task: RegisteredTask, job: GrantedJob) -> UserFunction:
+        return body_function(task.host, job.body_run or BodyRun(code_of(task), job.grant, self._gateway))
 
     async def _body_in_process(
         self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, watch: StepWatch, lost: Lost
@@ -135,7 +162,7 @@ class Executor:
         self, task: RegisteredTask, grant: JobGrant, packed: bytes, watch: StepWatch, lost: Lost
     ) -> object:
         code = code_of(task)._replace(lost=lost, observer=noting(watch.note_of_thread), abandon=watch.abandon)
-        function = body_function(task.host, code, grant, self._gateway)
+        function = body_function(task.host, BodyRun(code, grant, self._gateway))
         read = partial(job_arguments, task.function, packed)  # Each run gets fresh arguments.
         args, kwargs = await in_thread(read) if is_slow_to_read(packed) else read()
         return await self._run_in_thread(partial(function, *args, **kwargs))
@@ -195,6 +222,11 @@ class Executor:
             # A larger result may have to be moved to a file, which is a step of a whole attempt.
             gathered_bytes_max=min(GATHERED_BYTES_MAX, task.host.payload_bytes_max),
         )
+
+
+def _shares_thread_with_filters(task: RegisteredTask) -> bool:
+    hooks = task.host.filters_for(task.name).next_to_task
+    return task.runs_in == "trio" and task.host.loop_choice.has_user_hook_on_trio(hooks)
 
 
 async def load_arguments(grant: JobGrant) -> bytes:

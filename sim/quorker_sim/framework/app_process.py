@@ -126,6 +126,7 @@ class _Narrator:
     def __init__(self, executor: Executor, process: Process) -> None:
         self._executor, self._process = executor, process
         self.run_on_asyncio = executor.run_on_asyncio
+        self.prepare = executor.prepare
 
     async def run(
         self, task: RegisteredTask, job: GrantedJob, run: PrefetchRun | None, /

@@ -306,6 +306,9 @@ class GreenletExecutor:
         self._process = process
         self._result_bytes_max = result_bytes_max
 
+    async def prepare(self, _task: RegisteredTask, _job: GrantedJob, _arguments: bytes) -> None:
+        """Do nothing, because a test loads values without an `await`."""
+
     async def run(self, task: RegisteredTask, job: GrantedJob, _run: PrefetchRun | None) -> Done | Failure:
         """Run one attempt. Raises what the function raises."""
         grant = job.grant

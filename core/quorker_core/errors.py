@@ -155,6 +155,13 @@ class CorruptionError(StorageError):
         return f"{self.path} is damaged at byte {self.offset}: {self.why}"
 
 
+class NotUnderstood(CorruptionError):
+    """The bytes are intact, but a newer version wrote them. They are left as they are."""
+
+    def __str__(self) -> str:
+        return f"{self.path} needs a newer version of quorker, at byte {self.offset}: {self.why}"
+
+
 class StorageFailed(StorageError):
     """A write, rename or fsync failed. It is never retried: the process must end."""
 

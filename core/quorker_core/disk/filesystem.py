@@ -28,11 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final, NoReturn, Protocol, TypeVar
 
-from quorker_core.errors import CorruptionError, StorageError, StorageFailed
-
-
-class NotUnderstood(CorruptionError):
-    """The bytes are intact, but a newer version wrote them. The directory is left as it is."""
+from quorker_core.errors import StorageError, StorageFailed
 
 
 class DiskFull(StorageError):

@@ -11,13 +11,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from quorker_core.disk import set_aside, wal
-from quorker_core.disk.filesystem import (
-    TEMPORARY,
-    DiskFull,
-    FileSystem,
-    GuardedFileSystem,
-    NotUnderstood,
-)
+from quorker_core.disk.filesystem import TEMPORARY, DiskFull, FileSystem, GuardedFileSystem
 from quorker_core.disk.identity import (
     IDENT,
     IDENT_BYTES,
@@ -45,7 +39,7 @@ from quorker_core.disk.state_slots import (
     read_slot,
     replace_file,
 )
-from quorker_core.errors import ConfigurationError, CorruptionError
+from quorker_core.errors import ConfigurationError, CorruptionError, NotUnderstood
 from quorker_core.raft.config import NO_PROMISES, NO_SNAPSHOT, DurableState
 from quorker_core.raft.messages import DataLoss, HardState
 

@@ -22,14 +22,13 @@ from typing import Final, NamedTuple, TypeAlias
 from zlib import crc32
 
 from quorker_core import frozen
-from quorker_core.disk.filesystem import NotUnderstood
 from quorker_core.disk.identity import Identity
 from quorker_core.disk.snapshot_files import (
     SnapshotRecord,
     decode_snapshot_record,
     encode_snapshot_record,
 )
-from quorker_core.errors import ConfigurationError, CorruptionError
+from quorker_core.errors import ConfigurationError, CorruptionError, NotUnderstood
 from quorker_core.raft.messages import Entry, EntryKind, HardState
 
 FORMAT: Final = 1
@@ -328,7 +327,7 @@ def scan_segment(data: bytes, seed: int, previous_batch: int, path: str, stop: i
 def _require_known(header: RecordHeader, path: str, offset: int) -> None:
     if header.type not in TYPES or header.version != 1:
         what = f"record type {header.type}, version {header.version}"
-        raise NotUnderstood(path, offset, f"{what} is unknown: was it written by a newer version?")
+        raise NotUnderstood(path, offset, f"{what} is unknown")
 
 
 def _batch(

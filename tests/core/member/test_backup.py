@@ -13,7 +13,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.kernel.state import EPOCH_MAX
-from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.backup import (
     MAGIC,
@@ -167,3 +167,13 @@ def test_backup_lacks_its_history_only_if_the_cluster_had_one_that_it_leaves_out
 def test_backup_of_the_last_epoch_cannot_be_restored():
     with pytest.raises(InvalidInput, match="has reached the last epoch"):
         first_position(JobStore(epoch=EPOCH_MAX), ORIGIN.made_wt, ORIGIN.made_wt)
+
+
+def test_backup_of_a_later_level_is_not_called_damaged(monkeypatch):
+    data = backup_of(JobStore(level=NEWEST))
+    monkeypatch.delitem(LEVELS, NEWEST)
+    with pytest.raises(
+        CorruptionError, match=f"needs a newer version of quorker.* has level {NEWEST}"
+    ) as caught:
+        restored(data)
+    assert "damaged" not in str(caught.value)

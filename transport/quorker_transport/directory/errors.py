@@ -12,11 +12,11 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from quorker_core.disk.filesystem import NotUnderstood
 from quorker_core.errors import (
     ConfigurationError,
     CorruptionError,
     IdentityMismatch,
+    NotUnderstood,
     QuorkerError,
     StorageError,
     StorageFailed,
@@ -36,7 +36,8 @@ def errors_naming(root: str, needed_bytes: int = 0) -> Generator[None]:
     try:
         yield
     except CorruptionError as error:
-        raise CorruptionError(f"{root}/{error.path}", error.offset, error.why) from error
+        kind = NotUnderstood if isinstance(error, NotUnderstood) else CorruptionError
+        raise kind(f"{root}/{error.path}", error.offset, error.why) from error
     except IdentityMismatch as error:
         raise IdentityMismatch(f"{root}: {error}") from error
     except ConfigurationError as error:
@@ -50,9 +51,9 @@ def advising() -> Generator[None]:
     """Add advice to errors about damage that the member cannot repair itself."""
     try:
         yield
+    except NotUnderstood:
+        raise
     except CorruptionError as error:
-        if isinstance(error.__cause__, NotUnderstood):
-            raise
         advice = (
             "In a cluster of at least three members, start once with --members and --rejoin, also if you put "
             "an older copy back. Otherwise restore a backup with `quorker restore FILE NEW_DIRECTORY`, which "

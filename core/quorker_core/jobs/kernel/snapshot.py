@@ -14,7 +14,7 @@ from itertools import chain, islice
 from typing import Final, NamedTuple
 
 from quorker_core import packing
-from quorker_core.errors import CorruptionError
+from quorker_core.errors import CorruptionError, NotUnderstood
 from quorker_core.jobs.kernel.state import EPOCH_MAX, INDEX_MAX, Kernel
 from quorker_core.jobs.records.level import Level
 from quorker_core.jobs.records.limits import StoreLimits
@@ -36,6 +36,10 @@ class BadSnapshot(CorruptionError):
 
     def __init__(self, why: str, offset: int = 0) -> None:
         super().__init__("snapshot of the job store", offset, why)
+
+
+class NewerSnapshot(BadSnapshot, NotUnderstood):
+    """The snapshot has a format level that this version does not have yet."""
 
 
 class SnapshotView(NamedTuple):
@@ -136,6 +140,9 @@ def read_head(found: Decoded, levels: Mapping[int, Level]) -> tuple[int, Row]:
         size = 1 + len(level.mark)
         if row[1:size] == level.mark:
             return number, row[size:]
+    newest = max(levels)
+    if len(row) > 2 and row[1] == levels[newest].mark[0] and type(row[2]) is int and row[2] > newest:
+        raise NewerSnapshot(f"it has level {row[2]}, but this version reads only up to level {newest}")
     raise BadSnapshot(f"it begins with {row[1:3]!r:.40}, which this version of quorker does not know")
 
 

@@ -554,8 +554,13 @@ async def wait_for(future: Future[T]) -> T:
             return await asyncio.wrap_future(future)
         done = trio.Event()
         here = trio.lowlevel.current_trio_token()
-        future.add_done_callback(lambda _: _run_in_loop_if_any(here, done.set))
-        await done.wait()
+        future.add_done_callback(lambda _: _run_in_loop_if_any(here, lambda: done.set()))
+        try:
+            await done.wait()
+        finally:
+            # The wait fails inside `asyncio.run` in a trio task. Trio would crash if the task were
+            # woken after that, so the callback gets an event without waiters.
+            done = trio.Event()
         return future.result()
     finally:
         del future

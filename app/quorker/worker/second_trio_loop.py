@@ -8,14 +8,15 @@ where another worker can take them. So does a job whose timeout ends before its 
 
 from __future__ import annotations
 
+import logging
 import math
 import os
 import threading
-from concurrent.futures import Future
+from collections.abc import Callable
+from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from contextvars import Context, copy_context
-from functools import cache
-from typing import Final, TypeAlias
+from typing import Final
 
 import trio
 
@@ -26,19 +27,20 @@ from quorker.worker.backlog import GrantedJob
 from quorker.worker.loops import Start
 from quorker.worker.reports import POSTPONE_MS
 
+logger = logging.getLogger("quorker.worker")
 TURN_SECONDS: Final = 5.0
 STUCK_SECONDS: Final = 0.5
 """Once a turn has taken too long, further jobs wait only this long for its end."""
 _latest_turn: Final[list[object]] = [None]  # changes whenever a job begins on the loop
 _latest_sent: Final[list[object]] = [None]  # the turn of the last job that was sent to the loop
 _stuck_turn: Final[list[object]] = [object()]
-_Calls: TypeAlias = "trio.MemorySendChannel[tuple[Start, Context]]"
+_loops: Final[dict[int, _Loop]] = {}  # by process, because a fork has none of its parent's threads
 
 
 async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     """Return the result of `start`, or raise its error. As on the worker's own loop, a cancellation
     takes effect at the next `await`, and the attempt lasts until the code has ended."""
-    (token, calls), scope, ended = _loop_of(os.getpid()), trio.CancelScope(), Future[object]()
+    loop, scope, ended = _running_loop(), trio.CancelScope(), Future[object]()
 
     async def call() -> None:
         _latest_turn[0] = scope
@@ -51,7 +53,7 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
                 ended.set_exception(error)
 
     _latest_sent[0] = scope
-    token.run_sync_soon(calls.send_nowait, (call, copy_context()))
+    loop.send(call, ended)
     try:
         turn: object = object()
         while turn is not _latest_turn[0] and not ended.running():
@@ -64,7 +66,7 @@ async def run_on_second_trio_loop(job: GrantedJob, start: Start) -> object:
     except trio.Cancelled:
         if ended.cancel() and job.stop_reason:
             raise
-        token.run_sync_soon(scope.cancel)
+        loop.call_soon(scope.cancel)
     if ended.cancelled():
         job.postpone_ms = POSTPONE_MS  # A growing delay would leave the loop idle.
         raise Postponed("it has not begun, because the sync code of another async job blocks its event loop")
@@ -78,22 +80,50 @@ def has_waiting_calls() -> bool:
     return _latest_sent[0] is not _latest_turn[0]
 
 
-@cache
-def _loop_of(pid: int) -> tuple[trio.lowlevel.TrioToken, _Calls]:
-    """Start the loop of this process. A forked process has none of its parent's threads."""
-    started = Future[tuple[trio.lowlevel.TrioToken, _Calls]]()
+def _running_loop() -> _Loop:
+    loop = _loops.get(os.getpid())
+    if loop is None or loop.has_crashed:
+        loop = _loops[os.getpid()] = _Loop()
+    return loop
 
-    async def serve() -> None:
-        calls, received = trio.open_memory_channel[tuple[Start, Context]](math.inf)
-        started.set_result((trio.lowlevel.current_trio_token(), calls))
-        async for call, context in received:  # Trio would shuffle tasks that are spawned together.
+
+class _Loop:
+    """A thread with a trio loop. Trio crashes if a job misuses it, for example by awaiting it from
+    `asyncio.run`. The jobs that have begun then fail, and the others return to their queue."""
+
+    def __init__(self) -> None:
+        self.has_crashed = False
+        self._unfinished: set[Future[object]] = set()
+        self._calls, self._received = trio.open_memory_channel[tuple[Start, Context]](math.inf)
+        self._started = Future[trio.lowlevel.TrioToken]()
+        threading.Thread(target=self._run, name="quorker-trio-tasks", daemon=True).start()
+        self._token = self._started.result()
+
+    def send(self, call: Start, ended: Future[object]) -> None:
+        """Start `call`, which completes `ended`."""
+        self._unfinished.add(ended)
+        ended.add_done_callback(self._unfinished.discard)
+        self.call_soon(self._calls.send_nowait, (call, copy_context()))
+
+    def call_soon(self, function: Callable[..., object], *args: object) -> None:
+        with suppress(trio.RunFinishedError, OSError):  # The loop has just crashed.
+            self._token.run_sync_soon(function, *args)
+
+    async def _serve(self) -> None:
+        self._started.set_result(trio.lowlevel.current_trio_token())
+        async for call, context in self._received:  # Trio would shuffle tasks that are spawned together.
             trio.lowlevel.spawn_system_task(call, context=context)
 
-    def run() -> None:
+    def _run(self) -> None:
         try:
-            Context().run(trio.run, serve)
-        except Exception as error:  # noqa: BLE001  # For example, no file descriptor is free.
-            started.set_exception(Postponed(f"no trio loop can be started: {error}"))
-
-    threading.Thread(target=run, name="quorker-trio-tasks", daemon=True).start()
-    return started.result()
+            Context().run(trio.run, self._serve)
+        except BaseException as error:
+            if not self._started.done():  # For example, no file descriptor is free.
+                self._started.set_exception(Postponed(f"no trio loop can be started: {error}"))
+                return
+            self.has_crashed = True
+            logger.exception("an async job has crashed its trio loop, so later jobs get a new one")
+            for ended in self._unfinished.copy():
+                kind = RuntimeError if ended.running() else Postponed
+                with suppress(InvalidStateError):  # The worker has cancelled it meanwhile.
+                    ended.set_exception(kind("an async job has crashed the trio loop of this job"))

@@ -10,6 +10,7 @@ import re
 from collections.abc import Callable
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import pairwise
 from typing import Final, TypeGuard
 
 from quorker_core.errors import InvalidInput
@@ -28,7 +29,9 @@ _NS: Final = {
     "d": 86_400 * 10**9,
 }
 _SHOWN: Final = ("s", "ms", "us", "ns")
-_DURATION: Final = re.compile(r"(-?\d+(?:\.\d+)?) ?(ns|us|ms|s|min|m|h|d)")
+_WORDS: Final = {"second": "s", "minute": "m", "hour": "h", "day": "d"}
+_PART: Final = re.compile(r"(\d+(?:\.\d+)?) ?(?:(second|minute|hour|day)s?|(ns|us|ms|s|min|m|h|d)) ?")
+_DURATION: Final = re.compile(f"([-+]?)(?:{_PART.pattern})+")
 MESSAGES: Final = tuple(FILTERED.values())
 
 
@@ -80,7 +83,10 @@ def _read_duration(value: object, unit_ns: int) -> int:
     found = _DURATION.fullmatch(value) if isinstance(value, str) else None
     if found is None:
         raise BadValue('is not a duration; write one such as "1.2s", "400ms" or "250us"')
-    units = Decimal(found[1]) * _NS[found[2]] / unit_ns
+    parts = [(Decimal(number), _NS[unit or _WORDS[word]]) for number, word, unit in _PART.findall(found[0])]
+    if any(first <= second for (_, first), (_, second) in pairwise(parts)):
+        raise BadValue('is not a duration; go from the largest unit to the smallest, as in "1m30s"')
+    units = Decimal(f"{found[1]}1") * sum(number * ns for number, ns in parts) / unit_ns
     if units != units.to_integral_value():
         raise BadValue(f"is finer than the smallest step of {duration_text(unit_ns)}")
     return int(units)

@@ -181,6 +181,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         self.on_declared: Callable[[], None] | None = None
         self.outboxes: list[BaseOutbox] = []
         self.has_started_relays = False
+        self.is_under_test = False
         self._filters: list[Filter] = []
         self._chains: dict[str, FilterChain] = {}
 
@@ -756,6 +757,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             made_by="app.connect",
             open_at_once=partial(at_once, shares_http=True),
             client_settings=ClientSettings(addresses, name, secret, tls),
+            only_connects=not settings.slots,
         )
 
     def lifespan(
@@ -786,8 +788,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         in async code. See `AppUnderTest`.
 
         Args:
-            start: The aware datetime at which the clock begins. The default is the same in every
-                test.
+            start: The aware datetime at which the clock begins. The default is 2026-01-01 in UTC.
             queues: The queues whose jobs run. The default is all queues that the code names.
         """
         import_the_rest()

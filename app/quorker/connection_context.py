@@ -369,6 +369,7 @@ class ConnectionContext:
 
     `open_at_once` opens it without waiting for the cluster, and defaults to `open_on_trio`.
     `client_settings` describes the cluster of a client, and is None for a member.
+    `only_connects` is true for a client that runs no jobs.
     """
 
     def __init__(
@@ -378,8 +379,10 @@ class ConnectionContext:
         made_by: str = "app.node",
         open_at_once: Open | None = None,
         client_settings: ClientSettings | None = None,
+        only_connects: bool = False,
     ) -> None:
         self.client_settings = client_settings
+        self.only_connects = only_connects
         self._open = open_on_trio
         self._open_at_once = open_at_once or open_on_trio
         self._made_by = made_by
@@ -388,7 +391,7 @@ class ConnectionContext:
 
     def without_waiting(self) -> ConnectionContext:
         """Return a context that opens even if the cluster is unreachable, as a web server needs."""
-        return ConnectionContext(self._open_at_once, made_by=self._made_by)
+        return ConnectionContext(self._open_at_once, made_by=self._made_by, only_connects=self.only_connects)
 
     def __enter__(self) -> OpenConnection:
         refuse_blocking(f"async with {self._made_by}(...):")

@@ -13,9 +13,9 @@ has only one unique key, so its own key is accepted only if it is held at least 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import AbstractContextManager
-from typing import Any, Final, NamedTuple, Protocol, cast
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias, cast
 from uuid import uuid4
 
 from quorker.client.enqueueing import require_whole_chain, through_filters
@@ -24,6 +24,7 @@ from quorker.client.operations import Operation, run_operation, run_operation_sy
 from quorker.context import current_job
 from quorker.jobs import Call, jobs_of
 from quorker.options import read_waiting_time
+from quorker.records import OUTBOX_KEY_PREFIX
 from quorker.tasks import AppHost
 from quorker.values.checks import Duration
 from quorker.values.differences import warn_once
@@ -37,7 +38,6 @@ ROW_VERSION: Final = 1
 """Raise this if a relay of the last release could not read a row, as after a new field of `NewJob`.
 A relay leaves rows of a higher version in the table, and must go on reading all lower versions."""
 TABLE_NAME: Final = "quorker_outbox"
-KEY_PREFIX: Final = "outbox:"
 POLL_SECONDS: Final = 0.2
 REMEMBER_SECONDS: Final = 3600
 """A full store cannot evict keys, and then refuses the jobs of all producers. With a day, 75 rows
@@ -97,6 +97,9 @@ class OutboxTable(Protocol):
     def summary(self) -> Summary: ...
 
 
+OpenTable: TypeAlias = Callable[[], AbstractContextManager[OutboxTable]]
+
+
 class BaseOutbox(ABC):
     """Implements the part of an outbox that Django and SQLAlchemy share."""
 
@@ -105,7 +108,8 @@ class BaseOutbox(ABC):
             raise InvalidInput(f"the first argument of Outbox is {app!r}: give the quorker.App")
         self.name = name
         self.poll_seconds = read_waiting_time(poll, "Outbox(poll)")
-        self.has_added = False  # A test uses only the databases to which it has added a row.
+        # A test relays only the tables to which it has added a row. The key says where a table is.
+        self.tables_of_test: dict[Hashable, OpenTable] = {}
         self.has_one_connection = False  # If true, a relay could commit the program's transaction.
         self._app = app
         self._remember_ms = round(read_waiting_time(remember, "Outbox(remember)") * 1000)
@@ -141,12 +145,11 @@ class BaseOutbox(ABC):
             return [""] * len(filtered)  # The jobs have no ids yet.
 
         yield from through_filters(jobs_of([call], self._app).jobs, self._app.filters_for, encode)
-        self.has_added = True
         return rows[0]
 
     def _encode(self, given: Sequence[NewJob]) -> NewRow:
         key = uuid4().hex
-        jobs = [self._with_key(job, f"{KEY_PREFIX}{key}:{number}") for number, job in enumerate(given)]
+        jobs = [self._with_key(job, f"{OUTBOX_KEY_PREFIX}{key}:{number}") for number, job in enumerate(given)]
         require_whole_chain(jobs)
         tenant = next((job.start.tenant for job in jobs if job.start and job.start.tenant), "")
         return NewRow(key, ROW_VERSION, wall_ms(), jobs[0].task, tenant, pack(new_jobs_to_wire(jobs)))
@@ -161,6 +164,8 @@ class BaseOutbox(ABC):
             raise InvalidInput(
                 f"an outbox cannot keep the unique key or debounce of {job.task}, because it needs a key that "
                 f"is held for {seconds} s to enqueue the row only once: write using(unique=None, "
-                f"debounce=None), or using(unique_for={seconds}), or use enqueue_on_commit"
+                f"debounce=None), or add a small task that enqueues this one, or use enqueue_on_commit. "
+                f"using(unique_for={seconds}) works too, but then drops equal calls for that time, also after "
+                f"the job has run"
             )
         return job

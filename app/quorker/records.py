@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, tzinfo
 from typing import Final, Generic, TypeVar
@@ -27,6 +28,7 @@ from quorker_core.packing import UserValue
 
 T = TypeVar("T")
 U = TypeVar("U")
+OUTBOX_KEY_PREFIX: Final = "outbox:"
 
 
 LAST_INSTANT_MS: Final = 253_402_128_000_000
@@ -190,6 +192,11 @@ class JobDetails:
     blockers: tuple[Blocker, ...] = ()
 
 
+def users_key(unique_key: str) -> str:
+    """Return a job's unique key, or "" for the random key that an outbox has given the job."""
+    return "" if re.fullmatch(f"{OUTBOX_KEY_PREFIX}[0-9a-f]{{32}}:[0-9]+", unique_key) else unique_key
+
+
 def job_details(row: JobDetailRow, blockers: Sequence[Blocker] = ()) -> JobDetails:
     lease, parent = row.lease, row.parent
     history = [
@@ -207,7 +214,7 @@ def job_details(row: JobDetailRow, blockers: Sequence[Blocker] = ()) -> JobDetai
         parent_state=(parent.state or "") if parent else "",
         expires=instant(row.expires_wt),
         batch=row.batch or "",
-        unique_key=row.unique_key,
+        unique_key=users_key(row.unique_key),
         limit_key=row.limit_key,
         waits_for_limit=row.waits_for_limit,
         parameters=row.parameters,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import math
 import sys
+import tempfile
 from collections.abc import AsyncGenerator, Callable, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -18,6 +19,7 @@ from quorker.options import WorkerSettings
 from quorker.runtime import importing
 from quorker.testing import AppUnderTest
 from quorker_transport.member.memory import MemoryStore
+from tests.support.postgres import Postgres, find_programs
 
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 Members = Callable[[Mapping[int, App], Mapping[int, str]], AbstractAsyncContextManager[None]]
@@ -89,3 +91,17 @@ def sync_functions(monkeypatch: pytest.MonkeyPatch) -> ModuleType:
     """The module `sync_functions`, importable by worker processes too."""
     monkeypatch.setattr(sys, "path", [str(Path(__file__).with_name("worker")), *sys.path])
     return importlib.import_module("sync_functions")
+
+
+@pytest.fixture
+def postgres():
+    if (programs := find_programs()) is None:
+        pytest.skip("PostgreSQL is not installed")
+    with tempfile.TemporaryDirectory(prefix="quorker-postgres-") as folder:
+        Path(folder).chmod(0o711)
+        server = Postgres(programs, Path(folder, "postgres"))
+        try:
+            server.start()
+            yield server
+        finally:
+            server.stop("immediate")

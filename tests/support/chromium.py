@@ -52,7 +52,9 @@ class Chromium:
         await self._to.send_all(json.dumps(command).encode() + b"\0")
         while True:
             while b"\0" not in self._buffer:
-                self._buffer += await self._by.receive_some(1 << 16)
+                if not (received := await self._by.receive_some(1 << 16)):
+                    raise trio.BrokenResourceError("the browser has ended: see the captured stderr")
+                self._buffer += received
             text, _, self._buffer = self._buffer.partition(b"\0")
             message = json.loads(text)
             if message.get("id") == self._number:
@@ -92,7 +94,8 @@ class Chromium:
 @pytest.fixture
 def open_chromium(tmp_path: Path) -> Callable[..., AbstractAsyncContextManager[Chromium]]:
     """`async with open_chromium(width=390) as page:`; skips the test without Chromium."""
-    program = shutil.which("chromium") or shutil.which("google-chrome")
+    # On Ubuntu 24.04, only Chrome may start its sandbox.
+    program = shutil.which("google-chrome") or shutil.which("chromium")
     if program is None:
         pytest.skip("needs Chromium")
     options = [
@@ -117,7 +120,7 @@ def open_chromium(tmp_path: Path) -> Callable[..., AbstractAsyncContextManager[C
         (its_in, to), (by, its_out) = os.pipe(), os.pipe()
         command = ["bash", "-c", f'exec "$@" 3<&{its_in} 4>&{its_out}', "-", program, *options]
         process = await trio.lowlevel.open_process(
-            command, pass_fds=(its_in, its_out), stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+            command, pass_fds=(its_in, its_out), stdout=subprocess.DEVNULL
         )
         os.close(its_in)
         os.close(its_out)

@@ -20,7 +20,7 @@ from quorker.client.blockers import read_blockers
 from quorker.client.gateway import QueryRequest
 from quorker.client.operations import PAGE_ROWS, ConnectionHost, Operation, all_rows, run_operation
 from quorker.jobs import read_job
-from quorker.records import Page, unknown_page
+from quorker.records import Page, unknown_page, users_key
 from quorker.schedules import find_recurring, list_recurring
 from quorker.values.checks import checked_option
 from quorker_core.errors import InvalidInput, Rejected
@@ -151,7 +151,7 @@ def find_job(job_id: str, consistency: Consistency = "linearizable") -> Operatio
     """Return a job without its log, or None if it is not stored."""
     kinds.JOB.checked([job_id])
     found = yield QueryRequest("job_details", {"job_id": job_id}, consistency)
-    return None if found is None else JobDetailRow.of(found)
+    return None if found is None else JobDetailRow.of(found, unique_key=users_key(found["unique_key"]))
 
 
 def job(job_id: str, consistency: Consistency = "local") -> Operation[JobView]:

@@ -36,6 +36,7 @@ class PerProcessConnection:
         self.app = app
         self._connection = (connection or door or app.node()).without_waiting()
         self._lock = threading.Lock()
+        self.only_connects = self._connection.only_connects
         self._opened_by = 0
         call_in_forked_child(self._forget_lock)
 

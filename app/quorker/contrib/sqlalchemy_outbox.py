@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Generator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeAlias, overload
 
@@ -14,6 +14,7 @@ from sqlalchemy.orm import Session, scoped_session
 from quorker.contrib.commits import as_call
 from quorker.jobs import Call
 from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, ROW_VERSION, TABLE_NAME, BaseOutbox, Row, Summary
+from quorker.runtime.frameworks import is_sqlite_in_memory
 from quorker.tasks import AppHost, Task
 from quorker.values.checks import Duration
 from quorker_core.errors import InvalidInput
@@ -34,7 +35,8 @@ class Outbox(BaseOutbox):
 
     Args:
         app: The App whose workers relay the rows.
-        engine: The sync or async engine with which workers read the table.
+        engine: The sync or async engine of the table's database. A worker uses its settings, but
+            not its connections.
         metadata: The `MetaData` to which the table is added, for `create_all` and Alembic.
         name: The name of the table.
         poll: How long a worker waits before it looks for new rows again.
@@ -57,7 +59,7 @@ class Outbox(BaseOutbox):
             raise InvalidInput(f"Outbox(metadata) is {metadata!r}: give a MetaData, such as Base.metadata")
         super().__init__(app, name, poll, remember)
         self.has_one_connection = isinstance(engine.pool, sa.StaticPool)
-        self._engine = engine
+        self._engine = engine if isinstance(engine, sa.Engine) else engine.sync_engine
         self.table = sa.Table(
             name,
             metadata,
@@ -90,7 +92,8 @@ class Outbox(BaseOutbox):
                 f"outbox.add needs a Session or a Connection, but got {type(session).__name__}: "
                 f"with an AsyncSession, write `await outbox.aadd(session, ...)`"
             )
-        session.execute(self.table.insert(), self._new_row(as_call(task, args, kwargs))._asdict())
+        row = self._new_row(as_call(task, args, kwargs))
+        self._on_inserted(session.execute(self.table.insert(), row._asdict()))
 
     @overload
     async def aadd(
@@ -108,36 +111,69 @@ class Outbox(BaseOutbox):
                 f"with a Session, write `outbox.add(session, ...)`"
             )
         row = await self._anew_row(as_call(task, args, kwargs))
-        await session.execute(self.table.insert(), row._asdict())
+        self._on_inserted(await session.execute(self.table.insert(), row._asdict()))
 
-    @contextmanager
-    def open_table(self) -> Generator[_Table]:
+    def _on_inserted(self, result: Any) -> None:
+        """In a test, note where the row is, because the test's session may have another engine."""
+        if self._app.is_under_test:
+            connection: sa.Connection = result.connection
+            schemas = connection.get_execution_options().get("schema_translate_map")
+            place = connection.engine.pool, connection.schema_for_object(self.table)
+            engine = connection.engine.execution_options(schema_translate_map=schemas)
+            self.tables_of_test[place] = partial(_open_table, self.table, engine)
+
+    def open_table(self) -> AbstractContextManager[_Table]:
         """Provide the table to a relay."""
-        if isinstance(self._engine, sa.Engine):
-            yield _Table(self.table, partial(_execute_on, self._engine))
-            return
-        engine = _for_another_loop(self._engine)
-        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-            try:
-                yield _Table(self.table, lambda statement: runner.run(_aexecute_on(engine, statement)))
-            finally:
-                if engine is not self._engine:
-                    runner.run(engine.dispose())
+        return _open_table(self.table, self._engine)
 
 
-def _for_another_loop(engine: AsyncEngine) -> AsyncEngine:
-    """Return an engine with the same settings and a pool of its own, because an async connection
-    belongs to one event loop. SQLite in memory has only one connection, which any loop may use."""
-    from sqlalchemy.ext.asyncio import create_async_engine
-
-    if isinstance(engine.pool, sa.StaticPool):
-        return engine
-    options = engine.sync_engine.get_execution_options()
-    return create_async_engine(engine.url, pool=engine.pool.recreate(), execution_options=options)
+@contextmanager
+def _open_table(table: sa.Table, engine: sa.Engine) -> Generator[_Table]:
+    """Provide the table on a pool of its own. The relay changes the isolation level of its
+    connection, and an async connection belongs to one event loop. An error ends the block, and so
+    closes a connection that may be useless, as after a failover."""
+    with _on_asyncio(engine) if engine.dialect.is_async else _in_this_thread(engine) as execute:
+        yield _Table(table, execute)
 
 
-def _execute_on(engine: sa.Engine, statement: sa.Executable) -> Sequence[Any]:
-    with engine.connect() as connection:
+@contextmanager
+def _in_this_thread(engine: sa.Engine) -> Generator[_Execute]:
+    if _must_share_pool(engine):
+        yield partial(_execute_on, engine.connect)
+        return
+    if not getattr(engine.dialect, "server_version_info", None):
+        engine.connect().close()  # Only the engine's own pool makes other threads wait for its set-up.
+    pool = engine.pool.recreate()
+    try:  # A new engine would lack the listeners of this one, which may choose a schema or a role.
+        yield partial(_execute_on, lambda: sa.Connection(engine, pool.connect()))
+    finally:
+        pool.dispose()
+
+
+@contextmanager
+def _on_asyncio(engine: sa.Engine) -> Generator[_Execute]:
+    from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
+
+    if _must_share_pool(engine):
+        own = AsyncEngine(engine.execution_options())  # An engine can have only one async wrapper.
+    else:
+        options = engine.get_execution_options()
+        own = create_async_engine(engine.url, pool=engine.pool.recreate(), execution_options=options)
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        try:
+            yield lambda statement: runner.run(_aexecute_on(own, statement))
+        finally:
+            if not _must_share_pool(engine):
+                runner.run(own.dispose())
+
+
+def _must_share_pool(engine: sa.Engine) -> bool:
+    """Return whether a new connection may not find the database, as with SQLite in memory."""
+    return engine.name == "sqlite" and (isinstance(engine.pool, sa.StaticPool) or is_sqlite_in_memory(engine))
+
+
+def _execute_on(connect: Callable[[], sa.Connection], statement: sa.Executable) -> Sequence[Any]:
+    with connect() as connection:
         return _execute(connection, statement)
 
 

@@ -98,6 +98,12 @@ def connections_of_thread() -> dict[str, object]:
     return {each.alias: each for each in open_django_connections()}
 
 
+def without_pool(settings: dict[str, Any]) -> dict[str, Any]:
+    """Return the settings for a connection that is not from Django's pool."""
+    options = settings["OPTIONS"]
+    return settings | {"OPTIONS": options | {"pool": False}} if options.get("pool") else settings
+
+
 def has_database_in_memory() -> bool:
     """Return whether SQLite keeps a database in memory, where a new connection may not find it."""
     databases: Mapping[str, Kwargs] = _handler().settings if uses_django_databases() else {}

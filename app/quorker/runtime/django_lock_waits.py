@@ -157,7 +157,12 @@ class _PostgresCalls(_Calls):
         super().__init__(connection, job)
         self._ended = 0  # counts the calls
         self._cancelling = threading.Lock()  # keeps a cancellation from reaching the next call
-        threading.Thread(target=self._watch, name="quorker-lock-waits", daemon=True).start()
+        self._is_watched = False
+
+    def __enter__(self) -> None:
+        if not self._is_watched:  # The async ORM creates a connection on the loop, but never uses it.
+            self._is_watched = True
+            threading.Thread(target=self._watch, name="quorker-lock-waits", daemon=True).start()
 
     def _end(self, error: BaseException | None) -> str:
         with self._cancelling:

@@ -8,6 +8,8 @@ only at its own `await`.
   methods of the ORM use another connection, so they are refused inside a block. A task is also
   refused while another task is inside a block that does not surround both. This check stands in for
   Django's own, which refuses every query on an asyncio loop.
+* Code on the loop cannot write inside a transaction that a thread of the job has opened around it,
+  as with `sync_to_async`. A `SELECT` runs outside of that transaction, with a warning.
 * A query does not wait for a lock of a suspended job: see `django_lock_waits`.
 
 Django has no setting for any of this, so the end of this module replaces three of its parts. They
@@ -24,16 +26,18 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import cache, wraps
+from functools import cache, partial, wraps
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any, Final
+from weakref import WeakValueDictionary
 
 from django.core.exceptions import SynchronousOnlyOperation
 from django.db import connections
 from django.db.backends.signals import connection_created
 from django.db.transaction import Atomic, get_connection
 
+from quorker.runtime.django_connections import without_pool
 from quorker.runtime.django_lock_waits import REMEDY, limit_lock_waits
 from quorker.runtime.loop_choice import HOOKS_TASK_NAME, host_loop
 from quorker.values.aliases import UserFunction
@@ -67,6 +71,24 @@ _owner: Final[ContextVar[JobConnections | None]] = ContextVar("quorker_job_conne
 _running: Final[set[JobConnections]] = set()
 
 
+@dataclass(slots=True, eq=False)
+class _ThreadTransaction:
+    """An outermost `atomic` block in a thread to which a job has handed work."""
+
+    connection: Any
+
+    @property
+    def is_open(self) -> bool:
+        return self.connection.in_atomic_block and _latest_in_thread.get(id(self.connection)) is self
+
+
+_latest_in_thread: Final[WeakValueDictionary[int, _ThreadTransaction]] = WeakValueDictionary()
+_surrounding_in_threads: Final[ContextVar[tuple[_ThreadTransaction, ...]]] = ContextVar(
+    "quorker_transactions_of_threads", default=()
+)
+"""`sync_to_async` copies this variable back to its caller, and `async_to_sync` passes it on."""
+
+
 class JobConnections:
     """Gives the calling code and its subtasks their own database connections, until `close`. `name`
     is the name of the task or hook.
@@ -98,8 +120,8 @@ class JobConnections:
 
     def adopt(self, connection: Any) -> None:
         self.own.append(connection)
-        if (options := connection.settings_dict["OPTIONS"]).get("pool"):
-            connection.settings_dict = connection.settings_dict | {"OPTIONS": options | {"pool": False}}
+        connection.settings_dict = without_pool(connection.settings_dict)
+        connection.on_commit = partial(_on_commit, connection, connection.on_commit)
         with suppress(RuntimeError):  # The job runs on trio.
             self._asyncio_loop = self._asyncio_loop or asyncio.get_running_loop()
             self.is_on_host_loop = self._asyncio_loop is host_loop()
@@ -166,8 +188,37 @@ def _check_query(execute: UserFunction, sql: str, params: object, many: bool, co
             )
     if job := _current_owner():
         job.require_inside_open_blocks(connection.alias)
+        if _misses_transaction_of_thread(connection):
+            if not str(sql).lstrip("( \t\r\n").upper().startswith("SELECT"):
+                raise SynchronousOnlyOperation(_outside_of_transaction(f"a sync write of {job.name}"))
+            _warn_of_reading_outside(job.name)
         _warn_of_blocking(job.name)
     return execute(sql, params, many, context)
+
+
+def _on_commit(connection: Any, djangos: UserFunction, *args: object, **kwargs: object) -> None:
+    if _misses_transaction_of_thread(connection):
+        raise SynchronousOnlyOperation(_outside_of_transaction("on_commit in an async task"))
+    djangos(*args, **kwargs)
+
+
+def _misses_transaction_of_thread(connection: Any) -> bool:
+    return any(
+        each.is_open and each.connection.alias == connection.alias and each.connection is not connection
+        for each in _surrounding_in_threads.get()
+    )
+
+
+def _outside_of_transaction(what: str) -> str:
+    return (
+        f"{what} is not part of the transaction.atomic() around it, which was opened in the thread of "
+        f"sync_to_async: make this call through sync_to_async too"
+    )
+
+
+@cache
+def _warn_of_reading_outside(name: str) -> None:
+    logger.warning("%s", _outside_of_transaction(f"a sync query of {name}"))
 
 
 def _guard(connection: Any, **_: object) -> None:
@@ -221,6 +272,8 @@ def _loop_outside_of_jobs() -> object:
 @wraps(_djangos_enter)
 def _enter_block(atomic: Atomic) -> None:
     if (job := _current_owner()) is None:
+        if _running:
+            _note_transaction_of_thread(get_connection(atomic.using))
         return _djangos_enter(atomic)
     connection: Any = get_connection(atomic.using)
     block = _Block(job, connection, len(connection.atomic_blocks))
@@ -230,6 +283,16 @@ def _enter_block(atomic: Atomic) -> None:
         job.blocks.append(block)
         _surrounding.set((*(each for each in _surrounding.get() if each.is_open), block))
     return None
+
+
+def _note_transaction_of_thread(connection: Any) -> None:
+    """Note that an `atomic` block begins outside of the loop. Other code may use the same thread
+    later, and its transaction must not be taken for the job's."""
+    if connection.in_atomic_block:
+        return
+    _latest_in_thread[id(connection)] = new = _ThreadTransaction(connection)
+    if _owner.get() is not None:
+        _surrounding_in_threads.set((*(each for each in _surrounding_in_threads.get() if each.is_open), new))
 
 
 @assumption(

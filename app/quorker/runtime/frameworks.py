@@ -1,4 +1,4 @@
-"""Adapts an App to a Django or Flask project.
+"""Adapts an App to a project that uses Django, Flask or SQLAlchemy.
 
 This module imports neither a framework nor `quorker.contrib` unless the process already uses that
 framework, so other programs do not pay for it.
@@ -71,3 +71,12 @@ def connect_in_app_context(app: object) -> None:
         opener = flask.current_app.extensions.get(EXTENSION)
         if getattr(opener, "app", None) is app:
             opener.open()
+
+
+# ---------------------------------------- SQLAlchemy
+
+
+def is_sqlite_in_memory(engine: Any) -> bool:
+    """Return whether the database of an engine ends with its connections."""
+    database = engine.url.database or ":memory:"
+    return engine.name == "sqlite" and (":memory:" in database or engine.url.query.get("mode") == "memory")

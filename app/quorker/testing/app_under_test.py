@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime, timedelta
@@ -24,11 +25,13 @@ from quorker.values.payload import decode_call, decode_result
 from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.frozen import record
 from quorker_core.jobs.queries.rows import Fields, JobDetailRow
-from quorker_core.jobs.records.lifecycle import SUCCEEDED
+from quorker_core.jobs.records.lifecycle import SCHEDULED, SUCCEEDED
 from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_core.packing import UserValue
-from quorker_transport.member.memory import MemoryConnection, MemoryStore
+from quorker_transport.clock import wall_ms
+from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
+logger = logging.getLogger("quorker.testing")
 ATTEMPTS_MAX: Final = 10_000
 
 
@@ -61,14 +64,16 @@ class AppUnderTest:
         self._queues = queues
         self._gateway: MemoryGateway | None = None
         self._declared: dict[str, SetRecurring] = {}
-        self._is_draining = False
+        self._is_draining = self._was_under_test = False
+        self._real_start_wt = wall_ms() if memory.wt == FIRST_WT else None  # None with `start=`
 
     def __enter__(self) -> Self:
         if self._gateway is not None:
             raise ConfigurationError("this app.testing() is open already: call app.testing() again")
         self._app.load_imports()
         for outbox in self._app.outboxes:
-            outbox.has_added = False
+            outbox.tables_of_test.clear()
+        self._was_under_test, self._app.is_under_test = self._app.is_under_test, True
         connection = self._memory.connect("testing")
         self._gateway = MemoryGateway(self._memory, connection, self)
         self._app.add_gateway(self._gateway)
@@ -80,7 +85,21 @@ class AppUnderTest:
         assert self._gateway is not None
         self._app.remove_gateway(self._gateway)
         self._app.on_declared = None
+        self._app.is_under_test = self._was_under_test
         self._gateway = None
+        if self._real_start_wt is not None:
+            self._warn_of_real_dates(max(self._real_start_wt, self._memory.wt))
+
+    def _warn_of_real_dates(self, from_wt: int) -> None:
+        """Explain why a job for "an hour from now" has not run, although hours have passed."""
+        for job in self._memory.store.jobs.values():
+            if job.state == SCHEDULED and (job.spec.at_wt or 0) >= from_wt:
+                logger.warning(
+                    "a job of %s has not run, because it is due at %s, and the test's clock shows %s: to use "
+                    "today's date, write app.testing(start=datetime.now(UTC))",
+                    *(job.spec.task, instant(job.spec.at_wt), self.now),
+                )
+                return
 
     def _declare_at_once(self) -> None:
         if not self._is_draining:  # A job's thread must not change the store.

@@ -194,13 +194,13 @@ class Draining:
 
 
 def relay_added_rows(app: AppHost, gateway: MemoryGateway) -> bool:
-    """Enqueue the committed rows of the outboxes that the test has used, and return whether there
-    were any. The test may have no access to the databases of other outboxes."""
-    used = [outbox for outbox in app.outboxes if outbox.has_added]
+    """Enqueue the committed rows of the tables to which the test has added a row, and return
+    whether there were any. Other tables may be unreachable, or hold real jobs."""
+    used = [(outbox.name, table) for outbox in app.outboxes for table in [*outbox.tables_of_test.values()]]
     if not used:
         return False
     with outside_of_loops():
-        return sum(relay_now(outbox, gateway) for outbox in used) > 0
+        return sum(relay_now(name, table, gateway) for name, table in used) > 0
 
 
 def _why_stuck(running: Sequence[JobGrant]) -> TestingStopped:
@@ -236,6 +236,9 @@ class InlineExecutor:
         """Reset the count of attempts after the clock has moved. Many attempts indicate an endless
         loop only if the clock stands still."""
         self._attempts.clear()
+
+    async def prepare(self, _task: RegisteredTask, _job: GrantedJob, _arguments: bytes) -> None:
+        """Do nothing, because a test loads values without an `await`."""
 
     async def run(self, task: RegisteredTask, job: GrantedJob, _run: PrefetchRun | None) -> Done:
         """Run one attempt. Raises what the function raises."""

@@ -25,6 +25,7 @@ from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from quorker.runtime.django_connections import open_django_connections
+from quorker.runtime.frameworks import is_sqlite_in_memory
 from quorker_transport.assumptions import assumption
 
 _users: Final[WeakKeyDictionary[Any, threading.Thread]] = WeakKeyDictionary()
@@ -108,6 +109,7 @@ def _is_left_behind(used: object) -> bool:
 def _end_django_transactions() -> None:
     """Close Django's connections that are in a transaction, broken or too old."""
     for connection in open_django_connections():
+        connection.queries_log.clear()  # With DEBUG, Django keeps the queries until the next request.
         if connection.in_atomic_block or not connection.autocommit:
             connection.close()
             # Delete the connection object too, or Django would reuse it with its old transaction
@@ -167,11 +169,7 @@ def _close_pools() -> None:
 def _can_reconnect(engine: Any) -> bool:
     """Return whether an engine can safely be closed and opened again. An in-memory database would
     be lost, and only an event loop can close async connections."""
-    database = engine.url.database or ":memory:"
-    is_in_memory = engine.name == "sqlite" and (
-        ":memory:" in database or engine.url.query.get("mode") == "memory"
-    )
-    return not is_in_memory and not engine.dialect.is_async
+    return not is_sqlite_in_memory(engine) and not engine.dialect.is_async
 
 
 def _connected_sockets() -> Iterator[str]:

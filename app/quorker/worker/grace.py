@@ -17,6 +17,7 @@ import trio
 
 from quorker.client.gateway import Gateway, QueryRequest
 from quorker.options import WorkerSettings
+from quorker.records import users_key
 from quorker.tasks import RegisteredTask
 from quorker.worker.attempts import stop_running
 from quorker.worker.backlog import GrantedJob
@@ -66,7 +67,7 @@ class CancelledJobs:
                 QueryRequest("job_details", {"job_id": job.grant.job_id})
             ):
                 row = JobDetailRow.of(found)
-                return row.state == DELETED and not (row.limit_key or row.unique_key)
+                return row.state == DELETED and not (row.limit_key or users_key(row.unique_key))
         return False
 
     async def wait_for_slot(self, job: GrantedJob) -> None:

@@ -21,6 +21,9 @@ INTERRUPT_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", getattr(signal, "SIGU
 """Tasks are unlikely to use this signal. It is SIGUSR2 on systems without real-time signals.
 Windows has neither, and no worker processes."""
 _REPEAT_SECONDS: Final = 0.05
+_UNHANDLED_SECONDS: Final = 0.5
+"""A signal that has not reached its handler is repeated only after this time. psycopg 3 looks for
+signals after it has waited for 0.1 s, and each signal restarts that wait."""
 
 
 class Interrupts:
@@ -31,6 +34,7 @@ class Interrupts:
         self.reason = ""
         self.is_in_task = False
         self._has_raised = False
+        self._signal_due = 0.0
 
     def prepare(self) -> None:
         """Install the signal handler. Call this in the main thread."""
@@ -45,10 +49,13 @@ class Interrupts:
         main = threading.main_thread().ident
         assert main is not None
         while not self._has_raised:
-            signal.pthread_kill(main, INTERRUPT_SIGNAL)
+            if time.monotonic() >= self._signal_due:
+                self._signal_due = time.monotonic() + _UNHANDLED_SECONDS
+                signal.pthread_kill(main, INTERRUPT_SIGNAL)
             time.sleep(_REPEAT_SECONDS)
 
     def _raise(self, _: int, frame: FrameType | None) -> None:
+        self._signal_due = 0.0
         if self.reason and self.is_in_task and not self._has_raised and not is_protected(frame):
             self._has_raised = True
             raise JobInterrupted(self.reason)

@@ -27,7 +27,8 @@ import trio
 from quorker.client.enqueueing import fits_one_command, submit_unique
 from quorker.client.gateway import Gateway, QueryRequest
 from quorker.client.operations import run_operation_sync
-from quorker.outbox import KEY_PREFIX, ROW_VERSION
+from quorker.outbox import ROW_VERSION
+from quorker.records import users_key
 from quorker.telemetry.messaging import OutboxHealth
 from quorker.values.printable import printable
 from quorker_core.errors import InvalidInput, ProtocolError, Rejected, abridged
@@ -38,7 +39,7 @@ from quorker_transport.clock import wall_ms
 from quorker_transport.threads import in_thread
 
 if TYPE_CHECKING:
-    from quorker.outbox import BaseOutbox, OutboxTable, Row
+    from quorker.outbox import BaseOutbox, OpenTable, OutboxTable, Row
     from quorker.tasks import AppHost
 
 logger = logging.getLogger("quorker.outbox")
@@ -124,7 +125,7 @@ class Relay:
             return refusal
         except InvalidInput as error:  # The client refuses a command that is too large.
             return Rejected("bad_command", str(error))
-        if self.moved == self._moved_before_page and existed[0] and jobs[0].unique_key.startswith(KEY_PREFIX):
+        if self.moved == self._moved_before_page and existed[0] and not users_key(jobs[0].unique_key):
             self.has_rival = True
         return None
 
@@ -165,16 +166,16 @@ def _joined(rows: Sequence[_Decoded]) -> tuple[NewJob, ...]:
     return tuple(joined)
 
 
-def relay_now(outbox: BaseOutbox, gateway: Gateway) -> int:
+def relay_now(name: str, open_table: OpenTable, gateway: Gateway) -> int:
     """Move all rows that the store accepts now, for a test, and return their number. Raises the
     errors of the database."""
-    with outbox.open_table() as table:
-        relay = Relay(outbox.name, table, gateway, [])
+    with open_table() as table:
+        relay = Relay(name, table, gateway, [])
         try:
             while relay.move_page():
                 pass
         except Rejected as refusal:
-            logger.warning("the rows of the outbox %s wait: %s", outbox.name, refusal)
+            logger.warning("the rows of the outbox %s wait: %s", name, refusal)
         return relay.moved
 
 

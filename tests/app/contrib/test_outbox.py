@@ -18,7 +18,9 @@ import trio
 from sqlalchemy.orm import Session
 
 from quorker import App, BadPayload, Filter, InvalidInput, Rejected
+from quorker.admin.reads import find_job
 from quorker.client.gateway import SubmitOne
+from quorker.client.operations import run_operation_sync
 from quorker.contrib.sqlalchemy import Outbox
 from quorker.outbox import ROW_VERSION
 from quorker.telemetry.samples import worker_samples
@@ -129,13 +131,36 @@ def test_only_committed_rows_become_jobs(outbox, engine, note, quorker, ran, sql
 
 
 def test_code_of_the_manual_runs(tmp_path, monkeypatch):
-    """The first block is for Django, whose tests run it."""
+    """The first block is for Django, and the last two are async. Other tests run those."""
     monkeypatch.chdir(tmp_path)
     page = (Path(__file__).parents[3] / "docs/outbox.md").read_text()
-    _, *blocks = re.findall(r"(?s)```python\n(.*?)```", page)
+    _, *blocks, _, _ = re.findall(r"(?s)```python\n(.*?)```", page)
     exec("".join(blocks), names := {"__name__": __name__})  # noqa: S102  # the code comes from our own docs
-    assert names["outbox"].has_added
+    assert names["outbox"].tables_of_test
     names["engine"].dispose()
+
+
+@pytest.mark.parametrize("url", ["sqlite://", "sqlite:///{}/test.db"])
+def test_a_test_relays_only_from_the_database_to_which_it_wrote(
+    app, outbox, add, note, ran, sql, tmp_path, url
+):
+    add(note.call("real"))
+    outbox.table.create(of_test := sa.create_engine(url.format(tmp_path)))
+    with app.testing() as quorker:
+        with Session(of_test) as session, session.begin():
+            outbox.add(session, note, "of the test")
+        quorker.drain()
+    of_test.dispose()
+    with app.testing() as quorker:  # This one has written nothing.
+        quorker.drain()
+    assert (ran, sql("select id from quorker_outbox")) == (["of the test"], [1])
+
+
+def test_only_the_users_own_key_is_shown(app, add, note, quorker):
+    add(note.call(1), note.using(unique="outbox:7", unique_for="1d").call(2))
+    ids = [job.id for job in quorker.jobs()]
+    assert [app.monitoring.job(each).unique_key for each in ids] == ["", "outbox:7"]
+    assert [run_operation_sync(find_job(each), app.gateway()).unique_key for each in ids] == ["", "outbox:7"]
 
 
 def test_adding_needs_no_connection(app, add, note, sql):
@@ -270,7 +295,7 @@ def test_row_is_not_repeated_after_its_job_has_ended_and_expired(
 ):
     add(note.using(retention=0).call(1).then(note.using(retention=0).call(2)))
     crash_before_delete()
-    outbox.has_added = False  # No relay runs for a while.
+    outbox.tables_of_test.clear()  # No relay runs for a while.
     quorker.run("59m")
     assert (ran, quorker.jobs()) == ([1, 2], [])
     add(note.call(3))
@@ -283,16 +308,16 @@ def test_row_is_repeated_if_no_relay_runs_for_longer_than_it_is_remembered(
 ):
     add(note.call(1))
     crash_before_delete()
-    outbox.has_added = False
+    tables, outbox.tables_of_test = outbox.tables_of_test, {}
     quorker.run("61m")
-    outbox.has_added = True
+    outbox.tables_of_test = tables
     quorker.drain()
     assert ran == [1, 1]
 
 
 def test_relay_that_cannot_delete_a_row_does_not_send_it_again(app, add, note, quorker, ran, outbox, sql):
     add(note.call(1))
-    outbox.has_added, undeleted = False, []
+    outbox.tables_of_test, undeleted = {}, []
     sql("create trigger refuse before delete on quorker_outbox begin select raise(fail, 'no'); end")
     for _ in range(2):
         with outbox.open_table() as table, pytest.raises(sa.exc.IntegrityError):

@@ -104,3 +104,14 @@ def load_model():
         note(Path(folder, "events"), "loading")
         while not Path(folder, "go").exists():
             time.sleep(0.01)
+
+
+@app.task
+def query(file, address):
+    import psycopg
+
+    with psycopg.connect(address, autocommit=True) as database:
+        try:
+            database.execute("select pg_sleep(600)")
+        finally:
+            note(file, "cleaned")

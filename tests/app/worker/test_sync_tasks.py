@@ -7,13 +7,17 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import psycopg
 import pytest
+import sqlalchemy as sa
 
 from quorker import App, BlockingCall, JobFailed, hooks
 from quorker.client import gateway
 from quorker.connection_context import attach
+from quorker.contrib.sqlalchemy import Outbox
 from quorker.options import read_worker_settings
 from quorker.worker.children import Child
+from quorker.worker.grace import CancelledJobs
 from quorker.worker.pool import SPARE_SECONDS
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.waiting import wait_until
@@ -223,6 +227,45 @@ async def test_cancelled_task_keeps_its_slot_while_it_cleans_up(tasks, work, eve
         events.go.touch()
         await follower.aresult()
     assert events.read() == [*CLEANED, "next"]
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_cancelled_job_of_an_outbox_cleans_up(tasks, work, events, tmp_path, monkeypatch):
+    async def may_continue(*args, real=CancelledJobs._may_continue):
+        answers.append(await real(*args))
+        return answers[-1]
+
+    answers, engine = [], sa.create_engine(f"sqlite:///{tmp_path}/shop.db", poolclass=sa.NullPool)
+    monkeypatch.setattr(CancelledJobs, "_may_continue", may_continue)
+    monkeypatch.setattr(tasks.app, "outboxes", [])
+    (outbox := Outbox(tasks.app, engine, sa.MetaData())).table.create(engine)
+    with engine.begin() as connection:
+        outbox.add(connection, tasks.convert, events.file)
+    async with work(grace_period=20, preload=True) as opened:
+        await events.wait("started")
+        await tasks.app.job(opened._worker.running[0].job_id).acancel()
+        await wait_until(lambda: answers, "the worker has asked the store")
+        assert answers[0]
+        await events.wait(*CLEANED[:2])
+        events.go.touch()
+        await events.wait(*CLEANED)
+
+
+@pytest.mark.slow
+@pytest.mark.trio
+async def test_grace_period_interrupts_a_query_of_postgresql(tasks, work, events, postgres):
+    def is_sleeping():
+        return outside.execute("select from pg_stat_activity where wait_event = 'PgSleep'").rowcount
+
+    address = f"host={postgres.directory} user=shop dbname=postgres"
+    with psycopg.connect(address, autocommit=True) as outside:
+        async with work(grace_period=5):
+            job = await tasks.query.aenqueue(events.file, address)
+            await wait_until(is_sleeping, "the query runs")
+            await job.acancel()
+            await events.wait("cleaned")
+        assert not is_sleeping()
 
 
 @pytest.mark.slow

@@ -2,7 +2,10 @@
 `manage.py quorker`. docs/django.md describes how to use it."""
 
 from quorker.contrib.django.backend import QuorkerBackend, as_app_task
+from quorker.contrib.django.first_request import start_after_first_request
 from quorker.contrib.django.on_commit import enqueue_on_commit, enqueue_on_commit_of
 from quorker.contrib.django.registering import task_options
 
 __all__ = ["QuorkerBackend", "as_app_task", "enqueue_on_commit", "enqueue_on_commit_of", "task_options"]
+
+start_after_first_request()  # This is not in `apps.py`, because INSTALLED_APPS need not list the package.

@@ -57,7 +57,8 @@ class QuorkerBackend(BaseTaskBackend):
     `app` is the App, as MODULE:app. The default is an App called "django" that finds the project's
     tasks. `open` is a function that gets the App and returns its connection, such as
     `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the connection once, when it
-    first needs the cluster. Without `open`, open a connection yourself in each process.
+    first needs the cluster. A member or worker also starts after the first request. Without
+    `open`, open a connection yourself in each process.
 
     `retry` and `timeout` are the defaults for Django's tasks, which `task_options` overrides.
     Without `retry`, tasks are not retried, as with Django's own backends.
@@ -109,8 +110,9 @@ class QuorkerBackend(BaseTaskBackend):
             )
         return connection
 
-    def open_connection(self) -> None:
-        """Open the connection of this process, unless the App is connected or `open` is not set."""
+    def open_connection(self, *, even_as_client: bool = True) -> None:
+        """Open the connection of this process, unless the App is connected or `open` is not set.
+        Without `even_as_client`, open only a member or a worker."""
         if self.app.is_connected:
             return
         if self.app not in _connections:
@@ -119,7 +121,8 @@ class QuorkerBackend(BaseTaskBackend):
                 return
             # If several threads get here at once, `setdefault` makes them share one connection.
             _connections.setdefault(self.app, PerProcessConnection(self.app, connection))
-        _connections[self.app].open()
+        if even_as_client or not _connections[self.app].only_connects:
+            _connections[self.app].open()
 
     async def _aopen_connection(self) -> None:
         if not self.app.is_connected:

@@ -6,6 +6,7 @@ from __future__ import annotations
 # pyright: reportMissingModuleSource=false
 # Type checkers use the stubs of `django.tasks`, even where only the backport is installed.
 from importlib import import_module
+from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any, TypeAlias
 
 import django
@@ -41,6 +42,12 @@ if TYPE_CHECKING:
     AnyResult: TypeAlias = TaskResult[..., Any]
 else:
     _package = "django.tasks" if django.VERSION >= (6, 0) else "django_tasks"
+    if find_spec(_package) is None:
+        raise ModuleNotFoundError(
+            f"quorker needs the package django-tasks with Django {django.__version__}: "
+            f"pip install 'django-tasks>=0.12'",
+            name=_package,
+        )
     _base, _errors, _signals = (
         import_module(f"{_package}.{name}") for name in ("base", "exceptions", "signals")
     )

@@ -1,12 +1,9 @@
 """An async task can await and call Django's sync ORM, on connections that no other job uses."""
 
 import json
-import tempfile
 from pathlib import Path
 
 import pytest
-
-from tests.support.postgres import Postgres, find_programs
 
 PROJECT = Path(__file__).with_name("project")
 
@@ -21,20 +18,6 @@ def test_async_tasks_and_hooks_call_the_sync_orm(run, runs_in, loop):
     assert len(found["facts"]) == 12
     assert [fact for fact, holds in found["facts"].items() if not holds] == []
     assert done.stderr.count("rolls_back calls Django's sync ORM") == 1
-
-
-@pytest.fixture
-def postgres():
-    if (programs := find_programs()) is None:
-        pytest.skip("PostgreSQL is not installed")
-    with tempfile.TemporaryDirectory(prefix="quorker-postgres-") as folder:
-        Path(folder).chmod(0o711)
-        server = Postgres(programs, Path(folder, "postgres"))
-        try:
-            server.start()
-            yield server
-        finally:
-            server.stop("immediate")
 
 
 @pytest.mark.slow

@@ -14,10 +14,13 @@ from quorker.contrib.commits import as_call
 from quorker.contrib.django.backend import register_with
 from quorker.contrib.django.results import new_result
 from quorker.contrib.django.tasks_api import Task
+from quorker.contrib.django.transactions import databases_in_transaction
 from quorker.jobs import Call
 from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, BaseOutbox
+from quorker.runtime.django_connections import without_pool
 from quorker.tasks import Task as AppTask
 from quorker.values.checks import Duration
+from quorker.values.differences import warn_once
 from quorker_core.errors import ConfigurationError
 
 if TYPE_CHECKING:
@@ -68,19 +71,29 @@ class Outbox(BaseOutbox):
         else:
             call = as_call(task, args, kwargs)
         self._table().insert(self._new_row(call))
+        if self._app.is_under_test:
+            self.tables_of_test[self.name] = self.open_table
+        if (others := databases_in_transaction()) and self.name not in others:
+            warn_once(
+                f"a row of the outbox in the database {self.name!r} was added inside a transaction of only "
+                f"{others[0]!r}, so its job runs even after a rollback: use Outbox(app, {others[0]!r})"
+            )
 
     @contextmanager
     def open_table(self) -> Generator[Table]:
-        """Provide the table to a relay. Closing the connection afterwards replaces a broken one."""
+        """Provide the table to a relay. Its connection is not from Django's pool, so it takes none
+        from the views, and closing it replaces a broken one."""
         table, connection = self._table(), connections[self.name]
-        if connection.in_atomic_block:  # The relay of a test uses the test's transaction.
+        if self._app.is_under_test and connection.connection is not None:  # This is the test's own.
             yield table
             return
+        settings, connection.settings_dict = connection.settings_dict, without_pool(connection.settings_dict)
         try:
             connection.set_autocommit(True)  # The setting AUTOCOMMIT can turn it off.
             yield table
         finally:
             connection.close()
+            connection.settings_dict = settings
 
     def _table(self) -> Table:
         if not apps.is_installed(_DJANGO_APP):

@@ -2,6 +2,7 @@
 these tests."""
 
 import asyncio
+import sys
 import threading
 import time
 from contextlib import asynccontextmanager, nullcontext, suppress
@@ -842,3 +843,58 @@ async def queries_in_a_callback():
 def test_djangos_own_check_is_still_in_force(database):
     queries_in_a_callback.enqueue().result(SECONDS)
     assert database.balances() == [100]
+
+
+# ---------------------------------------- transactions in the thread of sync_to_async
+
+
+@asynccontextmanager
+async def atomic_in_thread():
+    await sync_to_async((block := transaction.atomic()).__enter__)()
+    try:
+        yield
+    finally:
+        await sync_to_async(block.__exit__)(*sys.exc_info())
+
+
+async def try_sync_calls():
+    for call in (lambda: add(1), lambda: transaction.on_commit(event("committed").set)):
+        with pytest.raises(SynchronousOnlyOperation, match="through sync_to_async too"):
+            call()
+    assert Account.objects.count() == 1
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def calls_sync_orm_in_transactions_of_its_thread():
+    async with atomic_in_thread():
+        await try_sync_calls()
+        await sync_to_async(add)(10)
+    await sync_to_async(transaction.atomic(lambda: async_to_sync(try_sync_calls)()))()
+    add(100)
+
+
+def test_sync_write_cannot_escape_a_transaction_of_sync_to_async(database, caplog):
+    calls_sync_orm_in_transactions_of_its_thread.enqueue().result(SECONDS)
+    assert (database.balances(), event("committed").is_set()) == ([210], False)
+    assert caplog.text.count("is not part of the transaction") == 1
+
+
+@app.task(runs_in="asyncio", retry=NO_RETRY)
+async def writes_beside_a_transaction_of_its_thread():
+    async def hold():
+        async with atomic_in_thread():
+            event("open").set()
+            await until("written")
+
+    async with atomic_in_thread():
+        pass
+    holder = asyncio.create_task(hold())
+    await until("open")
+    add(1)
+    event("written").set()
+    await holder
+
+
+def test_transaction_of_another_subtask_does_not_refuse_a_sync_write(database):
+    writes_beside_a_transaction_of_its_thread.enqueue().result(SECONDS)
+    assert database.balances() == [101]

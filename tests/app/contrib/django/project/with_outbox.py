@@ -77,6 +77,11 @@ class OutboxTests(TestCase):
         with outbox.open_table() as table:
             assert table.summary() == (7, 1, 2)
 
+    def test_transaction_of_only_another_database_gives_a_warning(self):
+        with self.assertLogs("quorker", "WARNING") as logged, transaction.atomic("orders"):
+            outbox.add(pack, "tea")
+        assert "use Outbox(app, 'orders')" in logged.output[0]
+
     def test_django_task_takes_only_json(self):
         with self.assertRaises(ValueError):  # noqa: PT027
             outbox.add(mail, b"\xff")

@@ -1,0 +1,72 @@
+"""Starts the member or worker of a site after the first request of each server process.
+
+Otherwise it would start only at the first `enqueue`, and schedules and outbox rows would wait until
+then. Django has no hook for the start of a server: `AppConfig.ready` also runs in each management
+command, and before a server forks.
+
+The start runs in a thread, so that no page waits or fails for it. It follows the request, because
+both import the URLconf, and two threads that do so can see each other's unfinished modules.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import sys
+import threading
+import time
+from typing import Final
+
+from django.core.signals import request_finished
+
+from quorker.contrib.django.backend import configured_backends
+from quorker.runtime.django_connections import close_django_connections
+
+logger = logging.getLogger("quorker.django")
+RETRY_SECONDS_MAX: Final = 300
+_starters: Final[dict[int, threading.Thread]] = {}  # by process
+
+
+def start_after_first_request() -> None:
+    request_finished.connect(_on_request_finished)
+
+
+def _on_request_finished(sender: object, **_: object) -> None:
+    """`sender` is the handler's class, or None for a response of Django's test client."""
+    if os.getpid() in _starters or sender is None or _is_in_test():
+        return
+    thread = threading.Thread(target=_start, name="quorker-start", daemon=True)
+    if _starters.setdefault(os.getpid(), thread) is thread:
+        thread.start()
+
+
+def _is_in_test() -> bool:
+    """Tests also reach the real handlers, through a live server or an HTTP library. Django's test
+    runner and pytest-django create `mail.outbox`."""
+    if "django.test" in sys.modules and hasattr(sys.modules.get("django.core.mail"), "outbox"):
+        return True
+    return "pytest" in sys.modules and "PYTEST_CURRENT_TEST" in os.environ
+
+
+def _start() -> None:
+    seconds = 1
+    while not _try_to_start(seconds):
+        time.sleep(seconds)
+        seconds = min(2 * seconds, RETRY_SECONDS_MAX)
+
+
+def _try_to_start(retry_seconds: int) -> bool:
+    try:
+        for backend in configured_backends():
+            if backend.options.get("open"):
+                backend.open_connection(even_as_client=False)
+    except Exception:
+        logger.exception(
+            "the connection in the setting TASKS cannot be opened, so this process runs no jobs: trying "
+            "again in %g s",
+            retry_seconds,
+        )
+        return False
+    finally:
+        close_django_connections()  # An imported module may have made a query.
+    return True

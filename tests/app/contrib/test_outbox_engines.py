@@ -1,0 +1,91 @@
+"""The relay uses the settings of the program's engine, but not its connections."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+
+from quorker.contrib.sqlalchemy import Outbox
+
+pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def engine(postgres):
+    url = f"postgresql+psycopg://shop@/postgres?host={postgres.directory}"
+    made = sa.create_engine(url, pool_size=1, max_overflow=0, pool_timeout=1)
+    yield made
+    made.dispose()
+
+
+def sql(engine, text):
+    with engine.begin() as connection:
+        result = connection.exec_driver_sql(text)
+        return result.scalar() if result.returns_rows else None
+
+
+def test_relay_has_the_listeners_of_the_engine_and_leaves_its_connections_alone(app, engine):
+    @sa.event.listens_for(engine, "connect")
+    def make_serializable(connection, _):
+        connection.execute("set session characteristics as transaction isolation level serializable")
+        connection.commit()
+
+    sql(engine, "create schema orders")
+    sa.event.listen(
+        engine, "begin", lambda connection: connection.exec_driver_sql("set search_path = orders")
+    )
+    (outbox := Outbox(app, engine, sa.MetaData())).table.create(engine)
+    with outbox.open_table() as table:
+        assert table.read(1, ()) == []
+        assert sql(engine, "show transaction_isolation") == "serializable"
+        with engine.connect():  # The program uses its whole pool.
+            assert table.read(1, ()) == []
+
+
+def test_relay_drops_a_connection_that_was_read_only(app, engine):
+    (outbox := Outbox(app, engine, sa.MetaData())).table.create(engine)
+    sql(engine, "alter role shop set default_transaction_read_only = on")
+    with pytest.raises(sa.exc.InternalError, match="read-only"), outbox.open_table() as table:
+        table.delete([])
+    sql(engine, "alter role shop reset default_transaction_read_only")
+    with outbox.open_table() as table:
+        table.delete([])
+
+
+def test_a_test_relays_only_from_the_schema_to_which_it_wrote(app, engine):
+    @app.task
+    def note(value): ...
+
+    def add(schema):
+        with engine.begin() as connection:
+            outbox.table.create(connection.execution_options(schema_translate_map={None: schema}))
+            outbox.add(connection, note, schema)
+
+    outbox = Outbox(app, engine, sa.MetaData())
+    sql(engine, "create schema tests")
+    add("public")
+    with app.testing() as quorker:
+        add("tests")
+        assert [job.args for job in quorker.jobs()] == [("tests",)]
+    assert sql(engine, "select count(*) from quorker_outbox") == 1
+
+
+@pytest.mark.parametrize("database", ["sqlite", "postgres"])
+def test_async_fixture_of_the_manual(tmp_path, request, database):
+    page = (Path(__file__).parents[3] / "docs/outbox.md").read_text()
+    for name, code in re.findall(r"(?s)```python\n# (\S+\.py)\n(.*?)```", page):
+        (tmp_path / name).write_text(code)
+    variables = {"DATABASE_URL": f"sqlite+aiosqlite:///{tmp_path}/real.db"}
+    if database == "postgres":
+        folder = request.getfixturevalue("postgres").directory
+        variables["TEST_DATABASE_URL"] = f"postgresql+asyncpg://shop@/postgres?host={folder}"
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-Werror"],
+        cwd=tmp_path, env=os.environ | variables, capture_output=True, text=True, check=False,
+    )  # fmt: skip
+    assert (done.returncode, "1 passed" in done.stdout) == (0, True), done.stdout
+    assert not (tmp_path / "real.db").exists()

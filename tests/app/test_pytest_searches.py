@@ -1,4 +1,4 @@
-"""pytest's options steer the searches of simulations, and each printed command replays a failure."""
+"""pytest's options steer searches, and each printed command replays a failure."""
 
 import re
 import shlex
@@ -67,7 +67,7 @@ def test_other_reason():
 
 @pytest.fixture
 def run(tmp_path, monkeypatch):
-    """Return a function that runs a printed command in a project with `src` and a package of tests."""
+    """Return a function that runs a command in a project with `src` and a package of tests."""
     files = {
         "pyproject.toml": '[tool.pytest.ini_options]\npythonpath = ["src"]',
         "src/echo.py": ECHO,

@@ -21,7 +21,7 @@ RUN_ELSEWHERE = {
     "simulation-tutorial.md",
     "state-machines.md",
     "outbox.md",
-    "your-own-simulation.md",
+    "your-own-simulation.md", "search.md",
     "simulate-programs.md", "simulate-protocols.md",
     "real-bugs.md",  # by the campaign `published-bugs`, which installs its library
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",

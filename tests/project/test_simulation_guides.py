@@ -43,6 +43,7 @@ def run_guide(page, folder):
     [
         "simulation-tutorial.md",
         "your-own-simulation.md",
+        "search.md",
         "pictures.md",
         "simulate-programs.md",
         "simulate-protocols.md",

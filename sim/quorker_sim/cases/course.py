@@ -22,9 +22,9 @@ class CourseChanged(UserWarning):
 
 
 def found_in(report: RunReport, profile: str = "") -> Found:
-    """Return what a saved failure records about its run."""
+    """Return what a file records about its run. For a pass, that is only the version."""
     if report.violation is None:
-        return Found()
+        return Found(VERSION)
     idle = tuple(f"plan[{position}]" for position in report.missed if report.case.simulation)
     return Found(VERSION, code_hash(), report.digest, plain_name(report.violation.oracle), profile, idle)
 

@@ -16,7 +16,7 @@ CRASH = Fault(106 * MS, FaultKind.CRASH, 10 * MS)
 AT_SEND = Fault(99 * MS, FaultKind.CRASH, 10 * MS, step=Step.AFTER_SEND)
 
 
-def counting(*, wait_ms=1, is_fixed=False, answers=True):
+def counting(*, wait_ms=1, is_fixed=False):
     """Return the simulation of a counter that a crash resets."""
 
     class Counter(Host):
@@ -24,8 +24,7 @@ def counting(*, wait_ms=1, is_fixed=False, answers=True):
 
         def on_request(self, request, reply):
             self.count += 1
-            if answers:
-                self.after(wait_ms, lambda: reply(request if is_fixed else self.count))
+            self.after(wait_ms, lambda: reply(request if is_fixed else self.count))
 
         def on_message(self, source, message):
             pass
@@ -50,7 +49,7 @@ def save(tmp_path):
     def save(*plan, **more):
         steps, jobs = (CustomStep(100 * MS, "Takes"),), JobsKnobs(clients=1, colocated=0)
         run = counting().run(Case(voters=1, chaos_ns=200 * MS, plan=plan, custom=steps, jobs=jobs, **more))
-        assert run.violation.detail == "issued twice"
+        assert run.violation.detail.startswith("issued twice")
         run.save_scenario(tmp_path / "saved.toml")
         return tmp_path / "saved.toml"
 
@@ -78,7 +77,7 @@ def test_fix_passes_in_silence_even_if_a_saved_fault_never_struck(save):
 
 def test_fault_that_no_longer_strikes_causes_a_warning(save):
     with pytest.warns(CourseChanged, match=r"the crash of plan\[0\] struck in none of 21 runs") as caught:
-        counting(answers=False).check_regression(save(AT_SEND))
+        counting(wait_ms=900, is_fixed=True).check_regression(save(AT_SEND))
     assert caught[0].filename == __file__
 
 

@@ -76,7 +76,7 @@ def run(
     reports = [run_traced(case, trace=trace, output=output) for case in cases]
     runs = [Judged(report, judge(scenario, report)) for report in reports]
     missed = unreached(scenario, reports) if seed is None else []
-    warn_of_idle_faults(reports)
+    warn_of_idle_faults(reports, scenario)
     change = note_course(scenario, reports)
     if output != "table":
         print_documents(runs, {"scenario": scenario.name, "unreached": missed, "course": change}, output)

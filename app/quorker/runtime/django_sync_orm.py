@@ -71,7 +71,7 @@ _owner: Final[ContextVar[JobConnections | None]] = ContextVar("quorker_job_conne
 _running: Final[set[JobConnections]] = set()
 
 
-@dataclass(slots=True, eq=False)
+@dataclass(eq=False)
 class _ThreadTransaction:
     """An outermost `atomic` block in a thread to which a job has handed work."""
 

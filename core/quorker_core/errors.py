@@ -13,6 +13,7 @@
     ├── MemberRemoved             this node was removed from its cluster
     ├── StorageError              the disk of this node failed
     │   ├── CorruptionError       bytes that were once durable are damaged
+    │   │   └── NotUnderstood     they are intact, but need a newer version
     │   └── StorageFailed         a write or fsync failed; the process must end
     └── ProtocolError             a peer or client sent bytes that break the protocol
 

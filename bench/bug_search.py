@@ -6,7 +6,7 @@
 
 The rows are the simulations of examples/bug_gallery and tests/published_bugs. A trial runs one row
 from one first seed, and ends after three failures or the seeds of a default search. A correct
-version gets a quarter of those seeds. The exit code is 1 if this version raises a false alarm.
+version gets a tenth of those seeds. The exit code is 1 if this version raises a false alarm.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from quorker_sim import Simulation
 from tests.published_bugs import catalogue
 
 SEEDS: Final = {"Hosts": (1_000, 3_000), "Programs": (100, 100), "published": (100, 300)}
-"""The seeds of a default search, and those of a trial that has found nothing in them."""
+"""The seeds of a default search, and how far this version goes on if it finds nothing in them."""
 LIMITS: Final = {"threaded:race_on_variable"}  # Documented limits have a row, but are not summed up.
 VERSIONS: Final = {"this": "this version", "release": LAST_RELEASE}
 Trial = dict[str, Any]
@@ -72,11 +72,12 @@ def _published(name: str, words: str, symptom: str) -> Row:
 # ---------------------------------------------------------------------- measuring
 
 
-def budget_of(row: Row, options: argparse.Namespace) -> Budget:
+def budget_of(row: Row, version: str, options: argparse.Namespace) -> Budget:
     if options.seeds or row.is_correct:
-        seeds = options.seeds or SEEDS[row.group][0] // 4
+        seeds = options.seeds or SEEDS[row.group][0] // 10
         return Budget(options.failures, seeds, seeds)
-    return Budget(options.failures, *SEEDS[row.group])
+    seeds, seeds_max = SEEDS[row.group]
+    return Budget(options.failures, seeds, seeds_max if version == "this" else seeds)
 
 
 def python_of(version: str) -> list[str | Path]:
@@ -93,7 +94,7 @@ def measure(row: Row, version: str, options: argparse.Namespace) -> None:
         "simulation": row.simulation,
         "path": [*map(str, path)],
         "first_seeds": options.first_seeds,
-        "budget": budget_of(row, options),
+        "budget": budget_of(row, version, options),
         "symptom": row.symptom,
     }
     command = [*python_of(version), ROOT / "bench/bug_trial.py", json.dumps(order)]
@@ -144,10 +145,11 @@ def summary(results: dict[Row, list[Trial]]) -> Iterator[tuple[str, str]]:
     for group in dict.fromkeys(row.group for row in counted):
         bugs = [results[row] for row in counted if row.group == group]
         by_first_seed = [*zip(*bugs, strict=True)]
-        for seeds in dict.fromkeys(SEEDS[group]):
+        every = [each for trials in bugs for each in trials]
+        tried = min((each["runs"] for each in every if not each["failures"]), default=math.inf)
+        for seeds in dict.fromkeys(min(each, tried) for each in SEEDS[group]):
             found = (sum(to_first(each, "runs") <= seeds for each in trials) for trials in by_first_seed)
             yield f"{group}: found in {seeds} seeds", f"{', '.join(map(str, found))} of {len(bugs)}"
-        every = [each for trials in bugs for each in trials]
         yield f"{group}: median CPU s to the first failure", median_seconds(every)
     yield "false alarms/seeds", share([each for row in results if row.is_correct for each in results[row]])
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
@@ -12,7 +13,7 @@ from quorker_sim.pictures import canvas as c
 from quorker_sim.stories.arrivals import sending_of, surprising_arrivals
 from quorker_sim.stories.diagram import lanes_of
 from quorker_sim.stories.explain import chosen, chosen_steps
-from quorker_sim.stories.folding import folded, is_of_protocol
+from quorker_sim.stories.folding import Step, folded, is_of_protocol
 from quorker_sim.stories.story import NEMESIS, RUN, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import events_about
 
@@ -62,7 +63,8 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     for row, event in enumerate(events):
         if not row or c.ms_text(event.at_ns) != c.ms_text(events[row - 1].at_ns):
             c.write_left(axes, row + 1.5, c.ms_text(event.at_ns), color=c.GREY, size=8)
-        _draw_event(axes, event, row + 1.5, columns, is_key=any(each.number in keys for each in steps[row]))
+        is_key = any(each.number in keys for each in steps[row])
+        _draw_event(axes, replace(event, kind=_marked_as(steps[row])), row + 1.5, columns, is_key=is_key)
     rows = {each.number: row for row, step in enumerate(steps) for each in step}
     for sent in sorted(sends):
         _draw_message(axes, story[sent], arrivals.get(sent), rows, columns)
@@ -75,6 +77,12 @@ def _rows(story: Story, violation: int, limit: int) -> list[int]:
     numbers = chosen(story, violation, limit)[0]
     kept = numbers if is_of_protocol(story.events) else surprising_arrivals(story)
     return sorted({each if each in kept else sending_of(story[each]) or each for each in numbers})
+
+
+def _marked_as(step: Step) -> EventKind:
+    """Return the kind whose mark a step gets. It shows whether a write or a sync came last."""
+    of_disk = [each.kind for each in step if each.kind in (K.PERSIST, K.DURABLE)]
+    return of_disk[-1] if of_disk and step[0].kind is not K.START else step[0].kind
 
 
 def _process(lane: str) -> str:

@@ -176,16 +176,16 @@ def test_hosts_of_programs_are_drawn_by_their_names():
 
 
 @pytest.mark.sim_self_test
-@pytest.mark.parametrize(("statement", "is_write"), [("select 1", False), ("create table t (a)", True)])
+@pytest.mark.parametrize(("statement", "is_write"), [("select * from t", False), ("delete from t", True)])
 def test_explanation_does_not_mark_a_select_as_a_disk_write(statement, is_write):
     async def main():
         await asyncio.sleep(0.01)
-        sqlite3.connect("/data/db").execute(statement)
+        sqlite3.connect("/data/db", isolation_level=None).execute("create table t (a)").execute(statement)
         raise AssertionError("done")
 
     picture = Simulation(Programs({"web-server": main}), Calls, faults=[]).run(0).plot_explanation()
     assert f"web-server SQL: {statement}" in texts(picture)
-    assert ("disk write" in picture.figure.axes[0].get_legend_handles_labels()[1]) == is_write
+    assert [each.get_label() for each in picture.figure.axes[0].lines].count("disk write") == 1 + is_write
 
 
 @pytest.mark.sim_self_test

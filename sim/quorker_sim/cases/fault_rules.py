@@ -80,6 +80,13 @@ def why_idle(fault: Fault, case: Case) -> Iterator[str]:
     yield from _of_client(fault, case)
 
 
+def why_unaimed(fault: Fault) -> str:
+    """Return why a fault at a step cannot have its target, or ""."""
+    if fault.target in (Target.ANY, Target.ALL):
+        return ""
+    return f'target: a fault at a step cannot aim at the {fault.target}; name a host, or write "all"'
+
+
 def _of_step(fault: Fault, case: Case) -> Iterator[str]:
     kind = fault.kind
     if not case.simulation:
@@ -88,8 +95,8 @@ def _of_step(fault: Fault, case: Case) -> Iterator[str]:
         yield f"step: {kind} cannot wait for a step; leave it out, or use one of: {', '.join(AT_STEPS)}"
     elif fault.step not in (Step.NONE, Step.ANY, *AT_STEPS[kind]):
         yield f"step: {kind} cannot strike at {fault.step}; one of: {', '.join(AT_STEPS[kind])}"
-    if fault.target not in (Target.ANY, Target.ALL):
-        yield f'target: a fault at a step cannot aim at the {fault.target}; name a host, or write "all"'
+    if problem := why_unaimed(fault):
+        yield problem
     elif fault.target is Target.ALL and (fault.host or fault.client):
         yield f'target: "all" contradicts {fault.host or f"client {fault.client}"}; leave one of the two out'
     elif fault.target is Target.ANY and kind in OF_CLIENTS and not fault.client:

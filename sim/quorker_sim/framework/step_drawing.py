@@ -3,7 +3,7 @@ request causes. `Programs` and `Hosts` share these draws."""
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -15,8 +15,8 @@ from quorker_sim.world.randomness import Stream
 K = FaultKind
 GAPS: Final = (0, 2, 8)  # The requests of a burst are up to this many packets' times apart.
 STEPS_MAX: Final = (4, 8, 16, 32)  # Most requests cause a few steps, but some far more.
-FAULTS_MAX: Final = 12
-MIXES: Final = ((K.CRASH,), (K.CRASH, K.CRASH, K.HOLD), (K.HOLD,))
+SENDS_MAX: Final = (4, 8, 8, 16)
+STRUCK_MAX: Final = 24  # the most requests that get faults of their own
 
 
 def in_bursts(case: Case, gaps: Sequence[int] = GAPS) -> Case:
@@ -29,25 +29,50 @@ def in_bursts(case: Case, gaps: Sequence[int] = GAPS) -> Case:
     return replace(case, custom=tuple(requests))
 
 
-def with_step_faults(
-    case: Case, kinds: Sequence[FaultKind] | None, steps: Sequence[Step], long_hold_ns: int
-) -> Case:
-    """Add a fault at one of the next steps to up to half of the requests. `steps` are those that
-    the code has. One of the held messages may be late by `long_hold_ns`."""
-    draw = Stream(case.seed, "faults at steps")
-    allowed = [kind for kind in AT_STEPS if kinds is None or kind in kinds]
-    mixes = [mix for mix in MIXES if {*mix} <= {*allowed}]
-    times = [request.at_ns for request in case.custom] or [draw.between(0, case.chaos_ns)]
-    faults: list[Fault] = []
-    if mixes:
-        mix, most = draw.choice(mixes), min(FAULTS_MAX, (len(times) + 1) // 2)
-        for at_ns in draw.sample(times, draw.between((most + 1) // 2, most)):
-            is_crash = draw.choice(mix) is K.CRASH
-            faults.append(_crash(draw, at_ns, steps) if is_crash else _hold(draw, at_ns, case))
-        if faults[0].kind is K.HOLD and draw.below(2):
-            faults[0] = replace(faults[0], for_ns=long_hold_ns)
-    if Step.MID_SEND in steps:
-        faults += (_cut(draw, draw.choice(times), kind) for kind in draw.sample(allowed, 2))
+def with_crashes(case: Case, steps: Sequence[Step]) -> Case:
+    """Crash a host at one of its next `steps` after up to half of the requests."""
+    draw = Stream(case.seed, "crashes at steps")
+    times = _request_times(case, draw)
+    chosen = times[: draw.between((len(times) + 3) // 4, (len(times) + 1) // 2)]
+    return _with(case, (_crash(draw, at_ns, steps) for at_ns in chosen))
+
+
+def with_holds(case: Case, timeout_ns: int) -> Case:
+    """Hold a message after each request, for so long that the next requests may overtake it. Two
+    are held for a large part of the duration, and in half of the seeds one for `timeout_ns`."""
+    draw = Stream(case.seed, "held messages")
+    times, most = _request_times(case, draw), draw.choice(SENDS_MAX)
+    gap_ns = case.chaos_ns // max(len(case.custom), 4)
+    lengths = [timeout_ns] * draw.below(2) + [
+        draw.between(case.chaos_ns // 6, case.chaos_ns // 2) for _ in range(2)
+    ]
+    lengths += (draw.between(gap_ns // 2, gap_ns * 3) for _ in times)
+    holds = (
+        Fault(at_ns, K.HOLD, max(1, for_ns // MS) * MS, Target.ALL, nth=draw.between(1, most))
+        for at_ns, for_ns in zip(times, lengths, strict=False)
+    )
+    return _with(case, holds)
+
+
+def with_cuts(case: Case, kinds: Sequence[FaultKind]) -> Case:
+    """Add two faults of these kinds in the middle of long messages. They never strike code that
+    sends none."""
+    draw = Stream(case.seed, "cut messages")
+    chosen = zip(_request_times(case, draw), draw.sample(kinds, 2), strict=False)
+    return _with(case, (_cut(draw, at_ns, kind) for at_ns, kind in chosen))
+
+
+def at_steps(kinds: Sequence[FaultKind] | None) -> list[FaultKind]:
+    """Return those of the user's kinds of faults that can wait for a step."""
+    return [kind for kind in AT_STEPS if kinds is None or kind in kinds]
+
+
+def _request_times(case: Case, draw: Stream) -> list[int]:
+    """Return the times of some requests in a random order, or any time if there are none."""
+    return [each.at_ns for each in draw.sample(case.custom, STRUCK_MAX)] or [draw.between(0, case.chaos_ns)]
+
+
+def _with(case: Case, faults: Iterable[Fault]) -> Case:
     return replace(case, plan=by_time((*case.plan, *faults)))
 
 
@@ -60,13 +85,6 @@ def _crash(draw: Stream, at_ns: int, steps: Sequence[Step]) -> Fault:
     )
 
 
-def _hold(draw: Stream, at_ns: int, case: Case) -> Fault:
-    """Return a hold that lets other requests overtake its message."""
-    for_ns = draw.log_uniform(case.chaos_ns // MS // 32, case.chaos_ns // MS // 2) * MS
-    return Fault(at_ns, K.HOLD, for_ns, Target.ALL, nth=draw.between(1, draw.choice(STEPS_MAX[:-1])))
-
-
 def _cut(draw: Stream, at_ns: int, kind: FaultKind) -> Fault:
-    """Return a fault in the middle of a long message. It never strikes code that sends none."""
     for_ns = 0 if kind is K.CONNECTION_RESET else draw.log_uniform(10, 1_500) * MS
     return Fault(at_ns, kind, for_ns, Target.ALL, step=Step.MID_SEND, nth=draw.between(1, 3))

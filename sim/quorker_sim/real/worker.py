@@ -68,6 +68,9 @@ class TaskRunner(Holder):
         async with serve_jobs(LoopGateway(self._connection, tasks, Members()), _app(), self, settings):
             yield
 
+    async def prepare(self, *_: object) -> None:
+        """Do nothing, because these tasks have no filters."""
+
     async def run(self, task: RegisteredTask, job: GrantedJob, _: PrefetchRun | None, /) -> Done | Failure:
         process, grant, is_calm = self._process, job.grant, self._process.site.is_calm
         if grant.task == POISON and self.id > self._knobs.colocated and not is_calm:

@@ -40,6 +40,7 @@ def test_campaign_reaches_all_required_rare_situations() -> None:
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
         FaultKind.CLOCK_WRONG_FOR_GOOD,
         FaultKind.DISK_LOW,
+        FaultKind.HOLD,
         FaultKind.SILENT_CRASH,
         FaultKind.STOP,
         FaultKind.UPGRADE,

@@ -74,3 +74,42 @@ def test_doubtful_scenario_causes_one_warning_at_the_line_of_the_caller(table, w
 def test_fault_without_its_target_is_refused(fault, problem):
     with pytest.raises(InvalidInput, match=problem):
         parse({"jobs": {}, "plan": [fault]})
+
+
+@pytest.mark.parametrize(
+    ("keys", "idle"),
+    [
+        ({"kind": "split", "amount": [1], "target": "leader"}, "target"),
+        ({"kind": "clock-rate", "amount": 0.05}, "for"),
+        ({"kind": "wall-jump", "amount": "5s"}, "for"),
+        ({"kind": "power-cut", "node": 2}, "node"),
+        ({"kind": "crash", "amount": 3}, "amount"),
+        ({"kind": "client-pause", "client": 1, "target": "leader"}, "target"),
+        ({"kind": "client-pause", "client": 1, "node": 2}, "node"),
+    ],
+)
+def test_key_without_effect_causes_a_warning_unless_a_run_has_saved_it(keys, idle):
+    table = {"jobs": {}, "plan": [PAUSE | keys]}
+    with pytest.warns(SimulationWarning, match=rf"plan\[0\].{idle}: this key has no effect"):
+        parse(table)
+    parse({**table, "found": {"version": "0.7.0"}})
+
+
+@pytest.mark.parametrize("engine", [{}, pytest.param({"real": True, "jobs": {}}, marks=pytest.mark.slow)])
+def test_each_fault_that_misses_causes_a_warning(engine):
+    crash = {"kind": "crash", "node": 2, "at": "500ms", "for": "300ms"}
+    finished = run({"plan": [crash, {**crash, "at": "600ms"}], **engine})
+    with pytest.warns(SimulationWarning, match=r"plan\[1\]: the crash at 600ms had no effect"):
+        assert finished.check().report.missed == (1,)
+    run(finished.case).check()  # A case may be drawn, and then many of its faults miss.
+
+
+def test_number_in_quotes_is_told_apart_from_one_out_of_range():
+    with pytest.raises(InvalidInput, match="times: '10' must be a whole number without quotes"):
+        parse({"plan": [{**PAUSE, "every": "3s", "times": "10"}]})
+
+
+def test_graceful_stop_is_not_told_as_a_crash():
+    finished = run({"jobs": {}, "plan": [{"kind": "stop", "at": "300ms", "for": "100ms"}]})
+    ends = [event for event in finished.story.events if event.kind == "crash" and event.at_ns < SECOND]
+    assert {event.lane: event.text.partition(";")[0] for event in ends} == {"n1": "stops", "c1": "stops"}

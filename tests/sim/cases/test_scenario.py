@@ -332,6 +332,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     of_programs = (
         "framework/on_hosts.py",
         "framework/search.py",
+        "framework/seed_runs.py",
         "framework/simulation_run.py",
         "framework/programs/caller.py",
         "framework/programs/process.py",

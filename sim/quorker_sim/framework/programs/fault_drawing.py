@@ -56,11 +56,12 @@ class FaultDrawing:
         return [*self._draw_faults(case, usable), *cancels] if usable else []
 
     def _draw_for_clients(self, case: Case) -> Iterator[Fault]:
-        """Yield each of `OF_NETWORK_CLIENTS` in half of the seeds that disturb clients."""
+        """Yield each of `OF_NETWORK_CLIENTS` in half of the seeds that disturb clients. The even
+        ones all get cancellations, because the bugs of pools need one at an exact moment."""
         if not disturbs_clients(case):
             return
         draw = Stream(case.seed, "faults of network clients")
-        if draw.below(2):
+        if draw.below(2) or not case.seed % 2:
             yield from _draw_cancels(case)
         for kind in (K.SILENT_CRASH, K.CLIENT_ISOLATE):
             if not draw.below(2) and kind in self.possible:

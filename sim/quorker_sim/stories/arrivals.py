@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import accumulate
 from typing import Final
 
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
@@ -47,7 +46,8 @@ def surprising_arrivals(story: Story) -> set[int]:
 
 def _reordered(arrivals: Sequence[StoryEvent]) -> Iterator[int]:
     """Yield each arrival that was overtaken, and the newest message that has overtaken it."""
-    newest_so_far = accumulate(arrivals, lambda one, other: max(one, other, key=sending_of))
-    for arrival, newest in zip(arrivals, newest_so_far, strict=True):
+    newest = arrivals[0]
+    for arrival in arrivals:
+        newest = max(newest, arrival, key=sending_of)
         if sending_of(arrival) < sending_of(newest) and arrival.text != newest.text:
             yield from (newest.number, arrival.number)

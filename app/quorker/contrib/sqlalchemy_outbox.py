@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Generator, Sequence
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any, ParamSpec, TypeAlias, overload
 
@@ -13,7 +13,16 @@ from sqlalchemy.orm import Session, scoped_session
 
 from quorker.contrib.commits import as_call
 from quorker.jobs import Call
-from quorker.outbox import POLL_SECONDS, REMEMBER_SECONDS, ROW_VERSION, TABLE_NAME, BaseOutbox, Row, Summary
+from quorker.outbox import (
+    POLL_SECONDS,
+    REMEMBER_SECONDS,
+    ROW_VERSION,
+    TABLE_NAME,
+    BaseOutbox,
+    NewRow,
+    Row,
+    Summary,
+)
 from quorker.runtime.frameworks import is_sqlite_in_memory
 from quorker.tasks import AppHost, Task
 from quorker.values.checks import Duration
@@ -26,6 +35,7 @@ P = ParamSpec("P")
 SyncSession: TypeAlias = Session | scoped_session[Any] | sa.Connection
 AnyAsyncSession: TypeAlias = "AsyncSession | async_scoped_session[Any] | AsyncConnection"
 _Execute: TypeAlias = Callable[[sa.Executable], Sequence[Any]]
+_Run: TypeAlias = Callable[[sa.Connection, sa.Executable], Sequence[Any]]
 _SYNC: tuple[type, ...] = (Session, scoped_session, sa.Connection)
 
 
@@ -60,6 +70,7 @@ class Outbox(BaseOutbox):
         super().__init__(app, name, poll, remember)
         self.has_one_connection = isinstance(engine.pool, sa.StaticPool)
         self._engine = engine if isinstance(engine, sa.Engine) else engine.sync_engine
+        self._keys_of_tests: set[str] = set()
         self.table = sa.Table(
             name,
             metadata,
@@ -93,7 +104,7 @@ class Outbox(BaseOutbox):
                 f"with an AsyncSession, write `await outbox.aadd(session, ...)`"
             )
         row = self._new_row(as_call(task, args, kwargs))
-        self._on_inserted(session.execute(self.table.insert(), row._asdict()))
+        self._on_inserted(row, session.execute(self.table.insert(), row._asdict()))
 
     @overload
     async def aadd(
@@ -111,80 +122,92 @@ class Outbox(BaseOutbox):
                 f"with a Session, write `outbox.add(session, ...)`"
             )
         row = await self._anew_row(as_call(task, args, kwargs))
-        self._on_inserted(await session.execute(self.table.insert(), row._asdict()))
+        self._on_inserted(row, await session.execute(self.table.insert(), row._asdict()))
 
-    def _on_inserted(self, result: Any) -> None:
+    def _on_inserted(self, row: NewRow, result: object) -> None:
         """In a test, note where the row is, because the test's session may have another engine."""
-        if self._app.is_under_test:
-            connection: sa.Connection = result.connection
-            schemas = connection.get_execution_options().get("schema_translate_map")
-            place = connection.engine.pool, connection.schema_for_object(self.table)
-            engine = connection.engine.execution_options(schema_translate_map=schemas)
-            self.tables_of_test[place] = partial(_open_table, self.table, engine)
+        if not (self._app.is_under_test and isinstance(result, sa.Result)):  # A mock has written nothing.
+            return
+        # The result of a `ShardedSession` does not name its connection.
+        bind = result.connection if isinstance(result, sa.CursorResult) else self._engine
+        schemas: dict[Any, Any] = bind.get_execution_options().get("schema_translate_map") or {}
+        place = bind.engine.pool, schemas.get(self.table.schema)
+        if place not in self.tables_of_test:
+            engine = bind.engine.execution_options(schema_translate_map=schemas)
+            self.tables_of_test[place] = partial(self._open_in_test, engine)
+        self._keys_of_tests.add(row.row_key)
 
-    def open_table(self) -> AbstractContextManager[_Table]:
-        """Provide the table to a relay."""
-        return _open_table(self.table, self._engine)
+    @contextmanager
+    def open_table(self) -> Generator[_Table]:
+        """Provide the table to a relay, on a pool of its own, because the relay changes the
+        isolation level of its connection. An error ends the block, and so closes a connection that
+        may be useless, as after a failover."""
+        engine = self._engine
+        with _on_same_pool(engine) if is_sqlite_in_memory(engine) else _on_own_pool(engine) as execute:
+            yield _Table(self.table, execute)
+
+    @contextmanager
+    def _open_in_test(self, engine: sa.Engine) -> Generator[_Table]:
+        """Provide the table on the test's connections, unless they belong to the test's event loop.
+        A table without a row of a test counts as empty, because this connection may see another
+        schema than the one that has inserted the row."""
+        is_of_loop = engine.dialect.is_async and not isinstance(engine.pool, sa.NullPool | sa.StaticPool)
+        with _on_own_pool(engine) if is_of_loop else _on_same_pool(engine) as execute:
+            keys = {key for (key,) in execute(sa.select(self.table.c.row_key))}
+            yield _Table(self.table, execute if keys & self._keys_of_tests else lambda _: ())
 
 
 @contextmanager
-def _open_table(table: sa.Table, engine: sa.Engine) -> Generator[_Table]:
-    """Provide the table on a pool of its own. The relay changes the isolation level of its
-    connection, and an async connection belongs to one event loop. An error ends the block, and so
-    closes a connection that may be useless, as after a failover."""
-    with _on_asyncio(engine) if engine.dialect.is_async else _in_this_thread(engine) as execute:
-        yield _Table(table, execute)
+def _on_same_pool(engine: sa.Engine) -> Generator[_Execute]:
+    """Run each statement in an ordinary transaction, which leaves the connection as it was."""
+    if not engine.dialect.is_async:
+        yield partial(_execute_on, engine.connect, _in_transaction)
+        return
+    from sqlalchemy.ext.asyncio import AsyncEngine
+
+    wrapper = AsyncEngine(engine.execution_options())  # The engine itself can have only one wrapper.
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        yield lambda statement: runner.run(_aexecute_on(wrapper, _in_transaction, statement))
 
 
 @contextmanager
-def _in_this_thread(engine: sa.Engine) -> Generator[_Execute]:
-    if _must_share_pool(engine):
-        yield partial(_execute_on, engine.connect)
+def _on_own_pool(engine: sa.Engine) -> Generator[_Execute]:
+    pool = engine.pool.recreate()
+    if engine.dialect.is_async:
+        from sqlalchemy.ext.asyncio import create_async_engine
+
+        own = create_async_engine(engine.url, pool=pool, execution_options=engine.get_execution_options())
+        with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+            try:
+                yield lambda statement: runner.run(_aexecute_on(own, _with_autocommit, statement))
+            finally:
+                runner.run(own.dispose())
         return
     if not getattr(engine.dialect, "server_version_info", None):
         engine.connect().close()  # Only the engine's own pool makes other threads wait for its set-up.
-    pool = engine.pool.recreate()
     try:  # A new engine would lack the listeners of this one, which may choose a schema or a role.
-        yield partial(_execute_on, lambda: sa.Connection(engine, pool.connect()))
+        yield partial(_execute_on, lambda: sa.Connection(engine, pool.connect()), _with_autocommit)
     finally:
         pool.dispose()
 
 
-@contextmanager
-def _on_asyncio(engine: sa.Engine) -> Generator[_Execute]:
-    from sqlalchemy.ext.asyncio import AsyncEngine, create_async_engine
-
-    if _must_share_pool(engine):
-        own = AsyncEngine(engine.execution_options())  # An engine can have only one async wrapper.
-    else:
-        options = engine.get_execution_options()
-        own = create_async_engine(engine.url, pool=engine.pool.recreate(), execution_options=options)
-    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
-        try:
-            yield lambda statement: runner.run(_aexecute_on(own, statement))
-        finally:
-            if not _must_share_pool(engine):
-                runner.run(own.dispose())
-
-
-def _must_share_pool(engine: sa.Engine) -> bool:
-    """Return whether a new connection may not find the database, as with SQLite in memory."""
-    return engine.name == "sqlite" and (isinstance(engine.pool, sa.StaticPool) or is_sqlite_in_memory(engine))
-
-
-def _execute_on(connect: Callable[[], sa.Connection], statement: sa.Executable) -> Sequence[Any]:
+def _execute_on(connect: Callable[[], sa.Connection], run: _Run, statement: sa.Executable) -> Sequence[Any]:
     with connect() as connection:
-        return _execute(connection, statement)
+        return run(connection, statement)
 
 
-async def _aexecute_on(engine: AsyncEngine, statement: sa.Executable) -> Sequence[Any]:
+async def _aexecute_on(engine: AsyncEngine, run: _Run, statement: sa.Executable) -> Sequence[Any]:
     async with engine.connect() as connection:
-        return await connection.run_sync(_execute, statement)
+        return await connection.run_sync(run, statement)
 
 
-def _execute(connection: sa.Connection, statement: sa.Executable) -> Sequence[Any]:
+def _with_autocommit(connection: sa.Connection, statement: sa.Executable) -> Sequence[Any]:
     if connection.dialect.name != "sqlite":  # Programs often set up SQLite's transactions by hand.
         connection.execution_options(isolation_level="AUTOCOMMIT")
+    return _in_transaction(connection, statement)
+
+
+def _in_transaction(connection: sa.Connection, statement: sa.Executable) -> Sequence[Any]:
     with connection.begin():
         result = connection.execute(statement)
         return result.all() if result.returns_rows else []

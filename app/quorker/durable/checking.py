@@ -61,7 +61,7 @@ states. So a job is found even if it wakes up or begins to wait during the listi
 _REMOVED: Final = "{} was removed: a later call with its name and arguments would quarantine the job"
 _CHANGED: Final = "{} has moved, or has another time or value: if you have removed this call, an equal later call gets its record"
 _RAISES: Final = (
-    "the code raises {}, but not with the values that quorker {} passed: see the changelog of 0.6.0"
+    "the code raises {}, but not with the values that quorker {} passed: see the changelog of 0.6.0 and 0.7.0"
 )
 GUESSES_MAX: Final = 200
 _SIGNAL_VALUES: Final[tuple[object, ...]] = (1, "1", True, [], {}, None)

@@ -9,7 +9,7 @@ only at its own `await`.
   refused while another task is inside a block that does not surround both. This check stands in for
   Django's own, which refuses every query on an asyncio loop.
 * Code on the loop cannot write inside a transaction that a thread of the job has opened around it,
-  as with `sync_to_async`. A `SELECT` runs outside of that transaction, with a warning.
+  as with `sync_to_async`. A read runs outside of that transaction, with a warning.
 * A query does not wait for a lock of a suspended job: see `django_lock_waits`.
 
 Django has no setting for any of this, so the end of this module replaces three of its parts. They
@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
+import re
 import threading
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -51,6 +52,11 @@ LEASE_RESERVE_SECONDS: Final = 2
 """A query is checked once a second, so this leaves the worker about a second to renew its lease."""
 SHORT_WAIT_SECONDS: Final = 2
 """A shorter wait is usual, and continues even if earlier queries have used up the lease."""
+_READING: Final = re.compile(
+    r"""(?:[\s(] | --[^\n]* | /\*.*?\*/)*+  # comments
+    (?:SELECT|SHOW | (?:WITH|EXPLAIN|VALUES) (?!.*\b(?:INSERT|UPDATE|DELETE|MERGE|INTO)\b))""",
+    re.IGNORECASE | re.DOTALL | re.VERBOSE,
+)
 
 
 @dataclass(slots=True, eq=False)
@@ -189,7 +195,7 @@ def _check_query(execute: UserFunction, sql: str, params: object, many: bool, co
     if job := _current_owner():
         job.require_inside_open_blocks(connection.alias)
         if _misses_transaction_of_thread(connection):
-            if not str(sql).lstrip("( \t\r\n").upper().startswith("SELECT"):
+            if not _READING.match(str(sql)):
                 raise SynchronousOnlyOperation(_outside_of_transaction(f"a sync write of {job.name}"))
             _warn_of_reading_outside(job.name)
         _warn_of_blocking(job.name)

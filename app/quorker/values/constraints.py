@@ -10,6 +10,7 @@ code that runs after the fields are validated may give them any value.
 from __future__ import annotations
 
 import sys
+import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 from enum import Enum
@@ -38,6 +39,23 @@ _CONSTRAINTS: Final = frozenset(
         "WithJsonSchema",
     }
 )
+
+
+_stored_fields: Final[dict[int, dict[str, object]]] = {}  # by the id of each living assembled model
+
+
+def noted_as_stored(record: UserValue) -> UserValue:
+    """Note the fields that a model has received without validation, and return the model."""
+    if is_model(record.__class__) and hasattr(record, "__weakref__"):
+        _stored_fields[id(record)] = dict(vars(record))
+        weakref.finalize(record, _stored_fields.pop, id(record))
+    return record
+
+
+def is_as_stored(model: UserValue, name: str) -> bool:
+    """Return whether a field still has the value with which its model came from the store."""
+    fields = _stored_fields.get(id(model), {})
+    return name in fields and fields[name] is getattr(model, name, None)
 
 
 def broken_constraint(model: UserValue, name: str, value: object) -> str:

@@ -11,6 +11,7 @@ import inspect
 from collections.abc import Hashable, Mapping, MutableSet, Sequence
 from collections.abc import Set as AbstractSet
 from contextlib import nullcontext, suppress
+from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
 from types import GenericAlias
@@ -30,6 +31,7 @@ from quorker.values.columns import (
     shapes_of,
     values_of,
 )
+from quorker.values.constraints import noted_as_stored
 from quorker.values.differences import SCALARS, difference, warn_once, without_warnings
 from quorker.values.hints import (
     accepted_keys,
@@ -71,6 +73,8 @@ from quorker.values.objects import (
 )
 from quorker_core.packing import Decoded, UserValue
 
+pairs_by_position: Final = ContextVar("quorker_pairs_by_position", default=False)
+"""Releases up to 0.6.0 paired the values of a dict with their details by position, not by key."""
 _COLLECTIONS: Final[dict[Annotation, UserFunction]] = {
     tuple: tuple,
     frozenset: frozenset,
@@ -314,7 +318,7 @@ def _assembled(marked: Marked, wanted: Annotation, where: str) -> UserValue:
     stored = {field.name: part for field, part in parts} | dict(marked.mark.fields)
     extra = {key: marked[key] for key in marked if key not in [field.key for field, _ in parts]}
     try:
-        return assembled(wanted, _field_values(stored, wanted, where), with_secrets(extra))
+        return noted_as_stored(assembled(wanted, _field_values(stored, wanted, where), with_secrets(extra)))
     except TypeError as error:
         raise BadPayload(f"{where} is no {type_name(wanted)}: {error}") from error
 
@@ -415,7 +419,7 @@ def _settled_containers(wanted: Annotation, where: str, values: Column, data: Co
     if choices[1:] or kind in (set, frozenset):
         pairs = zip(values, data, strict=True)
         return [to_type(each, wanted, where) if has_extras(each) else value for value, each in pairs]
-    if kind is dict:
+    if kind is dict and not pairs_by_position.get():
         data = [*map(_in_order_of_keys, values, data)]
     hints = flat([content_types(choices[0], each) or () for each in data])
     items, parts = map(values_of if kind is dict else flat, (values, data))

@@ -15,28 +15,30 @@ from typing import Annotated, Any, Final, Literal, TypeAlias, Union, get_args, g
 
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
-from quorker.values.conversion import to_type
+from quorker.values.conversion import pairs_by_position, to_type
 from quorker.values.differences import without_warnings
 from quorker.values.hints import is_object, item_types, type_name
 from quorker.values.marks import Mark, Marked, replaced, with_mark, without_extras
 from quorker.values.objects import from_data, is_secret
 from quorker_core.packing import Decoded, UserValue
 
-Release: TypeAlias = Literal["", "0.4.0", "0.3.0"]
-"""The release whose rules convert a value, or "" for this one."""
-RELEASES: Final[tuple[Release, ...]] = ("0.4.0", "0.3.0")
+Release: TypeAlias = Literal["", "0.6.0", "0.4.0", "0.3.0"]
+"""The release whose rules convert a value, or "" for this one. "0.6.0" stands for 0.5.0 too."""
+RELEASES: Final[tuple[Release, ...]] = ("0.6.0", "0.4.0", "0.3.0")
 release_in_use: Final = ContextVar[Release]("release_in_use", default="")
 
 
 @contextmanager
 def reading_as(release: Release) -> Generator[None]:
     """Let `typed_values.py` convert as this release did, inside the block."""
-    outer = release_in_use.set(release)
+    pairing = pairs_by_position.set(bool(release))
+    outer = release_in_use.set("" if release == "0.6.0" else release)  # It differs only in the pairing.
     try:
         with without_warnings():
             yield
     finally:
         release_in_use.reset(outer)
+        pairs_by_position.reset(pairing)
 
 
 def was_converted(hint: Annotation) -> bool:

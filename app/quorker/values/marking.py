@@ -19,7 +19,12 @@ from typing import Any, Final, NamedTuple
 from quorker.errors import BadPayload
 from quorker.values.aliases import Annotation
 from quorker.values.columns import flat
-from quorker.values.constraints import broken_constraint, fails_a_validator, may_change_its_fields
+from quorker.values.constraints import (
+    broken_constraint,
+    fails_a_validator,
+    is_as_stored,
+    may_change_its_fields,
+)
 from quorker.values.conversion import to_field, to_type
 from quorker.values.differences import SCALARS, attributes_of, details_needed, warn_once, without_warnings
 from quorker.values.hints import (
@@ -160,18 +165,23 @@ def _marked_object(value: UserValue, data: Decoded, wanted: Annotation, where: s
 
 def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
     """Check a model whose receiver will set its fields without validation."""
-    name = model.__class__.__qualname__
+    name, is_broken = model.__class__.__qualname__, False
     for field in fields_of(model.__class__):
         if broken := broken_constraint(model, field.name, getattr(model, field.name, None)):
             problem = f"{where}: {name}.{field.name} is invalid ({broken}): correct the value"
-            is_excused = in_durable_job.get() or may_change_its_fields(model.__class__)
+            is_excused = _may_be_stored(model, field.name) or may_change_its_fields(model.__class__)
             warn_once(problem) if is_excused else _refuse(problem, rules)
-            return
-    if fails_a_validator(model):
+            is_broken = True
+    if not is_broken and fails_a_validator(model):
         warn_once(
             f"{where}: a validator of {name} refuses its fields, which arrive without validation: if you "
             f"change fields after you create the model, let its configuration validate assignments"
         )
+
+
+def _may_be_stored(model: UserValue, field: str) -> bool:
+    """An ordinary job may be the child of a workflow, so it too can pass on what it received."""
+    return in_durable_job.get() or is_as_stored(model, field)
 
 
 def _refuse(problem: str, rules: _Rules) -> None:
@@ -205,7 +215,7 @@ def _unreadable_fields(
             is_model(value.__class__)
             and not _is_equal(sent, got)
             and broken_constraint(value, field.name, got)
-            and not (in_durable_job.get() and broken_constraint(value, field.name, sent))
+            and not (_may_be_stored(value, field.name) and broken_constraint(value, field.name, sent))
         ):
             _refuse(
                 f"{where}: the serializer of {value.__class__.__qualname__}.{field.name} returns a value that the "

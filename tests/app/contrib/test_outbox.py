@@ -10,11 +10,13 @@ from datetime import timedelta
 from pathlib import Path
 from string import ascii_letters
 from types import ModuleType
+from unittest.mock import MagicMock
 from uuid import UUID
 
 import pytest
 import sqlalchemy as sa
 import trio
+from sqlalchemy.ext.horizontal_shard import ShardedSession
 from sqlalchemy.orm import Session
 
 from quorker import App, BadPayload, Filter, InvalidInput, Rejected
@@ -154,6 +156,16 @@ def test_a_test_relays_only_from_the_database_to_which_it_wrote(
     with app.testing() as quorker:  # This one has written nothing.
         quorker.drain()
     assert (ran, sql("select id from quorker_outbox")) == (["of the test"], [1])
+
+
+def test_a_test_may_have_a_mocked_or_sharded_session(outbox, engine, note, quorker, ran):
+    outbox.add(MagicMock(spec=Session), note, "mocked")
+    assert not outbox.tables_of_test
+    choosers = {"identity_chooser": lambda *_, **__: ["a"], "execute_chooser": lambda _: ["a"]}
+    with ShardedSession(lambda *_, **__: "a", shards={"a": engine}, **choosers) as session, session.begin():
+        outbox.add(session, note, "sharded")
+    quorker.drain()
+    assert ran == ["sharded"]
 
 
 def test_only_the_users_own_key_is_shown(app, add, note, quorker):

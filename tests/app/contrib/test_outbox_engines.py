@@ -74,6 +74,24 @@ def test_a_test_relays_only_from_the_schema_to_which_it_wrote(app, engine):
     assert sql(engine, "select count(*) from quorker_outbox") == 1
 
 
+@pytest.mark.parametrize(("scope", "expected"), [("session", [("of the test",)]), ("local", [])])
+def test_a_test_with_its_own_search_path_leaves_the_real_rows(app, engine, scope, expected):
+    @app.task
+    def note(value): ...
+
+    outbox = Outbox(app, engine, sa.MetaData())
+    with engine.begin() as connection:
+        outbox.table.create(connection)
+        outbox.add(connection, note, "real")
+    with app.testing() as quorker:
+        with engine.begin() as connection:
+            connection.exec_driver_sql(f"create schema tests; set {scope} search_path = tests")
+            outbox.table.create(connection)
+            outbox.add(connection, note, "of the test")
+        assert [job.args for job in quorker.jobs()] == expected
+    assert sql(engine, "select count(*) from public.quorker_outbox") == 1
+
+
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_async_fixture_of_the_manual(tmp_path, request, database):
     page = (Path(__file__).parents[3] / "docs/outbox.md").read_text()

@@ -9,6 +9,8 @@ import pytest
 from pydantic import AfterValidator, BaseModel, create_model
 from typing_extensions import TypedDict
 
+from quorker import current_job
+from quorker.values.earlier_releases import reading_as
 from quorker.values.payload import PAYLOAD_BYTES_MAX, decode_result
 from quorker.values.typed_values import checked_value, packed_value
 from tests.app.values.test_kinds import as_argument, as_result
@@ -33,11 +35,21 @@ def send(request):
     return lambda value: request.param(value, type(value))
 
 
+class Flight(BaseModel):
+    times: Times
+
+
+ZONES = {"arrives": ZoneInfo("America/New_York"), "departs": ZoneInfo("Europe/Berlin")}
+
+
+def flight_out_of_order():
+    flight = Flight(times={})
+    flight.times.update({key: datetime(2027, 1, 1, tzinfo=zone) for key, zone in ZONES.items()})
+    return flight
+
+
 def test_zones_stay_with_their_keys_in_a_typed_dict(send):
-    flight = create_model("Flight", times=(Times, ...))(times={})
-    zones = {"arrives": ZoneInfo("America/New_York"), "departs": ZoneInfo("Europe/Berlin")}
-    flight.times.update({key: datetime(2027, 1, 1, tzinfo=zone) for key, zone in zones.items()})
-    assert {key: each.tzinfo for key, each in send(flight).times.items()} == zones
+    assert {key: each.tzinfo for key, each in send(flight_out_of_order()).times.items()} == ZONES
 
 
 @pytest.mark.parametrize(
@@ -57,3 +69,21 @@ def test_long_signal_is_stored_alike_in_any_order(caplog):
     assert packed_value(one, "", PAYLOAD_BYTES_MAX) == packed_value(other, "", PAYLOAD_BYTES_MAX)
     assert as_signal(one, kind).model_dump(exclude_unset=True) == one.model_dump(exclude_unset=True)
     assert not caplog.text
+
+
+def test_job_that_fell_asleep_with_swapped_zones_continues(app, quorker):
+    @app.step
+    def print_ticket(zone: str) -> str:
+        return zone
+
+    @app.task(durable=True)
+    def book(flight: Flight) -> str:
+        zone = print_ticket(str(flight.times["departs"].tzinfo))
+        current_job.sleep(60)
+        return print_ticket(zone)
+
+    job = book.enqueue(flight_out_of_order())
+    with reading_as("0.6.0"):
+        quorker.drain()
+    quorker.run(60)
+    assert job.result() == "America/New_York"

@@ -259,3 +259,11 @@ def test_workflow_passes_on_an_invalid_value_from_the_store(app, quorker, caplog
     assert "args[0]: Charge.cents is invalid" in caplog.text
     with pytest.raises(BadPayload):
         book.enqueue(Charge.model_construct(cents=-5))
+
+
+def test_model_is_passed_on_as_it_was_stored_but_not_after_an_invalid_change():
+    stored = as_result(Charge.model_construct(cents=-5), Charge)
+    assert as_argument(stored, Charge).cents == -5
+    stored.cents = -6
+    with pytest.raises(BadPayload):
+        as_argument(stored, Charge)

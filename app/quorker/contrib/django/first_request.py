@@ -10,11 +10,13 @@ both import the URLconf, and two threads that do so can see each other's unfinis
 
 from __future__ import annotations
 
+import inspect
 import logging
 import os
 import sys
 import threading
 import time
+import traceback
 from typing import Final
 
 from django.core.signals import request_finished
@@ -24,6 +26,8 @@ from quorker.runtime.django_connections import close_django_connections
 
 logger = logging.getLogger("quorker.django")
 RETRY_SECONDS_MAX: Final = 300
+FORK_SECONDS: Final = 10  # The start itself may be the one that forks.
+_has_tried: Final = threading.Event()
 _starters: Final[dict[int, threading.Thread]] = {}  # by process
 
 
@@ -33,11 +37,21 @@ def start_after_first_request() -> None:
 
 def _on_request_finished(sender: object, **_: object) -> None:
     """`sender` is the handler's class, or None for a response of Django's test client."""
-    if os.getpid() in _starters or sender is None or _is_in_test():
+    if os.getpid() in _starters or sender is None or _is_in_test() or _is_in_import():
         return
     thread = threading.Thread(target=_start, name="quorker-start", daemon=True)
     if _starters.setdefault(os.getpid(), thread) is thread:
+        if sys.platform != "win32":  # A fork would inherit the locks of the thread's imports.
+            os.register_at_fork(before=lambda: _has_tried.wait(FORK_SECONDS))
         thread.start()
+
+
+def _is_in_import() -> bool:
+    """A `wsgi.py` may warm up with a request, in a process that then only forks the servers."""
+    return any(
+        frame.f_code.co_name == "<module>" and frame.f_globals.get("__name__") != "__main__"
+        for frame, _ in traceback.walk_stack(inspect.currentframe())
+    )
 
 
 def _is_in_test() -> bool:
@@ -69,4 +83,5 @@ def _try_to_start(retry_seconds: int) -> bool:
         return False
     finally:
         close_django_connections()  # An imported module may have made a query.
+        _has_tried.set()
     return True

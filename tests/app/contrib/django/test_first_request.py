@@ -8,7 +8,7 @@ pytestmark = pytest.mark.slow
 SITE = Path(__file__).with_name("project") / "own_member.py"
 
 
-@pytest.mark.parametrize("case", ["asgi", "tests", "client"])
+@pytest.mark.parametrize("case", ["asgi", "tests", "warm_up", "client"])
 def test_only_the_request_of_a_real_site_starts_its_member(run, case):
     done = run("python", SITE, case)
     assert done.returncode == 0, done.stderr

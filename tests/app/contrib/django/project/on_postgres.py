@@ -858,7 +858,13 @@ async def atomic_in_thread():
 
 
 async def try_sync_calls():
-    for call in (lambda: add(1), lambda: transaction.on_commit(event("committed").set)):
+    execute = connection.cursor().execute
+    execute("-- a read\n/* too */ with one as (select 1) select * from one")
+    for call in (
+        lambda: add(1),
+        lambda: execute("-- select\nwith gone as (delete from shop_account) select 1"),
+        lambda: transaction.on_commit(event("committed").set),
+    ):
         with pytest.raises(SynchronousOnlyOperation, match="through sync_to_async too"):
             call()
     assert Account.objects.count() == 1

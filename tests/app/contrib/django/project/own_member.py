@@ -1,6 +1,7 @@
 """A site that is its own member. `test_first_request.py` runs the function that argv names."""
 
 import asyncio
+import runpy
 import sys
 import threading
 from pathlib import Path
@@ -94,6 +95,13 @@ def tests():
     assert Client().get("/").status_code == asyncio.run(AsyncClient().get("/")).status_code == 200
     setup_test_environment()
     get_page()
+    require_no_connection()
+
+
+def warm_up():
+    """A server that preloads the site makes this request before it forks."""
+    Path("wsgi.py").write_text("get_page()")
+    runpy.run_path("wsgi.py", {"get_page": get_page})
     require_no_connection()
 
 

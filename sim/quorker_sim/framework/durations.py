@@ -58,6 +58,12 @@ def with_outage(case: Case) -> Case:
     return replace(case, chaos_ns=end_ns + QUIET_NS, plan=tuple(plan), custom=by_time(steps))
 
 
+def within_duration(case: Case) -> Case:
+    """Shorten the faults that would outlast the duration even if their step came at once."""
+    plan = (replace(fault, for_ns=min(fault.for_ns, case.chaos_ns - fault.at_ns)) for fault in case.plan)
+    return replace(case, plan=tuple(plan))
+
+
 def as_it_happens(case: Case) -> Case:
     """Return the case with the true length and the client of each fault, for people who read it."""
 

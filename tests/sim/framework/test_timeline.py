@@ -9,6 +9,7 @@ import pytest
 from quorker_sim import CustomFault, Oracle, Simulation, Workload
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.cases.case import Case, CustomStep, Fault, FaultKind, JobsKnobs, NetworkKnobs, Point, Trap
+from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework.simulation import simulation_at
@@ -182,7 +183,7 @@ def test_inject_and_a_scenario_read_a_fault_alike(name, kind, keys, words):
         named = {key.replace("node", "member"): value for key, value in keys.items()}
         yield cluster.inject(kind, duration="50ms", **named)
 
-    fault = {"kind": kind, "at": "0s", "for": "50ms", **keys}
+    fault = {"kind": kind, "at": "0s", **keys} | ({"for": "50ms"} if rule_of(kind).lasts else {})
     case = parse({"simulation": "a.py", "real": name == "programs", "plan": [fault]}).case
     run = Simulation(TARGETS[name][0], inject).run(case).check()
     injected, planned = (event.text for event in run.story.events if event.kind == "fault")

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_sim.campaign.processes import JOBS_MAX, Died, map_in_order
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.replay import simulation_seed_line
 from quorker_sim.framework.search import Result, Search
 from quorker_sim.framework.simulation_run import UNNAMED, SimulationRun
@@ -174,4 +175,6 @@ def _answer(load: Callable[[str], Simulation], reference: str, task: tuple[int, 
         return error_words(error)
     broken = result.report.violation
     report = replace(result.report, violation=broken and Violation(broken.oracle, broken.detail))
+    if broken is None and not result.is_repeated:  # Sending its whole case would slow a cheap run down.
+        report = replace(report, case=Case(seed))
     return replace(result, report=report, failure=None, warnings=tuple(_warnings))

@@ -94,7 +94,7 @@ def test_traps_cause_a_warning_only_if_none_strikes(save):
     ("file", "schedules", "problem"),
     [
         ("a.toml", -1, "schedules is -1"),
-        (7, 1, "not a file"),
+        (7, 1, "no such"),
         ("rs1:a", 1, "not a file"),
         ("a.toml", 1, "no such"),
     ],

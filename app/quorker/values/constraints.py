@@ -41,21 +41,24 @@ _CONSTRAINTS: Final = frozenset(
 )
 
 
-_stored_fields: Final[dict[int, dict[str, object]]] = {}  # by the id of each living assembled model
+_broken_on_arrival: Final[dict[int, set[str]]] = {}  # the fields, by the id of each living model
 
 
 def noted_as_stored(record: UserValue) -> UserValue:
-    """Note the fields that a model has received without validation, and return the model."""
-    if is_model(record.__class__) and hasattr(record, "__weakref__"):
-        _stored_fields[id(record)] = dict(vars(record))
-        weakref.finalize(record, _stored_fields.pop, id(record))
+    """Note the invalid fields of a model that was assembled from stored data, and return it."""
+    if is_model(record.__class__):
+        with suppress(Exception):  # Validators may raise anything.
+            if broken := {
+                name for name, each in vars(record).items() if broken_constraint(record, name, each)
+            }:
+                weakref.finalize(record, _broken_on_arrival.pop, id(record))
+                _broken_on_arrival[id(record)] = broken
     return record
 
 
-def is_as_stored(model: UserValue, name: str) -> bool:
-    """Return whether a field still has the value with which its model came from the store."""
-    fields = _stored_fields.get(id(model), {})
-    return name in fields and fields[name] is getattr(model, name, None)
+def has_arrived_invalid(model: UserValue, name: str) -> bool:
+    """Return whether a field was already invalid when its model came from the store."""
+    return name in _broken_on_arrival.get(id(model), ())
 
 
 def broken_constraint(model: UserValue, name: str, value: object) -> str:

@@ -22,7 +22,7 @@ from quorker.values.columns import flat
 from quorker.values.constraints import (
     broken_constraint,
     fails_a_validator,
-    is_as_stored,
+    has_arrived_invalid,
     may_change_its_fields,
 )
 from quorker.values.conversion import to_field, to_type
@@ -181,7 +181,7 @@ def _require_valid(model: UserValue, where: str, rules: _Rules) -> None:
 
 def _may_be_stored(model: UserValue, field: str) -> bool:
     """An ordinary job may be the child of a workflow, so it too can pass on what it received."""
-    return in_durable_job.get() or is_as_stored(model, field)
+    return in_durable_job.get() or has_arrived_invalid(model, field)
 
 
 def _refuse(problem: str, rules: _Rules) -> None:

@@ -261,9 +261,12 @@ def test_workflow_passes_on_an_invalid_value_from_the_store(app, quorker, caplog
         book.enqueue(Charge.model_construct(cents=-5))
 
 
-def test_model_is_passed_on_as_it_was_stored_but_not_after_an_invalid_change():
-    stored = as_result(Charge.model_construct(cents=-5), Charge)
-    assert as_argument(stored, Charge).cents == -5
-    stored.cents = -6
-    with pytest.raises(BadPayload):
-        as_argument(stored, Charge)
+def test_only_a_field_that_has_arrived_invalid_is_passed_on():
+    kind = create_model(
+        "Basket", charges=(list[Charge], Field(max_length=1)), ids=(list[int], Field(max_length=1))
+    )
+    stored = as_result(kind.model_construct(charges=[Charge(cents=1)] * 2, ids=[1]), kind)
+    assert len(as_argument(stored, kind).charges) == 2
+    stored.ids.append(2)
+    with pytest.raises(BadPayload, match="ids is invalid"):
+        as_argument(stored, kind)

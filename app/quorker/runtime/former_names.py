@@ -14,6 +14,16 @@ from importlib.util import find_spec
 from types import CodeType, ModuleType
 from typing import Any, Final, cast
 
+_PROGRAMS: Final = "quorker_sim.framework.programs"
+_FOLDERS_OF_PROGRAMS: Final = {
+    "disk": "files databases",
+    "faults": "fault_drawing host_faults",
+    "network": "tcp sockets trio_sockets polling asyncio_loop",
+    "processes": "process hosts named memory beside_app caller",
+    "threading": "threads locks switching",
+    "time": "dates",
+    "verdict": "errors logs log_settings lines waits",
+}
 MODULES: Final = {
     "quorker.admin.records": "quorker.records",
     "quorker.app": "quorker",
@@ -59,6 +69,11 @@ MODULES: Final = {
     "quorker_sim.real.programs": "quorker_sim.framework.programs",
     "quorker_sim.score": "quorker_sim.selftest.score",
     "quorker_sim.store": "quorker_sim.selftest.store",
+    **{
+        f"{_PROGRAMS}.{name}": f"{_PROGRAMS}.{folder}.{name}"
+        for folder, names in _FOLDERS_OF_PROGRAMS.items()
+        for name in names.split()
+    },
 }
 """Maps old module names to their new names. The longest matching prefix of a name is replaced."""
 

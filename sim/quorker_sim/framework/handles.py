@@ -299,7 +299,7 @@ class SimulatedClient:
         module, whose variables last until the client crashes.
         """
         if isinstance(function, str):
-            from quorker_sim.framework.programs.named import named_function
+            from quorker_sim.framework.programs.processes.named import named_function
 
             function = named_function(function)
         return self._cluster.start_call(self.id, "call", (function, *args), timeout_ms)

@@ -334,9 +334,9 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
         "framework/search.py",
         "framework/seed_runs.py",
         "framework/simulation_run.py",
-        "framework/programs/caller.py",
-        "framework/programs/process.py",
-        "framework/programs/threads.py",
+        "framework/programs/processes/caller.py",
+        "framework/programs/processes/process.py",
+        "framework/programs/threading/threads.py",
     )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}

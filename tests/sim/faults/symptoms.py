@@ -14,7 +14,7 @@ from itertools import permutations
 
 from quorker_sim import Host, Hosts, Programs
 from quorker_sim.disks.crash_states import UNLIMITED
-from quorker_sim.framework.programs.process import here
+from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.world.kernel import MS
 
 TICK_MS, LATENCY_MS, LATE_MS = 10, 12, 25

@@ -5,16 +5,14 @@ the standard library. So during a run, `standard_library` replaces those functio
 caller in a `ProgramProcess` gets the simulated function, and everybody else gets the real one.
 
 The simulation begins as low as Python allows, at the non-blocking socket. asyncio's own transports,
-flow control and TLS run unchanged above it. `tcp` adds half-close, resets and back-pressure to the
-connections of `real.devices`, and `sockets` gives them the interface of the module `socket`.
-`asyncio_loop` and `trio_sockets` let the two libraries wait for these sockets. `files` puts one
-directory on the simulated disk, `databases` gives each host its SQLite, and `dates` its clocks.
+flow control and TLS run unchanged above it. Whatever would leave the simulation ends the run: see
+`escapes`.
 
-`threads` starts threads that take turns, `locks` lets them wait, and `switching` decides their
-order. `named` runs a program by its file or module, with the modules of its own `memory`.
-`beside_app` connects the programs to a job cluster.
-
-Whatever would leave the simulation ends the run: see `escapes`. `hosts` starts the processes.
-`fault_drawing` chooses their faults and `host_faults` performs them. `caller` makes the calls of a
-workload, and `errors` decides which errors fail the run.
+    network    TCP, sockets, and the waits of asyncio, trio and `select`
+    disk       files and SQLite
+    time       clocks and dates
+    threading  threads, locks, and the order of their turns
+    processes  hosts and clients, their memory, and the App beside them
+    faults     which faults a seed draws, and how they strike a host
+    verdict    which errors fail a run, and the lines that its messages name
 """

@@ -14,7 +14,7 @@ import anyio
 import pytest
 import trio
 
-from quorker_sim.framework.programs.process import here
+from quorker_sim.framework.programs.processes.process import here
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 # All hosts and runs share these, and they were made before any run.

@@ -22,9 +22,9 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorker_sim.framework.programs.immutable_types import replaced_methods
-from quorker_sim.framework.programs.process import ProgramProcess, current
-from quorker_sim.framework.programs.switching import is_collecting, pause, wait_until, wake
-from quorker_sim.framework.programs.waits import is_users_frame
+from quorker_sim.framework.programs.processes.process import ProgramProcess, current
+from quorker_sim.framework.programs.threading.switching import is_collecting, pause, wait_until, wake
+from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.threads import is_simulated_thread
 
 LOCK: Final[Any] = type(threading.Lock())

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorker_sim.framework.programs.process import here
+from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 

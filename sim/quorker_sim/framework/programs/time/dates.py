@@ -10,7 +10,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorker_sim.framework.programs.immutable_types import replaced_methods
-from quorker_sim.framework.programs.process import current, here
+from quorker_sim.framework.programs.processes.process import current, here
 from quorker_sim.world.kernel import SECOND
 
 OF_WALL: Final = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]

@@ -16,15 +16,7 @@ from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 
 import trio
 
-from quorker_sim.framework.programs.process import (
-    FIRST_DESCRIPTOR,
-    ProgramProcess,
-    block,
-    here,
-    refuse,
-)
-from quorker_sim.framework.programs.switching import die
-from quorker_sim.framework.programs.tcp import (
+from quorker_sim.framework.programs.network.tcp import (
     DEFAULTS,
     IDLE,
     INTERVAL,
@@ -33,6 +25,14 @@ from quorker_sim.framework.programs.tcp import (
     Connection,
     error_of,
 )
+from quorker_sim.framework.programs.processes.process import (
+    FIRST_DESCRIPTOR,
+    ProgramProcess,
+    block,
+    here,
+    refuse,
+)
+from quorker_sim.framework.programs.threading.switching import die
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind

@@ -11,9 +11,9 @@ from typing import Any, Final, Self
 
 import trio
 
-from quorker_sim.framework.programs.process import block, here, refuse
-from quorker_sim.framework.programs.sockets import ProgramSocket, socket_of
-from quorker_sim.framework.programs.tcp import error_of
+from quorker_sim.framework.programs.network.sockets import ProgramSocket, socket_of
+from quorker_sim.framework.programs.network.tcp import error_of
+from quorker_sim.framework.programs.processes.process import block, here, refuse
 
 ALL_EVENTS: Final[int] = sum(getattr(select, f"POLL{name}", 0) for name in ("IN", "PRI", "OUT"))
 

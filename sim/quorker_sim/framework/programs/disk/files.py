@@ -26,9 +26,9 @@ from zlib import crc32
 
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs.process import FIRST_DESCRIPTOR, here, refuse
-from quorker_sim.framework.programs.switching import crash_point, die, pause, wait_until, wake
-from quorker_sim.framework.programs.tcp import error_of, shown
+from quorker_sim.framework.programs.network.tcp import error_of, shown
+from quorker_sim.framework.programs.processes.process import FIRST_DESCRIPTOR, here, refuse
+from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.real.faults import RESTART_SECONDS
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind

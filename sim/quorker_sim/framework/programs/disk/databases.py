@@ -28,9 +28,9 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs import files
-from quorker_sim.framework.programs.process import ProgramProcess, here, refuse
-from quorker_sim.framework.programs.switching import crash_point, die, pause, wait_until, wake
+from quorker_sim.framework.programs.disk import files
+from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
+from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND

@@ -29,10 +29,10 @@ from quorker.client.gateway import sync_code
 from quorker.testing.loop_state import current_state
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
-from quorker_sim.framework.programs.process import ProgramProcess, block, here, refuse
-from quorker_sim.framework.programs.sockets import getaddrinfo, socket_of
-from quorker_sim.framework.programs.switching import hurry
-from quorker_sim.framework.programs.threads import in_thread
+from quorker_sim.framework.programs.network.sockets import getaddrinfo, socket_of
+from quorker_sim.framework.programs.processes.process import ProgramProcess, block, here, refuse
+from quorker_sim.framework.programs.threading.switching import hurry
+from quorker_sim.framework.programs.threading.threads import in_thread
 from quorker_sim.real.cancellation import as_subtask
 from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_sim.world.kernel import SECOND

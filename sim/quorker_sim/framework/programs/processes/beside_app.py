@@ -17,11 +17,11 @@ from quorker import App
 from quorker.client.gateway import LoopGateway
 from quorker.connection_context import OpenConnection
 from quorker_sim.framework.app_process import connecting, simulating_app, working
-from quorker_sim.framework.programs.asyncio_loop import WorkerLoop
-from quorker_sim.framework.programs.hosts import ProgramDeployment
-from quorker_sim.framework.programs.process import ProgramProcess, here, refuse
+from quorker_sim.framework.programs.network.asyncio_loop import WorkerLoop
+from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.standard_library import Replacements, instead
-from quorker_sim.framework.programs.threads import in_thread
+from quorker_sim.framework.programs.threading.threads import in_thread
 from quorker_transport.connection import Connection
 
 

@@ -30,7 +30,7 @@ import trio
 
 import quorker.contrib
 import quorker.runtime
-from quorker_sim.framework.programs.lines import is_users
+from quorker_sim.framework.programs.verdict.lines import is_users
 from quorker_transport.machine import REAL, running_on, this_machine
 
 IMPORTS_DJANGO: Final = re.compile(rb"^\s*(?:from|import) django\b", re.MULTILINE)

@@ -18,8 +18,8 @@ from typing import Any, Final, TypeAlias, cast
 from weakref import WeakValueDictionary
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_sim.framework.programs.lines import users_line
-from quorker_sim.framework.programs.waits import is_users_frame
+from quorker_sim.framework.programs.verdict.lines import users_line
+from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.violation import Violation

@@ -14,9 +14,9 @@ import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.handles import Done, SimulatedCluster
-from quorker_sim.framework.programs.errors import leaves_of
-from quorker_sim.framework.programs.hosts import ProgramDeployment
-from quorker_sim.framework.programs.waits import Stack, place_of, stack_of, trio_stacks
+from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.verdict.errors import leaves_of
+from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.story import EventKind

@@ -24,9 +24,9 @@ from weakref import WeakKeyDictionary
 import trio
 
 from quorker_sim.cases.case import Fault, Step
-from quorker_sim.framework.programs.errors import ErrorJudge, leaves_of
-from quorker_sim.framework.programs.lines import this_thread, users_line
-from quorker_sim.framework.programs.memory import Memory, MemorySwitch
+from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
+from quorker_sim.framework.programs.verdict.errors import ErrorJudge, leaves_of
+from quorker_sim.framework.programs.verdict.lines import this_thread, users_line
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import SimulatedThread, call_in_loop, in_loop, is_simulated_thread

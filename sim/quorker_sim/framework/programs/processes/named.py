@@ -21,8 +21,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.framework.programs.memory import Memory
-from quorker_sim.framework.programs.process import current, here
+from quorker_sim.framework.programs.processes.memory import Memory
+from quorker_sim.framework.programs.processes.process import current, here
 
 Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path]"
 VARIABLE: Final = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)

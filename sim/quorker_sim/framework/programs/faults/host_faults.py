@@ -12,9 +12,9 @@ from quorker_sim.cases.case import Fault
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, On, Strikes, kinds_on, rule_of
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.network import links_across
-from quorker_sim.framework.programs.hosts import ProgramDeployment
-from quorker_sim.framework.programs.process import ProgramProcess
-from quorker_sim.framework.programs.sockets import UNNAMED
+from quorker_sim.framework.programs.network.sockets import UNNAMED
+from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.real.devices import Link
 from quorker_sim.real.faults import Strike
 from quorker_sim.world.kernel import SECOND

@@ -16,8 +16,8 @@ from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from quorker_sim.cases.case import Fault, FaultKind, Step
-from quorker_sim.framework.programs.process import ProgramProcess
-from quorker_sim.framework.programs.switching import is_collecting
+from quorker_sim.framework.programs.processes.process import ProgramProcess
+from quorker_sim.framework.programs.threading.switching import is_collecting
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind

@@ -11,8 +11,8 @@ from typing import Any, Self, TypeVar
 
 import trio
 
-from quorker_sim.framework.programs.sockets import ProgramSocket
-from quorker_sim.framework.programs.tcp import error_of
+from quorker_sim.framework.programs.network.sockets import ProgramSocket
+from quorker_sim.framework.programs.network.tcp import error_of
 
 T = TypeVar("T")
 

@@ -10,7 +10,7 @@ from typing import Any, TypeAlias
 
 import trio
 
-from quorker_sim.framework.programs.lines import is_users
+from quorker_sim.framework.programs.verdict.lines import is_users
 from quorker_sim.real.cancellation import stepped_by
 from quorker_sim.real.devices import Process
 from quorker_transport.machine import this_machine

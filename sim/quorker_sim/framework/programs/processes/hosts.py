@@ -9,12 +9,12 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from quorker_sim.cases.case import JobsKnobs
-from quorker_sim.framework.programs.asyncio_loop import ProgramLoop
-from quorker_sim.framework.programs.errors import ErrorClasses, ErrorJudge
-from quorker_sim.framework.programs.locks import release_all
-from quorker_sim.framework.programs.memory import MemorySwitch
-from quorker_sim.framework.programs.process import ProgramProcess
-from quorker_sim.framework.programs.threads import as_main_thread, in_thread
+from quorker_sim.framework.programs.network.asyncio_loop import ProgramLoop
+from quorker_sim.framework.programs.processes.memory import MemorySwitch
+from quorker_sim.framework.programs.processes.process import ProgramProcess
+from quorker_sim.framework.programs.threading.locks import release_all
+from quorker_sim.framework.programs.threading.threads import as_main_thread, in_thread
+from quorker_sim.framework.programs.verdict.errors import ErrorClasses, ErrorJudge
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Process, Site

@@ -21,8 +21,8 @@ from typing import Final, NoReturn
 import trio
 
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs.lines import this_thread
-from quorker_sim.framework.programs.process import Died, ProgramProcess, block, current, here
+from quorker_sim.framework.programs.processes.process import Died, ProgramProcess, block, current, here
+from quorker_sim.framework.programs.verdict.lines import this_thread
 from quorker_sim.real.threads import Nap, call_in_loop, in_loop, is_simulated_thread
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 1e-5, 5e-3

@@ -1,0 +1,1 @@
+"""Simulates the files and the SQLite databases of each host."""

@@ -1,0 +1,1 @@
+"""Draws and performs the faults that strike programs."""

@@ -1,0 +1,1 @@
+"""Simulates the connections and sockets of programs, and lets their event loops wait for them."""

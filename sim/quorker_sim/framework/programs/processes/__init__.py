@@ -1,0 +1,1 @@
+"""Starts the processes of hosts and clients, each with its own memory."""

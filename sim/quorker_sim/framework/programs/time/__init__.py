@@ -1,0 +1,1 @@
+"""Simulates the clocks that programs read."""

@@ -40,8 +40,10 @@ class WorkerHooks(TracedApp):
         self.process_hooks: list[UserFunction] = []
         self.job_hooks: list[UserFunction] = []
         self.loop_choice = loops
-        self._at_worker_start: list[WorkerHook] = []
-        self._at_worker_stop: list[WorkerHook] = []
+        self.at_worker_start: list[WorkerHook] = []
+        self.at_worker_stop: list[WorkerHook] = []
+        self.at_process_start: list[UserFunction] = []
+        self.at_process_stop: list[UserFunction] = []
 
     @overload
     def on_worker_start(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
@@ -54,7 +56,7 @@ class WorkerHooks(TracedApp):
         An `async def` runs on the same event loop as async tasks, so it can open a connection pool
         for them. The loop is chosen as for a task, or by `runs_in`.
         """
-        return self._add_worker_hook(self._at_worker_start, function, runs_in)
+        return self._add_worker_hook(self.at_worker_start, function, runs_in)
 
     @overload
     def on_worker_stop(self, function: Hook, *, runs_in: Loop | None = None) -> Hook: ...
@@ -63,7 +65,7 @@ class WorkerHooks(TracedApp):
     def on_worker_stop(self, function: UserFunction | None = None, *, runs_in: Loop | None = None) -> object:
         """Run the function when a worker has stopped its jobs. `runs_in` is as for
         `on_worker_start`."""
-        return self._add_worker_hook(self._at_worker_stop, function, runs_in)
+        return self._add_worker_hook(self.at_worker_stop, function, runs_in)
 
     def _add_worker_hook(
         self, hooks: list[WorkerHook], function: UserFunction | None, runs_in: Loop | None
@@ -85,11 +87,13 @@ class WorkerHooks(TracedApp):
         """Run the function in each worker process, before its first job: open connection pools
         here. If it raises, the job waits for another process and spends no attempt."""
         _at_process_start.append(function)
+        self.at_process_start.append(function)
         return self._add_hook(self.process_hooks, function)
 
     def on_process_stop(self, function: Hook) -> Hook:
         """Run the function in each worker process that exits. It has 10 seconds."""
         _at_process_stop.append(function)
+        self.at_process_stop.append(function)
         return self._add_hook(self.process_hooks, function)
 
     def around_job(self, function: Hook) -> Hook:
@@ -143,13 +147,13 @@ class WorkerHooks(TracedApp):
 
         self.loop_choice.log_choices()
         with app_may_configure_logging():
-            for hook in self._at_worker_start:
+            for hook in self.at_worker_start:
                 await call(*hook)
         try:
             yield
         finally:
             with trio.CancelScope(shield=True):
-                for hook in self._at_worker_stop:
+                for hook in self.at_worker_stop:
                     await _call_quietly(call(*hook))
 
 

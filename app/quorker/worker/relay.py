@@ -71,7 +71,7 @@ class Relay:
         self.over_quota: dict[str, Rejected] = {}  # The rows of these tenants are passed over.
         self.has_rival = False  # whether another relay was the first to send the last page
         self.moved = 0
-        self._name = name
+        self.name = name
         self._table = table
         self._gateway = gateway
         self._undeleted = undeleted
@@ -151,7 +151,7 @@ class Relay:
         logger.error(
             "row %d (%s) of the outbox %s cannot become a job, and is set aside: %s. Delete the row, or set "
             "its column `problem` to NULL to send it again",
-            *(row.id, printable(row.task), self._name, problem),
+            *(row.id, printable(row.task), self.name, problem),
         )
 
 

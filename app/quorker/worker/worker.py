@@ -8,11 +8,12 @@ from __future__ import annotations
 import logging
 import os
 import threading
+from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
-from contextlib import asynccontextmanager, closing, suppress
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
 from contextvars import Context, copy_context
 from functools import partial
-from typing import Final
+from typing import Final, TypeAlias
 
 import trio
 
@@ -34,7 +35,13 @@ from quorker.worker.children import Done
 from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.grace import CancelledJobs
 from quorker.worker.large_values import sweep_regularly
-from quorker.worker.loops import CLEAN_UP_SECONDS, open_asyncio_loop, open_loose_nursery, watch_for_blocking
+from quorker.worker.loops import (
+    CLEAN_UP_SECONDS,
+    AsyncioLoop,
+    open_asyncio_loop,
+    open_loose_nursery,
+    watch_for_blocking,
+)
 from quorker.worker.other_apps import RequestRouter
 from quorker.worker.pool import Preload, open_child_pool
 from quorker.worker.relay import run_relays
@@ -57,6 +64,8 @@ REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0
 TURN_SECONDS: Final = 0.002
 """Jobs that never wait run for this long in a row. Then the other tasks of the event loop run."""
+OpenExecutor: TypeAlias = tuple[RunsAttempts, Counter[str]]
+"""An executor, and how many of its worker processes have ended for each reason."""
 
 
 @asynccontextmanager
@@ -64,7 +73,39 @@ async def open_worker(
     gateway: WorkerGateway, app: AppHost, settings: WorkerSettings
 ) -> AsyncGenerator[Worker]:
     """Provide a `Worker` with its worker processes and its asyncio loop while the block runs."""
+    async with open_asyncio_loop() as asyncio_loop:
+        executing = _open_executor(gateway, app, settings, asyncio_loop)
+        async with open_worker_on(asyncio_loop, executing, gateway, app, settings) as worker:
+            yield worker
+
+
+@asynccontextmanager
+async def open_worker_on(
+    asyncio_loop: AsyncioLoop,
+    executing: AbstractAsyncContextManager[OpenExecutor],
+    gateway: WorkerGateway,
+    app: AppHost,
+    settings: WorkerSettings,
+) -> AsyncGenerator[Worker]:
+    """Provide a `Worker` with its hooks and relays while the block runs. A simulation passes its
+    own loop, and an executor without worker processes."""
     note_threads_of_jobs()
+    async with (
+        open_hook_tasks(asyncio_loop) as hooks,
+        app.during_worker(hooks.run_on_asyncio, hooks.run_on_trio),
+        executing as (executor, processes_ended),
+        serve_jobs(gateway, app, executor, settings) as worker,
+    ):
+        worker.counts.processes_ended = processes_ended
+        worker.start_sweeping()
+        async with run_relays(app, gateway, worker.counts.outboxes):
+            yield worker
+
+
+@asynccontextmanager
+async def _open_executor(
+    gateway: WorkerGateway, app: AppHost, settings: WorkerSettings, asyncio_loop: AsyncioLoop
+) -> AsyncGenerator[OpenExecutor]:
     answer = RequestRouter(app, gateway).answer
     pooling = open_child_pool(
         settings.slots + LENT_MAX,
@@ -75,18 +116,8 @@ async def open_worker(
         grace_seconds=settings.grace_seconds,
         keep_processes=settings.keep_processes,
     )
-    async with (
-        open_asyncio_loop() as asyncio_loop,
-        open_hook_tasks(asyncio_loop) as hooks,
-        app.during_worker(hooks.run_on_asyncio, hooks.run_on_trio),
-        pooling as pool,
-    ):
-        executor = Executor(pool, asyncio_loop, answer, result_limit(app), app.large_values, gateway)
-        async with serve_jobs(gateway, app, executor, settings) as worker:
-            worker.counts.processes_ended = pool.ended
-            worker.start_sweeping()
-            async with run_relays(app, gateway, worker.counts.outboxes):
-                yield worker
+    async with pooling as pool:
+        yield Executor(pool, asyncio_loop, answer, result_limit(app), app.large_values, gateway), pool.ended
 
 
 @asynccontextmanager

@@ -31,7 +31,7 @@ from quorker.values.aliases import UserFunction
 from quorker.values.failure import Failure
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done as Returned
-from quorker.worker.executor import Executor
+from quorker.worker.executor import Executor, RunsAttempts
 from quorker.worker.loops import AsyncioLoop
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
@@ -110,14 +110,22 @@ async def connecting(app: App, connection: Connection) -> AsyncGenerator[tuple[L
 async def working(
     app: App, process: Process, gateway: LoopGateway, asyncio_loop: AsyncioLoop, slots: int
 ) -> AsyncGenerator[None]:
-    """Run the App's worker during the block."""
-    unused: Any = None  # No task runs in a worker process.
-    executor = Executor(unused, asyncio_loop, unused, result_limit(app), app.large_values, gateway)
+    """Run the App's jobs during the block, without the hooks and the relays of a real worker."""
+    executor = narrated_executor(app, process, gateway, asyncio_loop)
     async with (
-        serve_jobs(gateway, app, _Narrator(executor, process), WorkerSettings(slots, None, GRACE_SECONDS)),
+        serve_jobs(gateway, app, executor, WorkerSettings(slots, None, GRACE_SECONDS)),
         declaring(app, gateway.connection),
     ):
         yield
+
+
+def narrated_executor(
+    app: App, process: Process, gateway: LoopGateway, asyncio_loop: AsyncioLoop
+) -> RunsAttempts:
+    unused: Any = None  # No task runs in a worker process.
+    return _Narrator(
+        Executor(unused, asyncio_loop, unused, result_limit(app), app.large_values, gateway), process
+    )
 
 
 class _Narrator:
@@ -213,6 +221,11 @@ def _run_in_executor(
     loop: SteppedLoop, _: object, function: Callable[..., object], *args: object
 ) -> asyncio.Task[object]:
     return loop.create_task(loop.wait_in_trio(partial(run_in_thread, partial(function, *args))))
+
+
+def needs_worker_processes(app: App) -> bool:
+    """Return whether a task would run in a worker process outside the simulation."""
+    return any(_REAL.runs_in.fget(task) == "process" for task in app.tasks.values())
 
 
 def _runs_in(task: RegisteredTask) -> str:

@@ -21,9 +21,11 @@ from trio.testing import MockClock
 
 from quorker import App
 from quorker_core.errors import InvalidInput, NotApplied
+from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.records.jobs import Job
 from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, PROCESSING, SCHEDULED
 from quorker_core.jobs.store import JobStore
+from quorker_core.raft.messages import Entry
 from quorker_sim.cases.application import KINDS
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, RunReport, by_time
 from quorker_sim.cases.expansion import REAL, expand_plain
@@ -125,11 +127,16 @@ class RealRun(RealStack, ABC):
                 return f"c{number} does not start"
         return self.timeline.director.owed()
 
+    def coming_jobs(self) -> str:
+        """Return what may still become a job after all requests and jobs have ended, or ""."""
+        return ""
+
     @contextmanager
     def _workload(self) -> Generator[None]:
-        self.deployment.workload = _AppWorkload(self)
+        self.deployment.workload = workload = _AppWorkload(self)
         with self._simulating():
             yield
+        self.timeline.cluster.evidence.jobs.update(workload.last_states())
 
     # ------------------------------------------------------------------ the stage
 
@@ -229,6 +236,18 @@ class _AppWorkload(RealWorkload):
 
     def __init__(self, run: RealRun) -> None:
         self._run = run
+        self._ended: dict[str, str] = {}  # the states by job, because ended jobs leave the store
+
+    def on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
+        if outcome is not None:
+            jobs = self._run.deployment.log.store.jobs
+            self._ended |= {each: job.state for each in outcome.finished if (job := jobs.get(each))}
+            self._ended |= {each.job_id: each.state for each in outcome.records if each.job_id}
+
+    def last_states(self) -> list[str]:
+        """Return the last state of each job of the run, in lower case."""
+        stored = {job.id: job.state for job in self._run.deployment.log.store.jobs.values()}
+        return sorted(state.lower() or "without a state" for state in (self._ended | stored).values())
 
     async def serve(self, number: int, process: Process, cluster: Client | Node) -> None:
         await self._run.serve(number, process, cluster)
@@ -246,7 +265,7 @@ class _AppWorkload(RealWorkload):
 
     def missing(self, store: JobStore) -> str:
         jobs = [f"{job.spec.task} {job.id} is still {job.state}" for job in self._unfinished()]
-        return self._run.owed() or "; ".join(jobs[:3])
+        return self._run.owed() or "; ".join(jobs[:3]) or self._run.coming_jobs()
 
     async def judge(self, store: JobStore) -> None:
         """Do nothing, because the timeline runs the user's checks."""

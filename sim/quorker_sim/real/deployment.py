@@ -268,7 +268,7 @@ class Deployment:
         async with open_client(
             [*map(address_of, self.site.case.nodes)],
             secret=SECRET,
-            name=process.name,
+            name=process.session_name,
             default_timeout=CALL_SECONDS,
             session_ttl=self.knobs.ttl_ms / 1000,
             wait=False,

@@ -169,6 +169,7 @@ class Process:
     def __init__(self, site: Site, computer: Computer) -> None:
         computer.starts += 1
         self.site, self.computer, self.name = site, computer, computer.name
+        self.start_number, self.session_name = computer.starts, computer.name
         self.draw = Random(key(site.case.seed, "devices", self.name, computer.starts))
         self.is_dead = self.has_disk_error = False
         self.stopping = trio.Event()
@@ -197,6 +198,11 @@ class Process:
     def is_running(self) -> bool:
         """Return whether the process lives, and has not been asked to stop."""
         return not self.is_dead and not self.stopping.is_set()
+
+    @property
+    def family(self) -> Sequence[Process]:
+        """Return this process and its living children. Only the host of a program has children."""
+        return [self]
 
     def tell(self, text: str) -> None:
         """Add an operation to the run's story (its list of events), unless the process is dead."""
@@ -264,6 +270,10 @@ class Process:
         self.site.tell(self.name, EventKind.CRASH, text)
         self.computer.image = self.draw.choice([*self.files.crash_images(1, self.draw.getrandbits(32))])
         self.computer.lost_records = self.history.cut_power(keeps_unsynced=self.draw.random() < 1 / 2)
+        self._release()
+
+    def _release(self) -> None:
+        """Close the connections of a dead process, and cancel its tasks."""
         for socket in [*self.sockets]:
             socket.close()
         self.resume()

@@ -9,6 +9,7 @@ from __future__ import annotations
 import importlib
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import AbstractContextManager, asynccontextmanager, nullcontext
+from functools import partial
 from typing import Any
 
 import trio
@@ -16,10 +17,22 @@ import trio
 from quorker import App
 from quorker.client.gateway import LoopGateway
 from quorker.connection_context import OpenConnection
+from quorker.options import WorkerSettings
+from quorker.runtime.loop_choice import enter_internal_loop
 from quorker_sim.framework.app_process import connecting, simulating_app, working
+from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.programs.network.asyncio_loop import WorkerLoop
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.processes.named import SeveralPrograms
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
+from quorker_sim.framework.programs.processes.real_worker import (
+    OF_WORKERS,
+    OutboxWatch,
+    open_real_worker,
+    warn_of_omissions,
+    worker_patches,
+)
+from quorker_sim.framework.programs.processes.worker_command import hosts_with_worker_command, worker_command
 from quorker_sim.framework.programs.standard_library import Replacements, instead
 from quorker_sim.framework.programs.threading.threads import in_thread
 from quorker_transport.connection import Connection
@@ -28,8 +41,11 @@ from quorker_transport.connection import Connection
 class AppConnections:
     """Holds the connections of one run. Without an App, it refuses programs that connect."""
 
-    def __init__(self, app: App | None, deployment: ProgramDeployment) -> None:
-        self._app, self._deployment = app, deployment
+    def __init__(self, app: App | None, deployment: ProgramDeployment, proofs: Demands) -> None:
+        self._app, self._deployment, self._proofs = app, deployment, proofs
+        self._installation = deployment.installation
+        self._with_command = hosts_with_worker_command(self._installation.mains)
+        self.outboxes = OutboxWatch(self._has_relay, proofs)
         self._gateways: dict[ProgramProcess, LoopGateway] = {}
         self._copies: dict[ProgramProcess, App] = {}
 
@@ -38,7 +54,7 @@ class AppConnections:
             return in_thread(call)()
 
         more = {"quorker.worker.executor.Executor._run_in_thread": staticmethod(run_in_thread)}
-        return nullcontext() if self._app is None else simulating_app(self._app, more)
+        return nullcontext() if self._app is None else simulating_app(self._app, {**more, **worker_patches()})
 
     def replacements(self) -> Replacements:
         """Return replacements with which `app.connect` and `app.node` give the connection that the
@@ -66,6 +82,9 @@ class AppConnections:
         return {
             **{f"{context}.{name}": instead(each) for name, each in methods.items()},
             "quorker.application:App.__init__": self._make_app,
+            **worker_command(self._real_worker, self._deployment.knobs.slots, self._proofs.expect),
+            **self.outboxes.replacements(),
+            **OF_WORKERS,
         }
 
     def _make_app(self, real: Any, made: App, /, *args: Any, **named: Any) -> None:
@@ -80,20 +99,44 @@ class AppConnections:
         if self._app is None or cluster is None:
             yield
             return
-        hosts = self._deployment.installation.workers_on
         async with connecting(self._app, cluster) as (gateway, nursery):
             self._gateways[process] = gateway
-            process.has_foreign_jobs = not hosts and process.name not in self._deployment.hosts
-            if process.name in hosts:
+            has_worker = self._adds_worker(process)
+            process.has_foreign_jobs = has_worker and process.is_client
+            working_now: Any = nullcontext()
+            if has_worker and self._installation.has_real_workers:
+                process.spawn(partial(self._run_real_worker, self._app, process))
+            elif process.has_foreign_jobs:
+                working_now = self._working(self._app, process)
+            elif has_worker:
                 nursery.start_soon(self._work_on_host, self._app, process)
-            async with self._working(self._app, process) if process.has_foreign_jobs else nullcontext():
+            async with working_now:
                 yield
 
-    def _working(self, app: App, process: ProgramProcess) -> Any:
-        loop = WorkerLoop(self._deployment.loop_of(process))
-        return working(app, process, self._gateways[process], loop, self._deployment.knobs.slots)
+    def _has_added_worker(self, computer: ProgramProcess) -> bool:
+        """Return whether a computer has a worker that none of its own commands starts."""
+        if computer.is_client:
+            return not self._installation.workers_on and not self._with_command
+        return computer.name in self._installation.workers_on and computer.name not in self._with_command
 
-    async def _work_on_host(self, app: App, process: ProgramProcess) -> None:
+    def _adds_worker(self, process: ProgramProcess) -> bool:
+        """Return whether that worker runs in this process, which is the last of its computer."""
+        main = self._installation.mains.get(process.name)
+        is_last = (
+            not isinstance(main, SeveralPrograms) or self._deployment.program_of(process) is main.programs[-1]
+        )
+        return is_last and self._has_added_worker(process)
+
+    def _has_relay(self, computer: ProgramProcess) -> bool:
+        is_added = self._installation.has_real_workers and self._has_added_worker(computer)
+        return is_added or computer.name in self._with_command
+
+    def _loop_of(self, process: ProgramProcess) -> WorkerLoop:
+        return WorkerLoop(self._deployment.loop_of(process))
+
+    async def _load(self, app: App, process: ProgramProcess) -> App:
+        """Return the process's own copy of the App, or else the shared App, with all its tasks."""
+
         def load() -> App:
             for module in app.setup_modules if process.memory is not None else ():
                 importlib.import_module(module)
@@ -102,5 +145,37 @@ class AppConnections:
             return own
 
         await process.up.wait()  # The program has set its variables, such as Django's settings.
-        async with self._working(await in_thread(load)(), process):
+        return await in_thread(load)()
+
+    # ------------------------------------------------------------------ workers that only run jobs
+
+    def _working(self, app: App, process: ProgramProcess) -> Any:
+        warn_of_omissions(app, self._proofs)
+        return working(
+            app, process, self._gateways[process], self._loop_of(process), self._deployment.knobs.slots
+        )
+
+    async def _work_on_host(self, app: App, process: ProgramProcess) -> None:
+        async with self._working(await self._load(app, process), process):
             await trio.sleep_forever()
+
+    # ------------------------------------------------------------------ real workers
+
+    async def _run_real_worker(self, app: App, process: ProgramProcess) -> None:
+        if self._installation.runs_in == "asyncio":
+            enter_internal_loop()  # The simulator's own trio must not decide the loop of a task.
+        settings = WorkerSettings(self._deployment.knobs.slots, None)
+        async with self._real_worker(await self._load(app, process), settings):
+            await process.stopping.wait()
+
+    @asynccontextmanager
+    async def _real_worker(self, app: App, settings: WorkerSettings) -> AsyncGenerator[OpenConnection]:
+        if (process := here()) not in self._gateways or not app.is_connected:
+            refuse(f"runs a worker of the App {app.name!r}", "pass that App as app=... to Programs")
+        gateway = self._gateways[process]
+        async with (
+            open_real_worker(app, gateway, self._loop_of(process), settings)
+            if settings.slots
+            else nullcontext()
+        ):
+            yield OpenConnection(gateway, "", 0)

@@ -9,12 +9,15 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from quorker_sim.cases.case import JobsKnobs
+from quorker_sim.framework.programs.disk.ownership import TURNS
 from quorker_sim.framework.programs.network.asyncio_loop import ProgramLoop
+from quorker_sim.framework.programs.processes.children import ChildProcess, run_children
 from quorker_sim.framework.programs.processes.memory import MemorySwitch
+from quorker_sim.framework.programs.processes.named import Main, SeveralPrograms
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.threading.locks import release_all
 from quorker_sim.framework.programs.threading.threads import as_main_thread, in_thread
-from quorker_sim.framework.programs.verdict.errors import ErrorClasses, ErrorJudge
+from quorker_sim.framework.programs.verdict.errors import ErrorJudge, ExpectedError
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Process, Site
@@ -27,12 +30,14 @@ Serve: TypeAlias = Callable[[int, Process], Awaitable[None]]
 class Installation:
     """Says what the hosts run. With `has_cluster`, the run has quorker's members too."""
 
-    mains: Mapping[str, Callable[[], object]]
+    mains: Mapping[str, Main]
     runs_in: str
     data_dir: str
     has_cluster: bool
-    expected_errors: ErrorClasses
+    expected_errors: tuple[ExpectedError, ...]
     workers_on: tuple[str, ...]  # the hosts that have a worker; none means the clients
+    has_real_workers: bool = False
+    own_packages: tuple[str, ...] = ()
 
 
 class ProgramDeployment(Deployment):
@@ -76,8 +81,16 @@ class ProgramDeployment(Deployment):
 
     async def _main(self, number: int, process: Process) -> None:
         """Run the client with this number, or a host if it is 0."""
-        run = self._client if self.installation.has_cluster else self._serve_alone
-        await run(number, process)
+        assert isinstance(process, ProgramProcess)
+        if isinstance(program := self.program_of(process), SeveralPrograms):
+            await run_children(process, program.programs, partial(self._main, 0))
+        else:
+            await (self._client if self.installation.has_cluster else self._serve_alone)(number, process)
+
+    def program_of(self, process: ProgramProcess) -> Main | None:
+        """Return what a process runs, or None for a client."""
+        mains = self.installation.mains
+        return process.program if isinstance(process, ChildProcess) else mains.get(process.name)
 
     def loop_of(self, process: Process) -> ProgramLoop:
         if process not in self._loops:
@@ -93,7 +106,8 @@ class ProgramDeployment(Deployment):
             process.up.set()
             return start
 
-        main = self.installation.mains[process.name]
+        main = self.program_of(process)
+        assert callable(main)
         await self.run(
             process, main if inspect.iscoroutinefunction(main) else partial(as_main_thread, main), around
         )
@@ -122,6 +136,7 @@ class ProgramDeployment(Deployment):
         """After the run, let the tasks of all dead processes end."""
         for loop in self._loops.values():
             self.memories.use(loop.process.memory)
-            loop.unwind()
+            with TURNS.given_to(loop.process):
+                loop.unwind()
         for process in [*self.site.frozen]:
             process.resume()

@@ -50,6 +50,7 @@ class Memory:
     def __init__(self, tell: Callable[[str], None]) -> None:
         output = io.TextIOWrapper(io.BufferedWriter(_Output(tell)), "utf-8", line_buffering=True)
         self.exit_handlers: list[Callable[[], object]] = []
+        self.has_own_module = False  # apart from `__main__` and Django
         self._modules: dict[str, ModuleType] = {"__main__": ModuleType("__main__")}
         self._variables: list[tuple[Any, str, object]] = [
             (vars(sys), "argv", [""]),
@@ -96,13 +97,14 @@ class Memory:
             self._claim_django()
         if package not in self._packages and package not in self._shared and self._wants(package):
             self._claim(package)
+        self.has_own_module |= package in self._packages and package not in ("__main__", "django")
         return self._is_own(module)
 
     def _wants(self, package: str) -> bool:
-        is_fixed = package in sys.stdlib_module_names or package.partition("_")[0] == "quorker"
+        is_fixed = is_always_shared(package)
         has_django = "django" in self._packages
         with running_on(REAL):
-            places = () if is_fixed else _places_of(package)
+            places = () if is_fixed else places_of(package)
             is_wanted = any(is_users(each) or (has_django and _imports_django(each)) for each in places)
         if not is_wanted and (places or is_fixed or package in sys.modules):  # `sys.path` may still change.
             self._shared.add(package)
@@ -136,7 +138,11 @@ def _exchange(place: dict[str, Any], name: str, new: object) -> object:
     return old
 
 
-def _places_of(package: str) -> list[str]:
+def is_always_shared(package: str) -> bool:
+    return package in sys.stdlib_module_names or package.partition("_")[0] == "quorker"
+
+
+def places_of(package: str) -> list[str]:
     """Return the folders of a package, or the file of a module."""
     with suppress(ValueError):  # Code has made this module.
         if (spec := find_spec(package)) is not None:

@@ -21,10 +21,12 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.framework.programs.processes.memory import Memory
 from quorker_sim.framework.programs.processes.process import current, here
+from quorker_sim.real.threads import in_loop
 
 Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path]"
+Main: TypeAlias = "Callable[[], object] | SeveralPrograms"
+IN_BACKGROUND: Final = re.compile(r"\s+&\s*\Z")
 VARIABLE: Final = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)
 MODULE: Final = re.compile(r"[A-Za-z_][\w.]*(:[A-Za-z_][\w.]*)?")
 FORMS: Final = 'write "main.py ARGUMENTS", "module ARGUMENTS" or "module:function"'
@@ -40,12 +42,28 @@ class Command:
     variables: dict[str, str]
     folder: str
 
+    @property
+    def is_file(self) -> bool:
+        return self.target.endswith(".py")
+
+    @property
+    def package(self) -> str:
+        return re.split("[.:]", self.target)[0]
+
+    @property
+    def is_worker(self) -> bool:
+        """Return whether this is `quorker worker`, perhaps as a command of Django."""
+        return "quorker" in (self.target, *self.arguments[:1]) and "worker" in self.arguments
+
+    def __str__(self) -> str:
+        return shlex.join((os.path.basename(self.target), *self.arguments))
+
     def run(self) -> object:
         sys.argv[:] = [self.target, *self.arguments]
         os.environ.update(self.variables)
         if self.folder not in sys.path[:1]:
             sys.path.insert(0, self.folder)
-        if self.target.endswith(".py"):
+        if self.is_file:
             runpy.run_path(self.target, run_name="__main__")
         elif ":" in self.target:
             return _imported(self.target)()
@@ -66,6 +84,9 @@ class NamedProgram:
 
     commands: tuple[Command, ...]
 
+    def __str__(self) -> str:
+        return str(self.commands[-1])
+
     def __call__(self) -> object:
         here().own_memory()
         for command in self.commands[:-1]:
@@ -74,11 +95,26 @@ class NamedProgram:
             except SystemExit as end:
                 if end.code or here().is_dead:
                     raise
+        if (process := here()).host is not process:
+            in_loop(process.last_command_begins.set)
         return self.commands[-1].run()
 
 
-def program_of(host: str, given: Any) -> Callable[[], object]:
-    """Return what a host calls at each start. Raises `InvalidInput` if it cannot be found."""
+@dataclass(frozen=True, slots=True)
+class SeveralPrograms:
+    """Holds the programs of a host that has a process for each. A program starts when the one
+    before it begins its last command."""
+
+    programs: tuple[NamedProgram, ...]
+
+
+def commands_of(main: Main) -> list[Command]:
+    programs = main.programs if isinstance(main, SeveralPrograms) else [main]
+    return [command for each in programs if isinstance(each, NamedProgram) for command in each.commands]
+
+
+def program_of(host: str, given: Any) -> Main:
+    """Return what a host runs at each start. Raises `InvalidInput` if it cannot be found."""
     if callable(given):
         return given  # type: ignore[no-any-return]
     lines: list[object] = [*given] if isinstance(given, list | tuple) else [given]  # pyright: ignore[reportUnknownArgumentType]
@@ -87,9 +123,21 @@ def program_of(host: str, given: Any) -> Callable[[], object]:
             f"the program of {host} is {given!r}: pass the function without calling it, or {FORMS}"
         )
     try:
-        return NamedProgram(tuple(map(_command_of, lines)))
+        programs = _programs_of(lines)
     except ValueError as error:
         raise InvalidInput(f"the program of {host} is {given!r}: {error}") from None
+    return programs[0] if len(programs) == 1 else SeveralPrograms(programs)
+
+
+def _programs_of(lines: Sequence[object]) -> tuple[NamedProgram, ...]:
+    """Split the commands of a host after each one that ends with `&`."""
+    groups: list[list[Command]] = [[]]
+    for line in lines:
+        bare = IN_BACKGROUND.sub("", line) if isinstance(line, str) else line
+        groups[-1].append(_command_of(bare))
+        if bare != line:
+            groups.append([])
+    return tuple(NamedProgram(tuple(group)) for group in groups if group)
 
 
 def _command_of(line: object) -> Command:
@@ -103,7 +151,7 @@ def _command_of(line: object) -> Command:
         if not os.path.isfile(target := os.path.abspath(target)):
             raise ValueError(f"there is no file {target}; a path is relative to the current directory")
         return Command(target, tuple(arguments), variables, os.path.dirname(target))
-    _require_module(target)
+    require_module(target)
     if ":" in target and arguments:
         raise ValueError(
             "a function takes no arguments; set variables instead, as in NAME=value module:function"
@@ -111,7 +159,7 @@ def _command_of(line: object) -> Command:
     return Command(target, tuple(arguments), variables, os.getcwd())
 
 
-def _require_module(target: str) -> None:
+def require_module(target: str) -> None:
     if not MODULE.fullmatch(target):
         raise ValueError(FORMS)
     package = re.split("[.:]", target)[0]
@@ -123,7 +171,7 @@ def _require_module(target: str) -> None:
 def named_function(target: str) -> Callable[..., object]:
     """Return a function that calls MODULE:FUNCTION in the own memory of a client."""
     try:
-        _require_module(target if ":" in target else "")
+        require_module(target if ":" in target else "")
     except ValueError as error:
         reason = 'pass a function, or "module:function"' if str(error) == FORMS else error
         raise InvalidInput(f"cannot call {target!r}: {reason}") from None
@@ -138,29 +186,6 @@ def named_function(target: str) -> Callable[..., object]:
 
     call.__name__ = call.__qualname__ = target.partition(":")[2]
     return call
-
-
-def _memory_of_caller() -> Memory | None:
-    """Return the memory of the process, if one of its own modules has called a replaced
-    function."""
-    memory, caller = here().memory, sys._getframe(3).f_globals.get("__name__", "")  # pyright: ignore[reportPrivateUsage]
-    return memory if memory is not None and memory.claims(caller) else None
-
-
-def _register_at_exit(real: Any, function: Any, /, *args: Any, **named: Any) -> Any:
-    """Keep the exit handlers of a process's own modules from running at the real exit."""
-    if (memory := _memory_of_caller()) is None:
-        return real(function, *args, **named)
-    memory.exit_handlers.append(lambda: function(*args, **named))
-    return function
-
-
-def _finalize(real: Any, finalizer: Any, /, *args: Any, **named: Any) -> None:
-    """End the finalizers of a process with the run. Those of Django's signals keep all its
-    modules."""
-    real(finalizer, *args, **named)
-    if _memory_of_caller() is not None:
-        here().memories.undo.callback(finalizer.detach)
 
 
 def _change_real_environment(real: Any, /, *args: Any) -> None:
@@ -187,12 +212,10 @@ def _capture_warnings(real: Any, capture: bool) -> None:
 
 
 OF_MEMORY: Final[dict[str, Callable[..., Any]]] = {
-    "atexit:register": _register_at_exit,
     "logging:captureWarnings": _capture_warnings,
     "logging:setLogRecordFactory": partial(_set_for_run, logging.getLogRecordFactory),
     "os:umask": _set_umask,
     "socket:setdefaulttimeout": partial(_set_for_run, socket.getdefaulttimeout),
-    "weakref:finalize.__init__": _finalize,
     **dict.fromkeys(("os:putenv", "os:unsetenv"), _change_real_environment),
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -64,9 +64,12 @@ class ProgramProcess(Process):
         is_client: bool,
     ):
         super().__init__(site, computer)
-        self._steps, self._is_client = steps, is_client
+        self._steps, self.is_client = steps, is_client
         self.peers, self.data_dir = peers, os.path.abspath(data_dir)
         self.errors = errors
+        self.host = self  # the first process of this computer, which faults strike
+        self.children: list[ProgramProcess] = []
+        self.last_command_begins = trio.Event()
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
         self.handlers: dict[int, Any] = {}
@@ -92,6 +95,10 @@ class ProgramProcess(Process):
     def address(self) -> str:
         return f"10.0.0.{[*self.peers].index(self.name) + 1}"
 
+    @property
+    def family(self) -> list[ProgramProcess]:
+        return [self, *(each for each in self.children if not each.is_dead)]
+
     def note(self, kind: EventKind, text: str) -> None:
         """Add an event to the run's story, including its outline."""
         if not self.is_dead:
@@ -116,7 +123,8 @@ class ProgramProcess(Process):
         self.spawn(partial(main, self))
 
     def spawn(self, work: Callable[[], Awaitable[None]]) -> None:
-        super().spawn(partial(self._supervised, work))
+        with running_on(self.machine):  # Instruments must know the process before the first step.
+            super().spawn(partial(self._supervised, work))
 
     def spawn_even_if_dead(self, work: Callable[[], Awaitable[None]]) -> None:
         """Like `spawn`, for work that must clean up even if the process ends before it begins."""
@@ -152,8 +160,13 @@ class ProgramProcess(Process):
         if text == POWER_LOSS and (lost := [path for path in before if before[path] != after.get(path, 0)]):
             self.site.tell(self.name, EventKind.NOTE, f"loses unsynced data of {', '.join(lost)}", outlined=1)
 
+    def freeze(self) -> None:
+        super().freeze()
+        self.site.frozen.update(self.family[1:])
+
     def resume(self) -> None:
         if not self.is_dead or self.site.is_over:
+            self.site.frozen.difference_update(self.family[1:])
             super().resume()
 
     def stop(self, restart_seconds: float) -> None:
@@ -180,7 +193,7 @@ class ProgramProcess(Process):
         """Count a step, and return the fault that the caller must perform there."""
         if self.is_dead or self.site.is_over:
             return None
-        due = self._steps.reach(step, self.name, self.site.now_ns(), is_client=self._is_client)
+        due = self._steps.reach(step, self.name, self.site.now_ns(), is_client=self.is_client)
         if due is None:
             return None
         self.site.struck.add(self.name)
@@ -206,6 +219,21 @@ class ProgramProcess(Process):
         """Let all that sleep in this process look at their sockets again, at the time `at`."""
         for scope in self._waiting:
             scope.deadline = min(scope.deadline, max(at, self.site.seconds()))
+        for child in self.children:
+            child.wake(at)
+
+    def hurry_threads(self) -> bool:
+        """Run the threads of this computer that only pause, and return whether there was one. A
+        thread of another process may hold the lock of a file or of a database."""
+        count = self._hurry_own_threads()
+        for other in (each for each in self.host.children if each is not self and not each.is_dead):
+            self.memories.use(other.memory)
+            count += other._hurry_own_threads()
+            self.memories.use(self.memory)
+        return count > 0
+
+    def _hurry_own_threads(self) -> int:
+        return sum(thread.hurry() for thread in [*self.threads.values()] if not self.is_dead)
 
 
 def current() -> ProgramProcess | None:

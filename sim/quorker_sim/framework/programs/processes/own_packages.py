@@ -1,0 +1,68 @@
+"""Treats installed packages as the user's own code, which each start of a program imports anew."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Generator, Sequence
+from contextlib import contextmanager
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.evidence import Demands
+from quorker_sim.framework.programs.processes.memory import is_always_shared, places_of
+from quorker_sim.framework.programs.processes.named import NamedProgram, require_module
+from quorker_sim.framework.programs.processes.process import ProgramProcess
+from quorker_sim.framework.programs.standard_library import REPLACEMENTS
+from quorker_sim.framework.programs.verdict.lines import own_places
+
+OF_SIMULATOR: Final = frozenset(
+    {"outcome", "simpy", "sniffio", *(place.partition(":")[0].partition(".")[0] for place in REPLACEMENTS)}
+)
+"""The simulator runs on these packages, or replaces their functions. A copy would bypass it."""
+
+
+def checked_packages(names: Sequence[str]) -> tuple[str, ...]:
+    """Return the user's `own_packages` as a tuple. Raises `InvalidInput`."""
+    if type(names) not in (list, tuple) or not all(
+        type(each) is str and each.isidentifier() for each in names
+    ):
+        raise InvalidInput(
+            f'own_packages is {names!r}: pass a list of top-level packages as you import them, such as ["my_shop"]'
+        )
+    for name in names:
+        if is_always_shared(name) or name in OF_SIMULATOR:
+            raise InvalidInput(
+                f"own_packages has {name!r}, which programs must share with the simulator: remove it"
+            )
+        try:
+            require_module(name)
+        except ValueError as error:
+            raise InvalidInput(f"own_packages has {name!r}: {error}") from None
+    return tuple(names)
+
+
+@contextmanager
+def owning(packages: Sequence[str]) -> Generator[None]:
+    """Count the files of these packages as the user's during the block."""
+    own_places[:] = [f"{place}/" for package in packages for place in places_of(package)]
+    try:
+        yield
+    finally:
+        own_places.clear()
+
+
+def expect_own_module(program: NamedProgram, process: ProgramProcess, proofs: Demands) -> None:
+    """Let a search warn unless some process of this program imports a module of its own."""
+    command = program.commands[-1]
+    if command.is_file or command.package in sys.stdlib_module_names:
+        return
+    warning = (
+        f"{process.name} imports only installed packages for `{program}`, so a crash forgets none of their "
+        f"variables: name the package of the program in `own_packages` of Programs"
+    )
+
+    def judge() -> None:
+        if process.memory is not None:
+            proofs.expect(warning, met=process.memory.has_own_module)
+
+    process.at_end.append(judge)

@@ -517,6 +517,7 @@ class Case:
     store: StoreKnobs | None = None
     moves: tuple[Move, ...] = ()
     cold_start: bool = False  # a simulation's times count from its start, and not from the end of its setup
+    resets_clocks: bool = False  # with `Programs`: set the clocks right when all faults end
 
     @property
     def nodes(self) -> range:

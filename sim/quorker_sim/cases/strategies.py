@@ -87,6 +87,7 @@ def custom_cases(
         plan=by_time(draw(st.lists(lasting, max_size=FAULTS_MAX))) if kinds else (),
         jobs=jobs,
         real=like.real,
+        resets_clocks=like.resets_clocks,
         simulation=like.simulation,
         custom=by_time(steps),
     )

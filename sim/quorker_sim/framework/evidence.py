@@ -34,3 +34,16 @@ class Evidence:
     steps: Demands = field(default_factory=Demands)
     remarks: set[str] = field(default_factory=set[str])  # how injected faults differed from their calls
     suspicions: dict[str, str] = field(default_factory=dict[str, str])  # signs of a bug, by their kind
+    errors: Counter[str] = field(default_factory=Counter[str])  # the excused ones, by class and line
+    unknown: Counter[str] = field(default_factory=Counter[str])  # the calls, by cause
+    server_errors: Counter[str] = field(default_factory=Counter[str])  # by status and host
+    jobs: Counter[str] = field(default_factory=Counter[str])  # by their last state
+    is_fruitless: bool = False  # whether no call has succeeded between `setup` and `check`
+
+
+def cause_of(error: Exception | None) -> str:
+    """Return why a call is unknown. The details, which may differ each time, follow a colon in the
+    error's text. If a program's function has raised an error, a note has its class and line."""
+    if error is None:
+        return "the run ended first"
+    return str(getattr(error, "__notes__", [str(error).partition(":")[0]])[0])

@@ -6,7 +6,6 @@ import sys
 import time
 from collections import Counter
 from dataclasses import dataclass, field
-from textwrap import fill
 from typing import Final
 
 from quorker_core.errors import InvalidInput
@@ -16,11 +15,11 @@ from quorker_sim.cases.case import (
 from quorker_sim.framework.evidence import Demands, Evidence
 from quorker_sim.framework.other_process import packed_journal, repeat_elsewhere, rerun_elsewhere
 from quorker_sim.framework.simulation_run import DETERMINISTIC, UNNAMED, SimulationRun, unreliable_words
+from quorker_sim.framework.summary import count_lines, harmless
 from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
 PROGRESS_SECONDS: Final = 10  # between two lines about a long search
-WIDTH: Final = 100
 SEEDS: Final = 100
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
@@ -86,12 +85,22 @@ class Search:
     _reports: list[RunReport] = field(default_factory=list[RunReport], repr=False)
     _number: int = field(default=0, repr=False, compare=False)  # among the searches of its test
     is_replay: bool = field(default=False, repr=False)
+    errors: Counter[str] = field(default_factory=Counter[str])
+    """The number of errors of `Programs` that did not fail their run, by class and line."""
+    unknown: Counter[str] = field(default_factory=Counter[str])
+    """The number of unknown calls, by cause."""
+    server_errors: Counter[str] = field(default_factory=Counter[str])
+    """The number of HTTP answers with status 5xx, by status and host."""
+    jobs: Counter[str] = field(default_factory=Counter[str])
+    """The number of jobs by their last state, such as "succeeded" or "failed"."""
+    runs_without_success: int = 0
+    """The number of runs in which no call succeeded outside of `setup` and `check`."""
 
     def add(self, result: Result) -> None:
         case = result.report.case
         self.runs += 1
         if result.difference:
-            self._unreliable = self._unreliable or unreliable_words(case.seed, result.difference)
+            self._unreliable = self._unreliable or unreliable_words(case.seed, harmless(result.difference))
         self.calls.update(result.calls)
         self.undecided += result.is_undecided
         if result.journal and len(self._journals) < SEEDS:
@@ -110,7 +119,12 @@ class Search:
 
     def _weigh(self, seed: int, evidence: Evidence) -> None:
         for kind, text in evidence.suspicions.items():
-            self._suspicions.setdefault(kind, f"in seed {seed}, {text}")
+            self._suspicions.setdefault(kind, f"in seed {seed}, {harmless(text)}")
+        self.errors.update(evidence.errors)
+        self.unknown.update(evidence.unknown)
+        self.server_errors.update(evidence.server_errors)
+        self.jobs.update(evidence.jobs)
+        self.runs_without_success += evidence.is_fruitless
         self.faults += evidence.struck.total()
         self.struck.update(evidence.struck)
         self.sometimes.update({name: min(1, count) for name, count in evidence.sometimes.items()})
@@ -131,7 +145,7 @@ class Search:
     def warnings(self) -> list[str]:
         """Return the reasons why a replay is unreliable, or why a search without a failure has
         proved less than it should."""
-        doubts = [*self._suspicions.values(), *self._demands.unmet(), *self._unreached()]
+        doubts = [*self._suspicions.values(), *self._demands.unmet(), *self._fruitless(), *self._unreached()]
         return [*filter(None, [self._unreliable]), *(() if self.failure else doubts)]
 
     @property
@@ -139,29 +153,41 @@ class Search:
         # A shrunk case need not use every workload and fault, as a whole search must.
         return [*filter(None, [self._unreliable]), *self._orders.unmet()]
 
+    def _fruitless(self) -> list[str]:
+        """Warn if most runs have achieved nothing. If all have, a demand of the timeline warns."""
+        if not self.runs / 2 < self.runs_without_success < self.runs:
+            return []
+        text = (
+            f"in {self.runs_without_success} of {self.runs} runs, no call succeeded outside of `setup` and "
+            "`check`: raise `requests` or `timeout_ms`, or look for state that outlives a run"
+        )
+        return [text]
+
     def _unreached(self) -> list[str]:
         advice = "run more seeds, or change the requests, the faults or the `duration`"
         names = (name for name, runs in self.sometimes.items() if not runs)
         return [f"{name!r} happened in none of {self.runs} runs: {advice}" for name in names]
 
     def evidence(self) -> str:
-        """Return several lines about what was tested: the calls, the faults that struck, and the
-        situations of `sometimes`."""
-        struck = ", ".join(f"{count} {kind}" for kind, count in self.struck.most_common())
+        """Return lines about what was tested and what went wrong: the calls, the faults that
+        struck, errors, jobs, and the situations of `sometimes`. Long lists show their highest
+        counts, and the attributes have all."""
+        causes = Counter({f"({cause})": count for cause, count in self.unknown.items()})
         lines = [
             str(self),
-            fill(
-                f"faults that struck: {struck or 'none'}",
-                WIDTH,
-                subsequent_indent="  ",
-                break_on_hyphens=False,
-            ),
+            *(count_lines("faults that struck", self.struck, 2) or ["faults that struck: none"]),
+            *count_lines("excused errors", self.errors, 3),
+            *count_lines("unknown calls", causes, 2),
+            *count_lines("HTTP server errors", self.server_errors, 1),
+            *count_lines("jobs", self.jobs, 1),
         ]
+        if self.runs_without_success:
+            lines.append(f"no request succeeded in {self.runs_without_success} of {self.runs} runs")
         lines += [
             f"sometimes, {name}: in {runs} of {self.runs} runs" for name, runs in self.sometimes.items()
         ]
         lines += [f"in {runs} runs, {remark}" for remark, runs in sorted(self._remarks.items())]
-        return "\n".join(lines)
+        return "\n".join(map(harmless, lines))
 
     def require_situations(self) -> None:
         for problem in self._unreached():

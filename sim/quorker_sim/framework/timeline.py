@@ -28,6 +28,7 @@ from quorker_sim.cases.fault_rules import PAUSE_ENDED, length_of
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.units import duration_text
 from quorker_sim.framework.director import Director, Part
+from quorker_sim.framework.evidence import cause_of
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.world.kernel import MS, SECOND
@@ -75,7 +76,7 @@ class Timeline:
         self.steps = StepFaults(self._on_step_fault)
         self._faults_until_ns = 0  # the end of the faults that may outlast the duration
         self._takes_faults = True
-        self._injected: list[Fault] = []
+        self.injected: list[Fault] = []
         cluster.resolve, cluster.on_inject = resolve, self._inject
 
     def run(self) -> ProcessGenerator:
@@ -87,9 +88,11 @@ class Timeline:
         yield from self._chaos()
         yield from self._wait_for_timeouts()
         yield from self._stage.recover()
-        self.cluster.evidence.proofs.expect(
+        evidence = self.cluster.evidence
+        evidence.is_fruitless = not any(call.ok for call in self.cluster.history[first:])
+        evidence.proofs.expect(
             "no call succeeded outside of `setup` and `check`: check the requests, and their `timeout_ms`",
-            met=any(call.ok for call in self.cluster.history[first:]),
+            met=not evidence.is_fruitless,
         )
         yield from self._hooks("check", self.director.check(), calm_ns)
 
@@ -129,7 +132,7 @@ class Timeline:
         """After the silent crash of a host, a call may rightly wait until its own timeout or that
         of its library. That time does not count towards the recovery."""
         if any(
-            fault.kind is FaultKind.SILENT_CRASH and fault.host for fault in (*self._plan, *self._injected)
+            fault.kind is FaultKind.SILENT_CRASH and fault.host for fault in (*self._plan, *self.injected)
         ):
             calls, deadline_ns = [*self.cluster.history], self._env.now + HALF_OPEN_NS
             while any(call.returned_ns is None for call in calls) and self._env.now < deadline_ns:
@@ -172,12 +175,13 @@ class Timeline:
                 )
                 fault = replace(fault, for_ns=length_of(fault, self._case))
             self._faults_until_ns = max(self._faults_until_ns, now_ns + fault.for_ns)
-        self._injected.append(fault)
+        self.injected.append(fault)
         self._begin(fault)
 
     def concluded(self, report: RunReport) -> tuple[RunReport, SimulatedCluster]:
         """Complete the engine's report and the cluster's evidence, and return both."""
         evidence, report = self.cluster.evidence, self._with_step_faults(report)
+        evidence.unknown.update(cause_of(call.error) for call in self.cluster.history if call.unknown)
         for what, count in report.sometimes.items():
             if what.startswith("fault "):
                 evidence.struck[what.removeprefix("fault ")] = count
@@ -188,11 +192,11 @@ class Timeline:
         evidence.struck = +evidence.struck
         # Drawn faults may get in the way of an injected one, so a single such run proves nothing.
         demands = evidence.proofs if self._plan or self._case.traps else evidence.orders
-        for fault in self._injected:
+        for fault in self.injected:
             has_struck = (fault, None) in self.steps.struck if fault.waits else fault.kind in evidence.struck
             name = f"{fault.kind} at a step" if fault.waits else fault.kind
             demands.expect(no_effect_words(name), met=has_struck)
-        if any(fault.kind in (FaultKind.PAUSE, FaultKind.CLIENT_PAUSE) for fault in self._injected):
+        if any(fault.kind in (FaultKind.PAUSE, FaultKind.CLIENT_PAUSE) for fault in self.injected):
             evidence.remarks |= {PAUSE_ENDED} & {*report.sometimes}
             demands.expect(
                 f"{PAUSE_ENDED}: to try one exact outage, pass faults=[] and inject no crash",

@@ -34,6 +34,10 @@ class NodeClock:
         self._slewed_since_ns = 0
         self.wall_offset_ms = wall_offset_ms
 
+    @property
+    def rate_ppm(self) -> int:
+        return self._rate - 1_000_000
+
     def monotonic_ms(self, true_ns: int) -> int:
         elapsed = true_ns - self._anchor_true_ns
         if self._rate != 1_000_000:

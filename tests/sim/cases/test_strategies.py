@@ -99,6 +99,7 @@ OTHERS: Final = {
     "prompt",
     "simulation",
     "cold_start",
+    "resets_clocks",
     "custom",
 }
 T = TypeVar("T")

@@ -95,6 +95,11 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
         "wrong": "",
         "struck": dict(found.struck),
         "sometimes": dict(found.sometimes),
+        "errors": dict(found.errors),
+        "unknown": dict(found.unknown),
+        "server_errors": dict(found.server_errors),
+        "jobs": dict(found.jobs),
+        "runs_without_success": found.runs_without_success,
         "warnings": warnings,
         "interrupted": False,
     }

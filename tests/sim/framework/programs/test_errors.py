@@ -105,7 +105,7 @@ def verdict(act, error, *, after_fault, **options):
         (library_logs, ValueError(), "fails", "passes"),
         (library_logs, RuntimeError(), "warns", "passes"),
         (library_logs, Declined(), "warns", "passes"),
-        (library_logs, ConnectionResetError(), "passes", "passes"),
+        (library_logs, ConnectionResetError(), "warns", "passes"),
         (program_logs, AssertionError(), "warns", "warns"),
         (program_logs, NameError(), "fails", "fails"),
         (forgets_executor, AssertionError(), "fails", "fails"),
@@ -114,14 +114,22 @@ def verdict(act, error, *, after_fault, **options):
         (forgets_future, KeyError(), "warns", "warns"),
         (reads_futures, AssertionError(), "passes", "passes"),
         (program_logs, KeyError(), "warns", "warns"),
-        (program_logs, ValueError(), "passes", "passes"),
+        (program_logs, ValueError(), "warns", "passes"),
         (keeps_task, TypeError(), "fails", "fails"),
-        (keeps_task, TimeoutError(), "passes", "passes"),
+        (keeps_task, TimeoutError(), "warns", "passes"),
     ],
 )
 def test_swallowed_error_fails_the_run_unless_something_excuses_it(act, error, before_a_fault, after_a_fault):
     assert verdict(act, error, after_fault=False) == before_a_fault
     assert verdict(act, error, after_fault=True) == after_a_fault
+
+
+@pytest.mark.parametrize("act", [library_logs, program_logs, keeps_task, forgets_executor, forgets_future])
+def test_strict_errors_excuse_only_what_is_expected(act):
+    strict = partial(verdict, act, after_fault=True, strict_errors=True)
+    assert strict(ConnectionResetError(), expected_errors=Declined) == "fails"
+    assert strict(Declined(), expected_errors=OSError) == "fails"
+    assert strict(ConnectionResetError(), expected_errors=OSError) == "passes"
 
 
 @pytest.mark.parametrize("act", [library_logs, program_logs, keeps_task])

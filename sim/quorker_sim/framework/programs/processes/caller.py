@@ -13,9 +13,9 @@ from typing import Any, Final
 import trio
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_sim.framework.handles import Done, SimulatedCluster
+from quorker_sim.framework.handles import TIMEOUT_MS, Done, SimulatedCluster
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
-from quorker_sim.framework.programs.verdict.errors import leaves_of
+from quorker_sim.framework.programs.verdict.errors import class_and_line, leaves_of
 from quorker_sim.framework.programs.verdict.waits import Stack, place_of, stack_of, trio_stacks
 from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
@@ -65,6 +65,7 @@ class Caller:
             process.tell(f"raises {leaves_of(error)[0]!r}")
             ended = None, Unknown(f"the function raised {error!r}")
             ended[1].__cause__ = error
+            ended[1].add_note(class_and_line(leaves_of(error)[0]))
         if done in self._open and not site.is_over:
             site.trace.record(site.now_ns(), What.CLIENT, 0, ended[1] is None)
             self._open.remove(done)
@@ -78,6 +79,12 @@ class Caller:
             tell_waits(self._deployment, known=place)
             detail = f"a call of {process.name} in `check` does not end within {seconds:g} s{where}"
             site.fail(Violation(ANSWERED, f"{detail}: {IF_INTENDED}", blames=process.name))
+        # Drawn faults come with a slow network, and a short call may be a poll.
+        least = HANG_SECONDS if self._cluster.is_checking else TIMEOUT_MS / 1000
+        errors = self._deployment.errors
+        if seconds >= least and not (site.case.plan or errors.expects_timeouts):
+            event = f"{process.name} gives up a call after {seconds:g} s{f' in {place}' if place else ''}"
+            errors.warn_unless_faulted("timeout", event, f"raise `timeout_ms`, or, {IF_INTENDED}")
 
     def _on_died(self) -> None:
         while self._open:
@@ -125,7 +132,9 @@ class _Call:
 def tell_waits(deployment: ProgramDeployment, known: str = "") -> None:
     """Add to the story where the tasks of all hosts and clients wait, except at `known`."""
     site = deployment.site
-    for process in (each for each in deployment.processes.values() if not each.is_dead):
+    for process in (
+        each for host in deployment.processes.values() for each in host.family if not each.is_dead
+    ):
         tasks = (task for task in deployment.errors.tasks_of(process) if not task.done())
         stacks = (*(stack_of(task.get_coro()) for task in tasks), *trio_stacks(process))
         places = Counter(sorted(place for place in map(place_of, stacks) if place not in ("", known)))

@@ -4,29 +4,39 @@ A fault makes correct programs raise errors too. Most are I/O errors, which libr
 their own, but a truncated reply can also cause a `ValueError` or a `RuntimeError`. And a correct
 program may catch and log an error on purpose. So an error that is only logged, or left in a task,
 fails the run if nothing excuses it. In doubtful cases, the search warns.
+
+These rules cannot know every bug. So the judge counts each error that it excuses, and each HTTP
+answer with status 5xx, and warns of those that no fault precedes. A strict judge excuses only what
+the user expects.
 """
 
 from __future__ import annotations
 
 import asyncio
+import re
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
+from functools import partial
 from itertools import count
 from traceback import walk_tb
 from typing import Any, Final, TypeAlias, cast
 from weakref import WeakValueDictionary
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
-from quorker_sim.framework.programs.verdict.lines import users_line
+from quorker_sim.framework.evidence import Evidence
+from quorker_sim.framework.programs.verdict.lines import line_of
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
+from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.violation import Violation
 from quorker_transport.assumptions import assumption
 
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
-ExpectedErrors: TypeAlias = type[BaseException] | Sequence[type[BaseException]]
+ExpectedError: TypeAlias = type[BaseException] | int
+"""Names a class of errors, or an HTTP status."""
+ExpectedErrors: TypeAlias = ExpectedError | Sequence[ExpectedError]
 TYPOS: Final = (AttributeError, NameError)
 """No correct program logs these errors of its own code, even if it catches them."""
 BLUNDERS: Final = (*TYPOS, AssertionError)
@@ -36,28 +46,36 @@ MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError,
 OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
 RESTART_SECONDS: Final = 0.1
 REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors` of Programs"
+STRICT_REMEDY: Final = "strict_errors allows only what `expected_errors` names"
+SERVER_ERROR: Final = re.compile(rb"HTTP/1\.[01] (5\d\d)[ \r]")
 
 
-def expected_classes(expected: ExpectedErrors) -> ErrorClasses:
+def expected_classes(expected: ExpectedErrors) -> tuple[ExpectedError, ...]:
     """Return the user's `expected_errors` as a tuple. Raises `InvalidInput`."""
     given = cast("Any", expected)
     classes: tuple[Any, ...] = (*given,) if type(given) in (list, tuple, set, frozenset) else (given,)
     for each in classes:
-        if not (isinstance(each, type) and issubclass(each, BaseException)):
-            raise InvalidInput(f"expected_errors has {each!r}: pass classes of errors, as in [KeyError]")
+        is_status = isinstance(each, int) and each in range(500, 600)
+        if not (is_status or (isinstance(each, type) and issubclass(each, BaseException))):
+            raise InvalidInput(
+                f"expected_errors has {each!r}: pass classes of errors, or HTTP statuses from 500 to 599, "
+                "as in [KeyError, 503]"
+            )
     return classes
 
 
 class ErrorJudge:
     """Sees each error that the programs of one run do not catch, log, or leave in a task."""
 
-    def __init__(self, expected: ErrorClasses) -> None:
+    def __init__(self, expected: Sequence[ExpectedError]) -> None:
         self.expects_timeouts = TimeoutError in expected
-        self.suspicions: dict[str, str] = {}  # by the class of the error
+        self.evidence = Evidence()
+        self.is_strict = False
         self.is_healthy: Callable[[], bool] = lambda: True  # whether no fault has begun yet
         self.unread: dict[Future[Any], Process] = {}  # the futures of thread pools
         self._failed: list[tuple[Process, asyncio.Future[Any]]] = []
-        self._expected = {*map(_name_of, expected)}
+        self._expected = {each if isinstance(each, int) else _name_of(each) for each in expected}
+        self._has_restarted = False  # For its peers, a host that ends with an expected error is a fault.
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
 
@@ -70,24 +88,54 @@ class ErrorJudge:
     def _unexpected(self, error: BaseException) -> list[BaseException]:
         return [each for each in leaves_of(error) if not self._is_expected(each)]
 
+    # ------------------------------------------------------------------ what a pass shows
+
+    def _count(self, process: Process, error: BaseException) -> None:
+        if not (process.is_dead or process.site.is_over):
+            self.evidence.errors.update(map(class_and_line, leaves_of(error)))
+
+    def warn_unless_faulted(self, kind: str, event: str, remedy: str) -> None:
+        """Let the search warn of the first event of its kind that no fault precedes."""
+        if self.is_healthy() and not self._has_restarted:
+            self.evidence.suspicions.setdefault(kind, f"{event} before any fault: {remedy}")
+
+    def on_sent(self, process: Process, data: bytes) -> None:
+        """Judge the plain text of a message, if it begins an HTTP answer with status 5xx."""
+        if not (found := SERVER_ERROR.match(data)) or process.is_dead or process.site.is_over:
+            return
+        name, status = process.name, int(found[1])
+        self.evidence.server_errors[f"status {status} from {name}"] += 1
+        if status in self._expected:
+            return
+        event = f"{name} answers with HTTP status {status}"
+        if self.is_strict:
+            violation = Violation("no server errors", f"{event} ({STRICT_REMEDY})", blames=name)
+            in_loop(partial(process.site.fail, violation))
+        else:
+            remedy = f"if it does that on purpose, add {status} to `expected_errors` of Programs"
+            self.warn_unless_faulted(event, event, remedy)
+
     # ------------------------------------------------------------------ errors that are not caught
 
     def on_uncaught(self, process: Process, error: BaseException) -> None:
         """End the process for an error that the program did not catch. Unless the program exits
         normally, a disk fault explains the error or the user expects it, the run fails."""
-        is_normal = isinstance(error, SystemExit) and not error.code
-        if is_normal or (process.has_disk_error and isinstance(error, OSError)):
-            process.kill("ends" if is_normal else f"ends with {error!r}")
-        elif not self._unexpected(error):
+        is_of_disk = process.has_disk_error and isinstance(error, OSError)
+        if isinstance(error, SystemExit) and not error.code:
+            process.kill("ends")
+        elif self._unexpected(error) and (self.is_strict or not is_of_disk):
+            _fail(process, error, f" ({STRICT_REMEDY})" if is_of_disk else "")
+        else:
+            self._count(process, error)
+            self._has_restarted = True
             process.restart_seconds = process.restart_seconds or RESTART_SECONDS
             process.kill(f"ends with {error!r}")
-        else:
-            _fail(process, error)
 
     def on_unhandled(self, process: Process, error: BaseException | None) -> None:
         """Judge the error of a task, callback or thread, which does not end the process."""
         if error is not None and not process.is_dead:
             self.on_raised(process, error)
+            self._count(process, error)
             process.site.tell(process.name, EventKind.NOTE, f"does not catch {error!r}", outlined=1)
 
     def on_raised(self, process: Process, error: BaseException) -> None:
@@ -108,16 +156,24 @@ class ErrorJudge:
         fatal = BLUNDERS if is_retried else TYPOS if is_handled else ()
         self._weigh_all(process, error, "logs", fatal)
 
+    def on_failed_attempt(self, process: Process, error: BaseException) -> None:
+        """Judge the error of a job or of a step that its worker logs only as a warning."""
+        for each in self._unexpected(error):
+            self._excuse(process, each, "logs")
+        self._count(process, error)
+
     def _weigh(self, process: Process, error: BaseException, verb: str, fatal: ErrorClasses = ()) -> None:
         """Fail the run, warn or do nothing. If the error may have been handled on purpose, `fatal`
         has the only classes that fail the run."""
-        if process.is_dead or isinstance(error, OF_FAULTS):
+        if process.is_dead or process.site.is_over:
             return
         is_standard = type(error).__module__.partition(".")[0] in sys.stdlib_module_names
         is_mistake = is_standard and isinstance(error, MISTAKES)
         is_own = any(is_users_frame(frame) for frame, _ in walk_tb(error.__traceback__))
         is_healthy, is_handled = self.is_healthy(), bool(fatal)
-        if is_handled:
+        if isinstance(error, OF_FAULTS):
+            fails = is_mistake = False
+        elif is_handled:
             fails = is_own and is_standard and isinstance(error, fatal)
         elif is_healthy:
             fails = is_mistake or (is_standard and isinstance(error, ValueError))
@@ -125,10 +181,20 @@ class ErrorJudge:
             fails = is_mistake and is_own
         if fails:
             _fail(process, error, f" ({process.name} only logs it)" if verb == "logs" else "")
-        elif is_mistake or (is_healthy and not is_handled and not _follows_io_error(error)):
+            return
+        if is_mistake or (is_healthy and not is_handled and not _follows_io_error(error)):
             name, when = type(error).__name__, " before any fault" if is_healthy else ""
-            text = f"{process.name} {verb} {error!r:.200} at {_line_of(error)}{when}: {REMEDY}"
-            self.suspicions.setdefault(name, text)
+            text = f"{process.name} {verb} {error!r:.200} at {line_of(error)}{when}: {REMEDY}"
+            self.evidence.suspicions.setdefault(name, text)
+        self._excuse(process, error, verb)
+
+    def _excuse(self, process: Process, error: BaseException, verb: str) -> None:
+        """Let an unexpected error pass, unless the judge is strict."""
+        if self.is_strict:
+            _fail(process, error, f" ({STRICT_REMEDY})")
+        elif not (process.is_dead or process.site.is_over):
+            event = f"{process.name} {verb} {class_and_line(error)}"
+            self.warn_unless_faulted(type(error).__name__, event, REMEDY)
 
     # ------------------------------------------------------------------ tasks
 
@@ -160,8 +226,10 @@ class ErrorJudge:
     def _weigh_all(
         self, process: Process, error: BaseException | None, verb: str, fatal: ErrorClasses
     ) -> None:
-        for each in () if error is None else self._unexpected(error):
-            self._weigh(process, each, verb, fatal)
+        if error is not None:
+            for each in self._unexpected(error):
+                self._weigh(process, each, verb, fatal)
+            self._count(process, error)
 
 
 def _is_forgotten(future: asyncio.Future[Any]) -> bool:
@@ -186,8 +254,9 @@ def _follows_io_error(error: BaseException | None) -> bool:
     return isinstance(error, OF_FAULTS)
 
 
-def _line_of(error: BaseException) -> str:
-    return users_line(reversed([*walk_tb(error.__traceback__)]))
+def class_and_line(error: BaseException) -> str:
+    """Leave out the error's text, which may differ each time."""
+    return f"{type(error).__name__} at {line_of(error)}"
 
 
 def _fail(process: Process, error: BaseException, remark: str = "") -> None:
@@ -198,7 +267,7 @@ def _fail(process: Process, error: BaseException, remark: str = "") -> None:
 def _violation_of(process: Process, error: BaseException, remark: str) -> Violation:
     if isinstance(error, Violation):
         return error
-    name, text, line = process.name, str(error), _line_of(error)
+    name, text, line = process.name, str(error), line_of(error)
     if "bad yield" in text or "no running event loop" in text:
         text += ': pass runs_in="trio" or runs_in="asyncio" to Programs'
     if isinstance(error, AssertionError):

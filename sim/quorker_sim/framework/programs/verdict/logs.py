@@ -15,16 +15,23 @@ from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 
+WORKER: Final = "quorker.worker"  # This logger has a warning for each attempt that is retried.
+
 
 def _is_enabled(real: Any, logger: logging.Logger, level: int) -> bool:
     """Let no setting of a logger hide an error."""
-    return level >= logging.ERROR or bool(real(logger, level))
+    least = logging.WARNING if logger.name == WORKER else logging.ERROR
+    return level >= least or bool(real(logger, level))
 
 
 def _handle(real: Any, logger: logging.Logger, record: logging.LogRecord) -> None:
     real(logger, record)
-    if record.levelno >= logging.ERROR and record.exc_info and record.exc_info[1] is not None:
-        _judge(record.exc_info[1], is_retried=record.name.partition(".")[0] == "quorker")
+    if not (record.exc_info and (error := record.exc_info[1]) is not None):
+        return
+    if record.levelno >= logging.ERROR:
+        _judge(error, is_retried=record.name.partition(".")[0] == "quorker")
+    elif record.levelno >= logging.WARNING and record.name == WORKER:
+        in_loop(partial(here().errors.on_failed_attempt, here(), error))
 
 
 def _call_handlers(_: Any, __: logging.Logger, record: logging.LogRecord) -> None:

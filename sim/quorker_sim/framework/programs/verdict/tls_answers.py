@@ -1,0 +1,18 @@
+"""Shows the judge what a program sends over TLS, before it is encrypted."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final
+
+from quorker_sim.framework.programs.processes.process import here
+
+
+def _write(real: Any, tls: object, data: bytes) -> int:
+    size: int = real(tls, data)  # A write that raises is repeated, and must count only once.
+    here().errors.on_sent(here(), data)
+    return size
+
+
+TLS_ANSWERS: Final[dict[str, Callable[..., Any]]] = {"ssl:SSLObject.write": _write}
+"""Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -231,6 +231,14 @@ class ForgetfulFileSystem:
     def has_durable_name(self, path: str) -> bool:
         return self._durable.get(path, self) is self._names.get(path, self)
 
+    def paths(self) -> list[str]:
+        return [*self._names]
+
+    def add_durably(self, path: str, content: bytes | None) -> None:
+        """Add a file, or a directory for None, as if it had always been there."""
+        self._names[path] = self._durable[path] = None if content is None else ForgetfulFile(content)
+        self.capacity += len(content or b"")
+
     # Faults
 
     def kill(self) -> None:

@@ -10,7 +10,6 @@ import socket
 import sqlite3
 import subprocess
 import sys
-import tarfile
 import threading
 import time
 from contextlib import suppress
@@ -44,6 +43,10 @@ def real(tmp_path):
         assert not path.exists()
 
 
+class OwnFile(io.FileIO):
+    pass
+
+
 ATTEMPTS = {
     "uses a real socket": lambda real: real.client.connect(real.address),
     "not for TCP": lambda real: socket.socket(type=socket.SOCK_DGRAM),
@@ -52,10 +55,8 @@ ATTEMPTS = {
     "starts a real thread": lambda real: _thread.start_new_thread(real.path.touch, ()),
     "real process at": lambda real: subprocess.run(real.touch, check=False),
     "real process": lambda real: system(f"touch {real.path}"),
-    "changes the real file": lambda real: real.path.write_text("x"),
-    "pass data_dir": lambda real: os.mkdir(real.path),
-    "changes the real": lambda real: tarfile.TarFile(real.path, "w"),
-    "the real file": lambda real: io.FileIO(real.path, "w"),
+    "would change the real file": lambda real: sqlite3.Connection(real.path),
+    "the real file": lambda real: OwnFile(real.path, "w"),
     "mmap": lambda real: mmap.mmap(os.open("/data/file", os.O_CREAT | os.O_RDWR), 1),
     "calls os.symlink": lambda real: os.symlink("/data/a", "/data/b"),
     "calls dup": lambda real: os.dup(os.open("/data", os.O_RDONLY)),

@@ -4,8 +4,8 @@ The real SQLite runs on files in the scratch directory of the run, and not on th
 because Python cannot give it another file system. A crash rolls back the open transactions and
 keeps the committed ones, which is what `synchronous=FULL` promises.
 
-A database in `data_dir` has an empty file on the simulated disk, so that `os` can find and remove
-it. A database elsewhere begins as a copy of the real file, which is never changed.
+A database begins as a copy of the file that the host sees, which SQLite never changes. A new
+database gets an empty file on the simulated disk, so that `os` can find and remove it.
 
 SQLite itself must never wait for a lock, because the thread that holds it could not run meanwhile.
 So its timeout is 0, and a statement that finds the database busy is repeated in simulated time.
@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import os
 import re
-import shutil
 import sqlite3
+import stat
 import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing, suppress
@@ -28,7 +28,7 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs.disk import files
+from quorker_sim.framework.programs.disk import files, overlay
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.real.threads import in_loop
@@ -320,17 +320,27 @@ def _folder_of(process: ProgramProcess) -> Path:
 
 
 def _file_name(path: str) -> str:
-    return sha256(os.fsencode(os.path.abspath(path))).hexdigest()
+    return sha256(os.fsencode(overlay.name_of(path))).hexdigest()
 
 
-def _refuse_second_copy(process: ProgramProcess, path: str) -> None:
-    """Refuse a job that would change its client's copy of the database of a host."""
-    for host in process.peers.values() if process.has_foreign_jobs else ():
-        with running_on(REAL):
-            is_shared = not host.has_foreign_jobs and (_folder_of(host) / _file_name(path)).exists()
-        if is_shared:
+def _check_other_copies(process: ProgramProcess, path: str) -> None:
+    """Refuse a job that would change its client's copy of the database of a host, and warn of two
+    hosts that may expect to share one."""
+    file = _file_name(path)
+    others = [each for each in process.peers.values() if each.name != process.name]
+    with running_on(REAL):
+        holders = [each for each in others if not each.has_foreign_jobs and (_folder_of(each) / file).exists()]
+    for host in holders:
+        if process.has_foreign_jobs:
             remedy = f'to run the jobs where the database is, pass workers_on=["{host.name}"] to Programs'
             refuse(f"opens its own copy of the database {path!r} of {host.name}", remedy)
+        if not process.is_client and not host.is_client:
+            text = (
+                f"{host.name} and {process.name} both open {path!r}, but have two databases, because each "
+                'host has its own disk: to share one, run both commands on one host, as in ["web.py &", '
+                '"worker.py"]; if they are meant to differ, give them different paths'
+            )
+            process.errors.evidence.suspicions.setdefault("two databases", text)
 
 
 def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
@@ -340,32 +350,32 @@ def _target(process: ProgramProcess, path: str, *, is_uri: bool) -> str:
         path, options = unquote(urlsplit(path).path), dict(parse_qsl(urlsplit(path).query))
     folder = _folder_of(process)
     if path in ("", ":memory:") or options.get("mode") == "memory":
-        options["mode"], file = "memory", folder / str(process.computer.starts) / quote(path, safe="")
+        options["mode"], file = "memory", folder / str(process.start_number) / quote(path, safe="")
     else:
         file = folder / _file_name(path)
-        _refuse_second_copy(process, path)
-        _prepare(os.path.abspath(path), file, creates=options.get("mode", "rwc") == "rwc")
+        _check_other_copies(process, path)
+        _prepare(overlay.name_of(path), file, creates=options.get("mode", "rwc") == "rwc")
     return f"file:{quote(str(file))}?{urlencode(options)}"
 
 
-def _prepare(path: str, file: Path, *, creates: bool) -> None:
+def _prepare(name: str, file: Path, *, creates: bool) -> None:
     """Make the scratch file agree with the simulated disk, or with the real file. No other thread
     runs meanwhile."""
-    name = files.name_of(path)
     try:
-        is_new = name is not None and files.reserve_for_sqlite(name, creates=creates)
+        if overlay.real_kind(name) == stat.S_IFREG:  # It stays real, so that the program can read it.
+            inode = overlay.inode_of(name)
+            is_new, inode.is_database = not inode.is_database, True
+        else:
+            is_new = files.reserve_for_sqlite(name, creates=creates)
     except OSError as error:
         raise sqlite3.OperationalError(CANNOT_OPEN) from error
-    with running_on(REAL):
-        if name is None and (os.path.isdir(path) or not os.path.isdir(os.path.dirname(path))):
-            raise sqlite3.OperationalError(CANNOT_OPEN)
-        file.parent.mkdir(parents=True, exist_ok=True)
-        is_copied = name is None and not file.exists()
-        for suffix in ("", "-wal", "-shm", "-journal"):
-            if is_new:
-                Path(f"{file}{suffix}").unlink(missing_ok=True)
-            elif is_copied and os.path.isfile(path + suffix):
-                shutil.copyfile(path + suffix, f"{file}{suffix}")
+    for suffix in ("", "-wal", "-shm", "-journal") if is_new else ():
+        contents, copy = overlay.contents_of(name + suffix), Path(f"{file}{suffix}")
+        with running_on(REAL):
+            file.parent.mkdir(parents=True, exist_ok=True)
+            copy.unlink(missing_ok=True)
+            if contents is not None:
+                copy.write_bytes(contents)
 
 
 def _register(table: dict[Any, Any], real: Any, /, *args: Any) -> None:

@@ -1,7 +1,7 @@
-"""Puts one directory of each host on its simulated disk, behind `open` and the functions of `os`.
+"""Puts the files of each host on its simulated disk, behind `open` and the functions of `os`.
 
 As on ext4 and XFS, `fsync` of a new file also makes its name durable. A rename or a removal needs
-an `fsync` of the directory. Files elsewhere can be read, but not changed.
+an `fsync` of the directory. `overlay` decides which paths are simulated, and which are still real.
 
 Other threads may run before each call. A buffered file lets them run before it takes its own lock,
 which is in C, and which another thread could not wait for in simulated time.
@@ -12,23 +12,24 @@ from __future__ import annotations
 import dbm.dumb
 import errno
 import io
+import math
 import os
 import posixpath
 import socket
 import stat
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
-from dataclasses import dataclass
 from functools import partial
-from pathlib import Path
 from typing import Any, Final, NoReturn
 from zlib import crc32
 
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 from quorker_sim.cases.case import Step
+from quorker_sim.framework.programs.disk import file_locks, overlay
+from quorker_sim.framework.programs.disk.overlay import ROOT, Inode, fail, inode_of, simulated_name
 from quorker_sim.framework.programs.network.tcp import error_of, shown
 from quorker_sim.framework.programs.processes.process import FIRST_DESCRIPTOR, here, refuse
-from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
+from quorker_sim.framework.programs.threading.switching import crash_point, die, pause
 from quorker_sim.real.faults import RESTART_SECONDS
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
@@ -44,61 +45,35 @@ FLAGS: Final = {
     "x": os.O_CREAT | os.O_EXCL,
 }
 SYNCING: Final[int] = getattr(os, "O_DSYNC", 0)  # O_SYNC includes this bit
-LOCK_SHARED, LOCK_NOT_WAITING, UNLOCK = 1, 4, 8  # as in the module `fcntl`, which Windows lacks
+NAMELESS: Final[int] = getattr(os, "O_TMPFILE", -1)
+UMASK: Final = 0o022
 GET_INHERITANCE, SET_INHERITANCE, GET_FLAGS, SET_FLAGS = 1, 2, 3, 4
 FULL_SYNC: Final = 51  # `F_FULLFSYNC` of macOS
 STREAMS: Final = (os.devnull, "/dev/stdout", "/dev/stderr")
+FOLLOWING_LINKS: Final = ("open", "truncate", "chmod", "chown", "utime", "setxattr", "removexattr")
 
 
-def name_of(path: Any) -> str | None:
-    """Return a path relative to the simulated disk, or None if it is elsewhere."""
-    if isinstance(path, int):
-        return None
-    whole, root = Path(os.path.abspath(os.fsdecode(path))), here().data_dir
-    return "/".join(whole.relative_to(root).parts) if whole.is_relative_to(root) else None
-
-
-def _fail(number: int, name: str) -> NoReturn:
-    raise OSError(number, os.strerror(number), posixpath.join(here().data_dir, name))
+def _require_parent(name: str) -> None:
+    if not (found := here().files.is_directory(posixpath.dirname(name))):
+        fail(errno.ENOENT if found is None else errno.ENOTDIR, name)
 
 
 def _require(name: str, *, is_directory: bool) -> None:
     if (found := here().files.is_directory(name)) is not is_directory:
-        _fail(errno.ENOENT if found is None else errno.EISDIR if found else errno.ENOTDIR, name)
-
-
-@dataclass(slots=True, eq=False)
-class _Inode:
-    """Holds what the disk knows about a file apart from its name and contents. A crash keeps it."""
-
-    number: int
-    changed_ns: int
-    mode: int
-    is_database: bool = False
-
-
-def _inode(name: str) -> _Inode:
-    process = here()
-    if name not in process.inodes:
-        number = process.computer.starts << 32 | next(process.numbers)
-        process.inodes[name] = _Inode(
-            number, process.time_ns(), 0o755 if process.files.is_directory(name) else 0o644
-        )
-    inode: _Inode = process.inodes[name]
-    return inode
+        fail(errno.ENOENT if found is None else errno.EISDIR if found else errno.ENOTDIR, name)
 
 
 def _refuse_database(act: str, name: str) -> None:
-    if _inode(name).is_database:
+    if inode_of(name).is_database:
         refuse(f"{act} the SQLite database {name}", "only SQLite has its contents; use Connection.backup")
 
 
 def reserve_for_sqlite(name: str, *, creates: bool) -> bool:
-    """Give a database an empty, durable file, and return whether the database is new."""
+    """Give a database a durable file, and return whether SQLite has not used that file yet."""
+    if creates:
+        overlay.adopt(name)
     opened = Descriptor(name, os.O_RDWR | os.O_CREAT * creates)
-    opened.close()
-    if opened.fstat().st_size:
-        refuse(f"opens {name} with SQLite after it wrote that file itself", "let only SQLite write it")
+    opened.discard()
     is_new, opened.inode.is_database = not opened.inode.is_database, True
     _save_name(name)
     return is_new
@@ -106,7 +81,7 @@ def reserve_for_sqlite(name: str, *, creates: bool) -> bool:
 
 def _save_name(name: str) -> None:
     while name and not here().files.has_durable_name(name):
-        here().files.fsync_dir(name := posixpath.dirname(name))
+        here().files.fsync_dir(name := name.rpartition("/")[0])
 
 
 class Descriptor:
@@ -115,17 +90,16 @@ class Descriptor:
     def __init__(self, name: str, flags: int) -> None:
         process = self._process = here()
         self._files, self._name, self._flags, self._position = process.files, name, flags, 0
-        self._lock = UNLOCK
         found = self._files.is_directory(name)
         if found is None and flags & os.O_CREAT:
-            _require(posixpath.dirname(name), is_directory=True)
+            _require_parent(name)
             self._files.close(self._files.create(name))
         elif flags & os.O_EXCL:
-            _fail(errno.EEXIST, name)
+            fail(errno.EEXIST, name)
         elif not found or flags & CHANGING:
             _require(name, is_directory=False)
         self._handle = None if found else self._files.open(name)
-        self.name, self.inode = name, _inode(name)
+        self.name, self.inode = name, inode_of(name)
         if flags & os.O_TRUNC:
             _refuse_database("truncates", name)
             self.ftruncate(0)
@@ -134,7 +108,7 @@ class Descriptor:
 
     def _file(self, forbidden: int = -1) -> int:
         if self._handle is None or self._flags & (os.O_WRONLY | os.O_RDWR) == forbidden:
-            _fail(errno.EISDIR if self._handle is None else errno.EBADF, self._name)
+            fail(errno.EISDIR if self._handle is None else errno.EBADF, self._name)
         return self._handle
 
     def pread(self, size: int, offset: int) -> bytes:
@@ -172,7 +146,7 @@ class Descriptor:
     def lseek(self, offset: int, whence: int = os.SEEK_SET) -> int:
         position = offset + (0, self._position, self._files.size(self._file()))[whence]
         if position < 0:
-            _fail(errno.EINVAL, self._name)
+            fail(errno.EINVAL, self._name)
         self._position = position
         return position
 
@@ -195,7 +169,7 @@ class Descriptor:
             die()
         name = self._name
         if self._handle is None:
-            self._files.fsync_dir(name)
+            self._files.fsync_dir(name.removesuffix(ROOT))
         else:
             self._files.fdatasync(self._handle)
         _save_name(name)
@@ -204,21 +178,13 @@ class Descriptor:
 
     fdatasync = fsync
 
-    def lockf(self, *_: int) -> None:
-        """Lock nothing, because this kind of lock only keeps other processes out."""
+    def lockf(self, operation: int, length: int = 0, start: int = 0, whence: int = os.SEEK_SET) -> None:
+        start += (0, self._position, self.fstat().st_size)[whence]
+        span = sorted((start, start + length if length else math.inf))
+        file_locks.apply(self.inode, file_locks.FileLock("lockf", self._process, self._process, operation, *span))
 
     def flock(self, operation: int) -> None:
-        kind = operation & ~LOCK_NOT_WAITING
-
-        def is_free() -> bool:
-            opened = (each for each in self._process.descriptors.values() if isinstance(each, Descriptor))
-            held = {each._lock for each in opened if each is not self and each.inode is self.inode} - {UNLOCK}
-            return kind == UNLOCK or not held or held | {kind} == {LOCK_SHARED}
-
-        if not wait_until(is_free, self.inode, "flock", 0 if operation & LOCK_NOT_WAITING else None):
-            raise error_of(errno.EAGAIN)
-        self._lock = kind
-        wake(self.inode)
+        file_locks.apply(self.inode, file_locks.FileLock("flock", self._process, self, operation))
 
     def fchmod(self, mode: int) -> None:
         self.inode.mode = stat.S_IMODE(mode)
@@ -231,7 +197,12 @@ class Descriptor:
 
     def close(self) -> None:
         self._process.descriptors.pop(self.number, None)
-        wake(self.inode)
+        file_locks.release(self.inode, self, self._process)
+
+    def discard(self) -> None:
+        """Close a descriptor that the program has not seen, and keep its locks from `lockf`."""
+        del self._process.descriptors[self.number]
+        file_locks.release(self.inode, self)
 
 
 class _RawFile(io.RawIOBase):
@@ -312,10 +283,14 @@ def open_file(
     """Replace `open`."""
     access = os.O_RDWR if "+" in mode else os.O_RDONLY if "r" in mode else os.O_WRONLY
     flags = access | sum(bits for letter, bits in FLAGS.items() if letter in mode)
-    if not _is_simulated(file):
-        _refuse_changes(file, flags)
-        return real(file, mode, buffering, encoding, errors, newline, closefd, opener)
-    number = file if isinstance(file, int) else (opener or os.open)(file, flags)
+    if isinstance(file, int):
+        number = file
+    elif opener or flags & CHANGING or _is_simulated(file):
+        number = (opener or partial(os.open, mode=0o666))(os.fspath(file), flags)
+    else:
+        return real(file, mode, buffering, encoding, errors, newline, closefd)
+    if not _is_simulated(number):
+        return real(file, mode, buffering, encoding, errors, newline, closefd, lambda *_: number)  # pyright: ignore[reportUnknownLambdaType]
     raw = _RawFile(_descriptor(number), file if isinstance(file, int) else os.fspath(file), mode, closefd)
     raw.seek(0, os.SEEK_END if "a" in mode else os.SEEK_CUR)
     if buffering == 0:
@@ -332,21 +307,22 @@ def open_file(
 def open_raw(real: Any, file: Any, mode: str = "r", closefd: bool = True, opener: Any = None) -> Any:
     """Replace `io.FileIO`."""
 
-    def open_real(*_: object) -> Any:
-        return real(file, mode, closefd, opener)
+    def open_real(*args: object) -> Any:
+        return real(file, mode, *args[6:])  # `closefd` and `opener`
 
     return open_file(open_real, file, mode, 0, closefd=closefd, opener=opener)
 
 
 def open_dbm(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
     """Replace `dbm.open`. Only the kind that is written in Python reaches the simulated disk."""
-    return real(file, flag, *args) if name_of(file) is None else dbm.dumb.open(file, flag, *args)
+    is_dumb = _is_simulated(file) or flag == "n" or (flag == "c" and dbm.whichdb(file) is None)
+    return dbm.dumb.open(file, flag, *args) if is_dumb else real(file, flag, *args)
 
 
 def open_dbm_in_c(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
-    if name_of(file) is not None or not flag.startswith("r"):
+    if _is_simulated(file) or not flag.startswith("r"):
         refuse(
-            f"opens {os.fsdecode(file)!r} with a dbm in C, which uses real files", "use dbm.open in data_dir"
+            f"opens {os.fsdecode(file)!r} with a dbm in C, which uses real files", "use dbm.open with a new file"
         )
     return real(file, flag, *args)
 
@@ -359,7 +335,7 @@ def map_file(real: Any, fileno: int, *args: Any, **named: Any) -> Any:
 
 
 def _is_simulated(file: Any) -> bool:
-    return file >= FIRST_DESCRIPTOR if isinstance(file, int) else name_of(file) is not None
+    return file >= FIRST_DESCRIPTOR if isinstance(file, int) else simulated_name(file) is not None
 
 
 def _descriptor(number: int) -> Descriptor:
@@ -369,16 +345,29 @@ def _descriptor(number: int) -> Descriptor:
     return found
 
 
-def _refuse_changes(path: Any, flags: int = CHANGING) -> None:
-    if flags & CHANGING and not isinstance(path, int) and os.fsdecode(path) not in STREAMS:
-        remedy = f"only {here().data_dir} is simulated, so write there, or pass data_dir to the Simulation"
-        refuse(f"changes the real file {os.fsdecode(path)!r}", remedy)
+def _mixed_directory(path: Any) -> str | None:
+    """Return the name of a directory that has a place on the disk, and perhaps real entries too."""
+    files = here().files
+    name = overlay.name_of(_whole_path(path, None)) if files.is_directory(ROOT) else ROOT
+    return name if files.is_directory(name) else None
+
+
+def _on_real_descriptor(method: str, real: Any, number: int, *args: Any) -> Any:
+    """Let a change through the descriptor of a real file or directory reach the simulated disk."""
+    if method in ("fchmod", "fchown"):
+        return getattr(os, method.removeprefix("f"))(overlay.real_path_of(number), *args)
+    if method in ("fsync", "fdatasync") and (name := _mixed_directory(number)) is not None:
+        pause()
+        opened = Descriptor(name, os.O_RDONLY)
+        opened.discard()
+        return opened.fsync()
+    return real(number, *args)
 
 
 def _on_descriptor(method: str, real: Any, file: Any, *args: Any) -> Any:
     number = file if isinstance(file, int) else file.fileno()
     if not _is_simulated(number):
-        return real(file, *args)
+        return _on_real_descriptor(method, real, number, *args)
     pause()
     if not hasattr(Descriptor, method):
         refuse(
@@ -404,43 +393,82 @@ def _control(real: Any, file: Any, command: int, flags: Any = 0, /) -> Any:
 
 
 def _whole_path(path: Any, directory: int | None) -> Any:
-    """Return the path of a simulated descriptor, or of a name in a simulated `dir_fd`."""
-    if isinstance(path, int):
-        return os.path.join(here().data_dir, _descriptor(path).name) if _is_simulated(path) else path
-    is_relative = directory is not None and _is_simulated(directory)
-    return os.path.join(_whole_path(directory, None), os.fsdecode(path)) if is_relative else path
+    """Return the path of a descriptor, or of a name in a `dir_fd`."""
+    if not isinstance(path, int):
+        return path if directory is None else os.path.join(_whole_path(directory, None), os.fsdecode(path))
+    if _is_simulated(path):
+        return os.path.join(here().data_dir, _descriptor(path).name)
+    return overlay.real_path_of(path)
 
 
-def _on_path(act: Any, changes: bool, real: Any, path: Any = ".", *args: Any, **named: Any) -> Any:
+def _reading(act: Any, real: Any, path: Any = ".", *args: Any, **named: Any) -> Any:
     """Call `act` with the name of a simulated file, or the real function for another file."""
     if act is _stat and isinstance(path, int):
         return _on_descriptor("fstat", real, path)
-    name = name_of(_whole_path(path, named.get("dir_fd", named.get("src_dir_fd"))))
+    whole = _whole_path("." if path is None else path, directory := named.pop("dir_fd", None))
+    follows_link = named.get("follow_symlinks", real.__name__ not in ("lstat", "readlink"))
+    name = simulated_name(whole, follows_link=follows_link)
+    if name is None and act is _listdir:
+        name = _mixed_directory(whole)
     if name is None:
-        _refuse_changes(path, (args or [named["flags"]])[0] if act is _open else CHANGING * changes)
-        return real(path, *args, **named)
+        return real(path if directory is None else whole, *args, **named)
+    _require_support(act, real)
+    if act is _open or not name.startswith(ROOT):  # Caches look at real paths only in the first run.
+        pause()
+    found = act(name, *args, **named)
+    return [*map(os.fsencode, found)] if act is _listdir and isinstance(path, bytes) else found
+
+
+def _changing(act: Any, real: Any, path: Any = None, *args: Any, **named: Any) -> Any:
+    """Call `act` with the name of a file that the disk has adopted. Nothing real is called."""
+    _require_support(act, real)
+    whole = _whole_path(named.pop("src", path), named.get("dir_fd", named.get("src_dir_fd")))
+    pause()
+    name = overlay.name_of(whole, follows_link=named.get("follow_symlinks", real.__name__ in FOLLOWING_LINKS))
+    kind = overlay.real_kind(name)
+    if kind and act is _mkdir:
+        fail(errno.EEXIST, name)
+    if kind == stat.S_IFDIR and act in (_open, _remove, _truncate):
+        fail(errno.EISDIR, name)
+    if kind == stat.S_IFLNK and act is not _remove:
+        refuse(f"calls os.{real.__name__} for the link {name}", "the simulated disk can only remove links")
+    return act(overlay.adopt(name), *args, **named)
+
+
+def _require_support(act: object, real: Any) -> None:
     if act is None:
         refuse(f"calls os.{real.__name__}, which the simulated disk lacks", "use plain files and directories")
-    pause()
-    return act(name, *args, **named)
 
 
-def _open(name: str, flags: int, *_: object, **__: object) -> int:
-    return Descriptor(name, flags).number
+def _open_path(real: Any, path: Any, flags: int, mode: int = 0o777, *, dir_fd: int | None = None) -> Any:
+    """Replace `os.open`."""
+    if flags & NAMELESS == NAMELESS:  # `tempfile` then uses a name.
+        pause()
+        raise error_of(errno.EOPNOTSUPP)
+    if os.fsdecode(path) in STREAMS:
+        return real(path, flags, mode)
+    return (_changing if flags & CHANGING else _reading)(_open, real, path, flags, mode, dir_fd=dir_fd)
 
 
-def _status(size: int | None, inode: _Inode) -> os.stat_result:
+def _open(name: str, flags: int, mode: int, **_: object) -> int:
+    is_new, opened = here().files.is_directory(name) is None, Descriptor(name, flags)
+    if is_new:
+        opened.fchmod(mode & ~UMASK)
+    return opened.number
+
+
+def _status(size: int | None, inode: Inode) -> os.stat_result:
     mode, ns = (stat.S_IFDIR if size is None else stat.S_IFREG) | inode.mode, inode.changed_ns
     times = {
         f"st_{each}time{unit}": value for each in "amc" for unit, value in (("", ns / SECOND), ("_ns", ns))
     }
-    fields = (mode, inode.number, 0, 1, 0, 0, size or 0, *[ns // SECOND] * 3)
+    fields = (mode, inode.number, 0, 1, os.geteuid(), os.getegid(), size or 0, *[ns // SECOND] * 3)
     return os.stat_result(fields, {**times, "st_blksize": 8 * SECTOR_BYTES})
 
 
 def _stat(name: str, **_: object) -> os.stat_result:
     opened = Descriptor(name, os.O_RDONLY)
-    opened.close()
+    opened.discard()
     return opened.fstat()
 
 
@@ -448,7 +476,7 @@ def _listdir(name: str) -> list[str]:
     """Return the names in an order that the seed decides, as real disks do by a hash."""
     _require(name, is_directory=True)
     seed = here().site.case.seed
-    return sorted(here().files.listdir(name), key=lambda each: key(seed, "listdir", each))
+    return sorted(overlay.entries(name), key=lambda each: key(seed, "listdir", each))
 
 
 class _Entry:
@@ -461,22 +489,23 @@ class _Entry:
     def __fspath__(self) -> str:
         return self.path
 
-    def stat(self, **_: object) -> os.stat_result:
-        return os.stat(self._whole)
+    def stat(self, *, follow_symlinks: bool = True) -> os.stat_result:
+        return os.stat(self._whole, follow_symlinks=follow_symlinks)
 
     def inode(self) -> int:
-        return self.stat().st_ino
+        return self.stat(follow_symlinks=False).st_ino
 
-    def is_dir(self, **_: object) -> bool:
-        return os.path.isdir(self._whole)
+    def is_dir(self, *, follow_symlinks: bool = True) -> bool:
+        return (follow_symlinks or not self.is_symlink()) and os.path.isdir(self._whole)
 
-    def is_file(self, **_: object) -> bool:
-        return os.path.isfile(self._whole)
+    def is_file(self, *, follow_symlinks: bool = True) -> bool:
+        return (follow_symlinks or not self.is_symlink()) and os.path.isfile(self._whole)
 
     def is_symlink(self) -> bool:
-        return False
+        return overlay.real_kind(overlay.name_of(self._whole, follows_link=False)) == stat.S_IFLNK
 
-    is_junction = is_symlink
+    def is_junction(self) -> bool:
+        return False
 
 
 class _Entries(nullcontext[Iterator[_Entry]]):
@@ -492,7 +521,8 @@ class _Entries(nullcontext[Iterator[_Entry]]):
 
 
 def _scandir(real: Any, path: Any = ".") -> Any:
-    if not _is_simulated(path):
+    path = "." if path is None else path
+    if not _is_simulated(path) and _mixed_directory(path) is None:
         return real(path)
     directory = path if isinstance(path, int) else os.fsdecode(path)
     return _Entries(iter([_Entry(directory, name) for name in os.listdir(directory)]))
@@ -504,34 +534,38 @@ def _chdir(real: Any, path: Any) -> None:
     try:
         real(path)
     except OSError:
-        if name_of(path) is not None and os.path.isdir(path):
-            refuse(f"calls os.chdir into {here().data_dir}, which is not simulated,", "use absolute paths")
+        if _is_simulated(path) and os.path.isdir(path):
+            refuse(f"calls os.chdir into {os.fsdecode(path)}, which only the simulated disk has,", "use absolute paths")
         raise
     here().memories.undo.callback(real, before)
 
 
-def _mkdir(name: str, *_: object, **__: object) -> None:
+def _mkdir(name: str, mode: int = 0o777, **_: object) -> None:
     if here().files.is_directory(name) is not None:
-        _fail(errno.EEXIST, name)
-    _require(posixpath.dirname(name), is_directory=True)
+        fail(errno.EEXIST, name)
+    _require_parent(name)
     here().files.mkdir(name)
+    if mode != 0o777:
+        inode_of(name).mode = mode & ~UMASK
 
 
 def _remove(name: str, *, is_directory: bool = False, **_: object) -> None:
     _require(name, is_directory=is_directory)
     if is_directory and (_listdir(name) or not name):
-        _fail(errno.ENOTEMPTY, name)
+        fail(errno.ENOTEMPTY, name)
     here().files.unlink(name)
     here().inodes.pop(name, None)
     here().note(EventKind.PERSIST, f"removes {name}")
 
 
-def _rename(source: str, path: Any, dst_dir_fd: int | None = None, **_: object) -> None:
-    target, files = name_of(_whole_path(path, dst_dir_fd)), here().files
-    if target is None or files.is_directory(source) or files.is_directory(target):
-        refuse(f"renames {source} to {os.fsdecode(path)!r}", f"only files within {here().data_dir} can move")
-    _require(source, is_directory=False)
-    _require(posixpath.dirname(target), is_directory=True)
+def _rename(source: str, dst: Any, dst_dir_fd: int | None = None, **_: object) -> None:
+    files = here().files
+    if not files.is_directory(source):
+        _require(source, is_directory=False)
+    target = overlay.adopt(overlay.name_of(_whole_path(dst, dst_dir_fd), follows_link=False))
+    if files.is_directory(source) or files.is_directory(target):
+        refuse(f"renames {source} to {os.fsdecode(dst)!r}", "the simulated disk cannot rename directories")
+    _require_parent(target)
     if source != target:
         _refuse_database("renames", source)
         files.rename(source, target)
@@ -542,21 +576,28 @@ def _rename(source: str, path: Any, dst_dir_fd: int | None = None, **_: object) 
 def _truncate(name: str, length: int) -> None:
     opened = Descriptor(name, os.O_WRONLY)
     opened.ftruncate(length)
-    opened.close()
+    opened.discard()
 
 
-def _access(name: str, *_: object, **__: object) -> bool:
+def _access(real: Any, /, *args: Any, **named: Any) -> Any:
+    try:
+        return _reading(_exists, real, *args, **named)
+    except OSError:
+        return False
+
+
+def _exists(name: str, *_: object, **__: object) -> bool:
     return here().files.is_directory(name) is not None
 
 
 def _chmod(name: str, mode: int, **_: object) -> None:
     _stat(name)
-    _inode(name).mode = stat.S_IMODE(mode)
+    inode_of(name).mode = stat.S_IMODE(mode)
 
 
 def _utime(name: str, times: Any = None, *, ns: Any = None, **_: object) -> None:
     _stat(name)
-    _inode(name).changed_ns = ns[1] if ns else round(times[1] * SECOND) if times else here().time_ns()
+    inode_of(name).changed_ns = ns[1] if ns else round(times[1] * SECOND) if times else here().time_ns()
 
 
 def _nothing(name: str, *_: object, **__: object) -> list[str]:
@@ -565,9 +606,13 @@ def _nothing(name: str, *_: object, **__: object) -> list[str]:
     return []
 
 
+def _unsupported(name: str, *_: object, **__: object) -> NoReturn:
+    fail(errno.ENOTSUP, name)
+
+
 def _readlink(name: str, **_: object) -> NoReturn:
     _stat(name)
-    _fail(errno.EINVAL, name)
+    fail(errno.EINVAL, name)
 
 
 _OF_DESCRIPTORS: Final = (
@@ -575,11 +620,9 @@ _OF_DESCRIPTORS: Final = (
     "dup dup2 readv writev preadv pwritev fstatvfs fchdir"  # These are refused.
 )
 _READING: Final[dict[str, Any]] = {
-    "open": _open,
     "stat": _stat,
     "lstat": _stat,
     "listdir": _listdir,
-    "access": _access,
     "listxattr": _nothing,
     "readlink": _readlink,
     **dict.fromkeys(("statvfs", "getxattr")),
@@ -594,13 +637,16 @@ _WRITING: Final[dict[str, Any]] = {
     "replace": _rename,
     "chmod": _chmod,
     "utime": _utime,
-    "chown": _nothing,
-    **dict.fromkeys(("link", "symlink", "mkfifo", "mknod", "setxattr", "removexattr")),
+    **dict.fromkeys(("chown", "lchown", "chflags"), _nothing),
+    **dict.fromkeys(("link", "symlink", "mkfifo", "mknod")),
+    **dict.fromkeys(("setxattr", "removexattr"), _unsupported),
 }
 OF_OS: Final[dict[str, Callable[..., Any]]] = {
     **{name: partial(_on_descriptor, name) for name in _OF_DESCRIPTORS.split()},
-    **{name: partial(_on_path, act, False) for name, act in _READING.items()},
-    **{name: partial(_on_path, act, True) for name, act in _WRITING.items()},
+    **{name: partial(_reading, act) for name, act in _READING.items()},
+    **{name: partial(_changing, act) for name, act in _WRITING.items()},
+    "open": _open_path,
+    "access": _access,
     "scandir": _scandir,
     "chdir": _chdir,
 }

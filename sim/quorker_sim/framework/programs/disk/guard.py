@@ -1,0 +1,164 @@
+"""Stops a program that gets past the replaced functions to a real file.
+
+Python raises an audit event in C before it changes a file, by whatever name or class the call has
+come. The hook that receives these events cannot be removed. It does nothing unless the caller is a
+program, or the cleanup of what a program has left behind.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
+from contextvars import Context, ContextVar
+from functools import cache, partial
+from traceback import walk_stack
+from typing import Any, Final, TypeVar
+from urllib.parse import parse_qsl, unquote, urlsplit
+from weakref import WeakValueDictionary
+
+from quorker_sim.framework.programs.disk.files import CHANGING, STREAMS
+from quorker_sim.framework.programs.disk.ownership import TURNS
+from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
+
+T = TypeVar("T")
+OF_ONE_PATH: Final = "chflags chmod chown mkdir remove removexattr rmdir setxattr truncate utime"
+PATHS: Final = {
+    **{f"os.{name}": (0,) for name in OF_ONE_PATH.split()},
+    **dict.fromkeys(("open", "sqlite3.connect"), (0,)),
+    **dict.fromkeys(("os.link", "os.rename"), (0, 1)),
+    "os.symlink": (1,),
+}
+"""Says, for each audit event that changes files, which of its arguments they are."""
+REMEDY: Final = (
+    "call open, sqlite3.connect or the function of os by its name; a class such as sqlite3.Connection, "
+    "or a function that was stored before the run, is not simulated"
+)
+WRITER_OF_BYTECODE: Final = "<frozen importlib._bootstrap_external>"
+
+survivors: Final = WeakValueDictionary[int, object]()
+"""Holds the objects of programs that have outlived their run, by their ids."""
+_on_change: Final = ContextVar[Callable[[str], None] | None]("on a change of a real file", default=None)
+
+
+class ChangeRefused(BaseException):
+    """Ends the cleanup of a program. It is no `Exception`, so that nothing tries another way."""
+
+
+@cache
+def install() -> None:
+    events, is_finalizing = frozenset(PATHS), sys.is_finalizing  # The hook outlives this module.
+
+    def hook(event: str, args: tuple[Any, ...]) -> None:
+        if event in events and not is_finalizing():
+            _on_event(event, args)
+
+    sys.addaudithook(hook)
+
+
+def _on_event(event: str, args: tuple[Any, ...]) -> None:
+    process = current() or TURNS.process_of_thread()
+    react = _on_change.get() if process is None else partial(_stop_program, process)
+    if react is not None and (paths := _changed_paths(event, args)):
+        caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]
+        if caller is None or caller.f_code.co_filename != WRITER_OF_BYTECODE:
+            for path in paths:
+                react(path)
+
+
+def _changed_paths(event: str, args: tuple[Any, ...]) -> list[str]:
+    if event in ("open", "os.truncate") and isinstance(args[0], int):
+        return []  # Only code outside the simulation can have opened it for writing.
+    paths = [str(args[at]) if isinstance(args[at], int) else os.fsdecode(args[at]) for at in PATHS[event]]
+    if event == "open" and (not args[2] & CHANGING or paths[0] in STREAMS):
+        return []
+    return _files_of_database(paths[0]) if event == "sqlite3.connect" else paths
+
+
+def _files_of_database(path: str) -> list[str]:
+    if path.startswith("file:"):
+        uri = urlsplit(path)
+        path = "" if dict(parse_qsl(uri.query)).get("mode") in ("memory", "ro") else unquote(uri.path)
+    return [] if path in ("", ":memory:") else [path]
+
+
+def _stop_program(process: ProgramProcess, path: str) -> None:
+    if os.path.normpath(path).startswith(f"{process.site.scratch}/"):
+        return
+    if current() is not None and not process.site.is_over:
+        refuse(f"would change the real file {path!r}", REMEDY)
+    text = (
+        f"{process.name} was kept from changing the real file {path!r} in code that is not simulated, such "
+        "as an empty contextvars.Context: use contextvars.copy_context instead"
+    )
+    process.errors.evidence.suspicions.setdefault("real file", text)
+    raise PermissionError(text)
+
+
+# ---------------------------------------------------------------------- shared modules
+
+
+def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
+    """Make a call for a program outside the simulation, and warn if it changes a real file. A
+    library that is imported there serves the test too, and may need its real cache."""
+    process, before = here(), dict[str, object]()
+
+    def note(path: str) -> None:
+        before.setdefault(path, _version_of(path))
+
+    def run() -> T:
+        _on_change.set(note)
+        try:
+            return call(*args, **named)
+        finally:
+            for path in (path for path, old in [*before.items()] if _version_of(path) != old):
+                if "__pycache__" not in path:
+                    process.errors.evidence.suspicions.setdefault("import", _words_for_import(process, path))
+
+    with TURNS.given_to(None):
+        return Context().run(run)
+
+
+def _words_for_import(process: ProgramProcess, path: str) -> str:
+    return (
+        f"a shared module has changed the real file {path!r} while {process.name} imported it: name the "
+        "program by its file, and an installed package in `own_packages`, or import it before the run"
+    )
+
+
+def _version_of(path: str) -> object:
+    with suppress(OSError, ValueError):
+        status = os.stat(path)
+        return status.st_ino, status.st_size, status.st_ctime_ns
+    return None
+
+
+# ---------------------------------------------------------------------- after the run
+
+
+@contextmanager
+def ending_at_real_change() -> Generator[None]:
+    """End the block just before it would change a real file."""
+
+    def end(path: str) -> None:
+        raise ChangeRefused(path)
+
+    token = _on_change.set(end)
+    try:
+        with suppress(ChangeRefused):
+            yield
+    finally:
+        _on_change.reset(token)
+
+
+def guard_exit() -> None:
+    """Keep the later exit handlers from changing real files through `survivors`. For example, a
+    library for logging may close a sink of a program there, and remove its old files."""
+
+    def check(path: str) -> None:
+        frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
+        if any(id(frame.f_locals.get("self")) in survivors for frame, _ in frames):
+            raise PermissionError(f"an object of a simulated program cannot change the real file {path!r}")
+
+    _on_change.set(check)

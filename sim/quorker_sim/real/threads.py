@@ -5,6 +5,9 @@ So a run with such threads is deterministic, and their code takes no simulated t
 
 A thread asks the loop for one thing at a time: its *request*. A trio task awaits each request, and
 resumes the thread with the outcome. Other tasks and threads run while that task waits.
+
+Python frees the values of a `threading.local` after the thread's function has returned. Their
+finalizers may close sockets or write files, so a thread stays simulated until it has really ended.
 """
 
 from __future__ import annotations
@@ -14,8 +17,9 @@ import sys
 import threading
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from contextvars import copy_context
+from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
+from itertools import count
 from queue import Empty, SimpleQueue
 from traceback import walk_stack
 from types import FrameType
@@ -28,9 +32,11 @@ from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
 PATIENCE_SECONDS: Final = 60  # in real time, for a thread that makes no request
+ENDING_SECONDS: Final = 0.001  # in real time, between two looks at a thread that ends
 CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
 DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd")
 _thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those
+_queues_at_end: Final[ContextVar[Any]] = ContextVar("queues_at_end", default=None)  # outlives `_thread`
 # A run of ordinary programs replaces these methods.
 _get: Final[Any] = vars(SimpleQueue)["get"]
 _put: Final[Any] = vars(SimpleQueue)["put"]
@@ -71,11 +77,12 @@ class SimulatedThread:
         self._call, self._on_stuck, self._context = call, on_stuck, copy_context()
         self._requests, self._answers = SimpleQueue[Any](), SimpleQueue[Any]()
         self._request: Any = None
-        self._is_abandoned = False
+        self._result: Any = None  # the outcome of the call, while the thread may still run finalizers
         self._real: threading.Thread
 
     def start(self, thread: threading.Thread, first: Nap | None = None) -> None:
         """Let `thread` make the call, after the nap `first`. Await `finish` next."""
+        contexts, results = [self._context.copy()], list[object]()
 
         def begin() -> object:
             _thread.queues = self._requests, self._answers
@@ -84,9 +91,19 @@ class SimulatedThread:
 
         def main() -> None:
             del vars(thread)["run"]
-            _put(self._requests, outcome.capture(self._context.copy().run, begin))
+            results.append(outcome.capture(contexts[0].run, begin))
 
-        self._real, self._request, vars(thread)["run"] = thread, first or _Call(int), main
+        def bootstrap() -> None:
+            del vars(thread)["_bootstrap"]
+            vars(threading.Thread)["_bootstrap"](thread)
+            for variable, value in self._context.items():  # Finalizers run in the outermost context.
+                variable.set(value)
+            _queues_at_end.set(_thread.queues)
+            contexts.clear()
+            _put(self._requests, results.pop())
+
+        self._real, self._request = thread, first or _Call(int)
+        vars(thread).update(run=main, _bootstrap=bootstrap)
         # An abandoned thread must not keep Python from exiting, but new threads inherit `daemon`.
         is_daemon, thread.daemon = thread.daemon, True
         with running_on(REAL):
@@ -101,12 +118,9 @@ class SimulatedThread:
             answer = await outcome.acapture(request)
             cancellations += isinstance(getattr(answer, "error", None), trio.Cancelled)
             if cancellations > CANCELLATIONS_MAX:
-                self._is_abandoned, self._request = True, answer
+                self._request = answer
             elif self._request is request:  # Otherwise `hurry` has answered it.
                 self._resume(answer)
-        if not self._is_abandoned:
-            with running_on(REAL):
-                self._real.join()
         await trio.lowlevel.checkpoint_if_cancelled()
         return request.unwrap()  # pyright: ignore[reportUnknownMemberType, reportUnknownVariableType]
 
@@ -130,9 +144,26 @@ class SimulatedThread:
         _put(self._answers, answer)
         while self._request is None:
             with suppress(Empty):
-                self._request = _get(self._requests, timeout=self._on_stuck and PATIENCE_SECONDS)
+                self._request = self._next_request()
             if self._request is None:
                 self._give_up()
+
+    def _next_request(self) -> object:
+        """Return a request, or the result once the real thread has ended. Raise `Empty` if the
+        thread is stuck."""
+        if self._result is None:
+            request: object = _get(self._requests, timeout=self._on_stuck and PATIENCE_SECONDS)
+            if not isinstance(request, outcome.Outcome):
+                return request
+            self._result = request
+        with running_on(REAL):
+            for _ in range(int(PATIENCE_SECONDS / ENDING_SECONDS)) if self._on_stuck else count():
+                threading.Thread.join(self._real, ENDING_SECONDS)
+                if not self._requests.empty():
+                    return _get(self._requests)
+                if not threading.Thread.is_alive(self._real):
+                    return self._result
+        raise Empty
 
     def _give_up(self) -> None:
         """Report a thread that spins or really blocks, unless a debugger has stopped it."""
@@ -143,7 +174,7 @@ class SimulatedThread:
         assert self._on_stuck is not None
         self._on_stuck(frame)
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(SystemExit))
-        self._is_abandoned, self._request = True, outcome.Error(SystemExit())
+        self._request = outcome.Error(SystemExit())
 
 
 async def run_in_thread(call: Callable[[], T]) -> T:
@@ -157,7 +188,16 @@ async def run_in_thread(call: Callable[[], T]) -> T:
 
 def is_simulated_thread() -> bool:
     """Return whether the caller runs in a `SimulatedThread`."""
-    return hasattr(_thread, "queues") and not trio.lowlevel.in_trio_run()
+    return _queues() is not None and not trio.lowlevel.in_trio_run()
+
+
+def has_turn() -> bool:
+    """Return whether the caller may use `in_loop`, which a thread outside the run must not."""
+    return _queues() is not None or trio.lowlevel.in_trio_run()
+
+
+def _queues() -> Any:
+    return getattr(_thread, "queues", None) or _queues_at_end.get()
 
 
 def start_and_join(call: Callable[[], object]) -> None:
@@ -169,7 +209,7 @@ def start_and_join(call: Callable[[], object]) -> None:
 
 def call_in_loop(start: Callable[[], Awaitable[T]]) -> T:
     """From a `SimulatedThread`, await `start()` in the event loop and return its result."""
-    requests, answers = _thread.queues
+    requests, answers = _queues()
     _put(requests, start)
     result: T = _get(answers).unwrap()
     return result

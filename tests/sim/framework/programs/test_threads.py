@@ -3,10 +3,13 @@
 import asyncio
 import os
 import queue
+import socket
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext, suppress
+from contextvars import ContextVar
 from functools import partial
 from pathlib import Path
 
@@ -236,3 +239,24 @@ def test_thread_that_spins_on_sleep_lets_time_pass():
         return any(time.sleep(0) or event.is_set() for _ in range(1_000))
 
     assert value_of(spin)
+
+
+@pytest.mark.parametrize("keep", [partial(setattr, threading.local(), "session"), ContextVar("session").set])
+def test_finalizers_at_the_end_of_a_thread_are_simulated(keep):
+    class Session:
+        def __init__(self, sock):
+            weakref.finalize(self, say_goodbye, sock)
+
+    def say_goodbye(sock):
+        with sock:
+            time.sleep(1)
+            sock.sendall(socket.gethostname().encode())
+
+    def main():
+        near, far = socket.socketpair()
+        (thread := threading.Thread(target=lambda: keep(Session(near)))).start()
+        with far, far.makefile() as file:
+            return file.read() == socket.gethostname(), thread.join(), thread.is_alive()
+
+    (call,) = run_call(main).repeated().check().history
+    assert call.value == (True, None, False)

@@ -23,7 +23,7 @@ import trio
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.processes.process import Died, ProgramProcess, block, current, here
 from quorker_sim.framework.programs.verdict.lines import this_thread
-from quorker_sim.real.threads import Nap, call_in_loop, in_loop, is_simulated_thread
+from quorker_sim.real.threads import Nap, call_in_loop, has_turn, in_loop, is_simulated_thread
 
 PAUSE_SECONDS_MIN, PAUSE_SECONDS_MAX = 1e-5, 5e-3
 CHANCE_FIRST, CHANCE_MIN = 1 / 2, 1 / 100
@@ -91,7 +91,7 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
 def hurry(process: ProgramProcess) -> bool:
     """Run the threads that only pause, and return whether there was one. An event loop calls this
     instead of blocking, because the thread that it waits for would really go on meanwhile."""
-    return sum(thread.hurry() for thread in [*process.threads.values()] if not process.is_dead) > 0
+    return process.hurry_threads()
 
 
 def _hurry_or_die(process: ProgramProcess) -> bool:
@@ -104,7 +104,7 @@ def _hurry_or_die(process: ProgramProcess) -> bool:
 
 def wake(thing: object) -> None:
     """Let the threads that wait for this thing try again, in an order that the seed decides."""
-    if thing in _waiting and (is_simulated_thread() or trio.lowlevel.in_trio_run()):
+    if thing in _waiting and has_turn():
         in_loop(partial(_end, [*_waiting[thing]]))
 
 

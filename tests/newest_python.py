@@ -26,7 +26,7 @@ PACKAGES: Final = (
         "pytest-trio",
         "pytest-xdist",
     ),
-    *("fastapi", "flask", "httpx2", "pydantic", "sqlalchemy", "trustme", "uvicorn"),
+    *("fastapi", "flask", "httpx2", "pydantic", "requests", "sqlalchemy", "trustme", "uvicorn"),
 )
 QUICK_TESTS: Final = (
     "tests/app/durable/test_misuse.py",  # frames, threads and trace functions
@@ -43,6 +43,7 @@ QUICK_TESTS: Final = (
     "tests/sim/framework/programs/test_threads.py",  # locks, threads and pools
     "tests/sim/framework/programs/test_machine.py",  # the standard library in a simulated program
     "tests/sim/framework/programs/test_network.py",
+    "tests/sim/framework/programs/test_tls.py",
 )
 ASSUMPTIONS: Final = (
     "tests/project/test_private_apis.py::test_every_assumption_holds_on_this_python_and_these_libraries"

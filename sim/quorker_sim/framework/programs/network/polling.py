@@ -69,6 +69,8 @@ class Poll:
         return self._poll(None if timeout is None else timeout / 1000)
 
     def _poll(self, seconds: float | None) -> list[tuple[int, int]]:
+        for number, (sock, mask) in self._watched.items():  # TLS may have taken a descriptor over.
+            self._watched[number] = sock.process.descriptors.get(number, sock), mask
         sockets = [each for each, _ in self._watched.values()]
         _wait(self._ready, sockets, None if seconds is None or seconds < 0 else seconds)
         return self._ready()

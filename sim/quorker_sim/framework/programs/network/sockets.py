@@ -34,7 +34,7 @@ from quorker_sim.framework.programs.processes.process import (
 )
 from quorker_sim.framework.programs.threading.switching import die
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
-from quorker_sim.real.threads import in_loop
+from quorker_sim.real.threads import has_turn, in_loop
 from quorker_sim.stories.story import EventKind
 
 T = TypeVar("T")
@@ -64,6 +64,17 @@ def getaddrinfo(host: Any, port: Any, family: int = 0, type: int = 0, proto: int
     address = LOOPBACK if host is None and not flags & socket.AI_PASSIVE else resolve(host)
     number = SERVICES.get(port) or int(port or 0)
     return [(socket.AF_INET, type or socket.SOCK_STREAM, proto or socket.IPPROTO_TCP, "", (address, number))]
+
+
+def describe_host(host: str) -> tuple[str, list[str], list[str]]:
+    """Replace `gethostbyaddr` and `gethostbyname_ex`."""
+    address = resolve(host)
+    names = (each.name for each in here().peers.values() if each.address == address)
+    return next(names, "localhost"), [], [address]
+
+
+def refuse_real_socket() -> NoReturn:
+    refuse("uses a real socket", "open it in the program, not when a module is imported")
 
 
 def _unsupported(name: str) -> Any:
@@ -96,6 +107,21 @@ class ProgramSocket(socket.socket):
         self._error = 0
         self._options = {**DEFAULTS}
         self.process.descriptors[self._number] = self
+
+    def _take_over(self, plain: ProgramSocket) -> None:
+        """Become the owner of another socket's descriptor, instead of opening one."""
+        self._io_refs, self._closed = 0, False
+        vars(self).update(vars(plain))
+        self.process.descriptors[self._number] = self
+        if self.process.ports.get(self._address[1]) is plain:
+            self.process.ports[self._address[1]] = self
+
+    def detach(self) -> int:
+        """Give up a descriptor that a TLS socket has taken over."""
+        if self.process.descriptors.get(self._number) is self:
+            _unsupported("detach")()
+        number, self._number, self._closed = self._number, -1, True
+        return number
 
     def fileno(self) -> int:
         return self._number
@@ -145,18 +171,18 @@ class ProgramSocket(socket.socket):
         return self._unbroken().other.address
 
     def _unbroken(self) -> Connection:
-        if self._connected().is_broken:
+        if self._established().is_broken:
             raise error_of(errno.ENOTCONN)
-        return self._connected()
+        return self._established()
 
-    def _connected(self) -> Connection:
+    def _established(self) -> Connection:
         if self._number < 0 or self.connection is None:
             raise error_of(errno.EBADF if self._number < 0 else errno.ENOTCONN)
         return self.connection
 
-    def close(self) -> None:
-        self._closed = True
-        if self._io_refs <= 0 and self._number >= 0:
+    def _real_close(self) -> None:
+        """Finish `close`, unless the garbage collector calls it in a thread outside the run."""
+        if self._number >= 0 and (has_turn() or self.process.is_dead):
             in_loop(self._release)
 
     def _release(self) -> None:
@@ -218,7 +244,7 @@ class ProgramSocket(socket.socket):
 
     def connect_ex(self, address: Any, /) -> int:
         try:
-            self.connect(address)
+            ProgramSocket.connect(self, address)  # without the handshake of a subclass
         except OSError as error:
             return error.errno or errno.EAGAIN
         return 0
@@ -247,10 +273,10 @@ class ProgramSocket(socket.socket):
         elif self._number >= 0 and not process.is_dead:
             address = LOOPBACK if host == LOOPBACK else process.address, self._address[1]
             near = Connection(process, address, self._options)
-            near.other = Connection(peer, (host, port), {**listener._options})
+            near.other = Connection(listener.process, (host, port), {**listener._options})
             near.other.other, self.connection = near, near
             listener._backlog.append(near.other)
-            peer.wake()
+            listener.process.wake()
         self._is_connecting = False
         process.wake()
 
@@ -259,7 +285,7 @@ class ProgramSocket(socket.socket):
     def send(self, data: Any, flags: int = 0, /) -> int:
         part = bytes(memoryview(data).cast("B")[:WINDOW_BYTES]) if len(data) else b""
         was_dead = self.process.is_dead
-        sent = self._perform("send", EVENT_WRITE, lambda: self._connected().send(part), flags)
+        sent = self._perform("send", EVENT_WRITE, lambda: self._established().send(part), flags)
         if self.process.is_dead and not was_dead:
             die()
         return sent
@@ -274,7 +300,7 @@ class ProgramSocket(socket.socket):
 
     def recv(self, size: int, flags: int = 0, /) -> bytes:
         def receive() -> bytes:
-            return self._connected().receive_nowait(size, peeks=bool(flags & socket.MSG_PEEK))
+            return self._established().receive_nowait(size, peeks=bool(flags & socket.MSG_PEEK))
 
         return self._perform("recv", EVENT_READ, receive, flags)
 
@@ -293,7 +319,7 @@ class ProgramSocket(socket.socket):
 
     sendto, recvfrom, recvfrom_into = map(_unsupported, ("sendto", "recvfrom", "recvfrom_into"))
     recvmsg, recvmsg_into, sendfile = map(_unsupported, ("recvmsg", "recvmsg_into", "sendfile"))
-    detach, dup = map(_unsupported, ("detach", "dup"))
+    dup = _unsupported("dup")
 
     # ------------------------------------------------------------------ waiting
 
@@ -321,13 +347,18 @@ class ProgramSocket(socket.socket):
         return in_loop(call)
 
     def _wait(self, what: str, event: int) -> None:
-        async def wait() -> bool:
-            with trio.move_on_after(math.inf if self._timeout is None else self._timeout) as scope:
-                await self.wait(event)
-            return scope.cancelled_caught
-
-        if block(f"socket.{what}", wait):
+        if not self.block_until(event, f"socket.{what}", self._timeout):
             raise TimeoutError("timed out")
+
+    def block_until(self, events: int, what: str, seconds: float | None) -> bool:
+        """Let a thread wait for one of these events, and return whether it came in time."""
+
+        async def wait() -> bool:
+            with trio.move_on_after(math.inf if seconds is None else seconds) as scope:
+                await self.wait(events)
+            return not scope.cancelled_caught
+
+        return block(what, wait)
 
 
 def socket_pair(_: int | None = None, type: int = socket.SOCK_STREAM, proto: int = 0) -> tuple[Any, Any]:  # noqa: A002

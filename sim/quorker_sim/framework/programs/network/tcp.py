@@ -87,6 +87,10 @@ class Connection(Socket):
         process.wake()
         self.other.process.wake()
 
+    def start_tls(self) -> None:
+        """Treat all further bytes as encrypted, also if plain text came first."""
+        self._is_encrypted = self.other._is_encrypted = True
+
     def stop_reading(self) -> None:
         self._has_stopped_reading = True
         self.process.wake()
@@ -186,13 +190,15 @@ class Connection(Socket):
             size = draw.randint(1, min(size, len(data) - 1))
         elif draw.random() < PARTIAL_WRITES:
             size = draw.randint(1, size)
+        if not self._is_within_message:
+            self.process.errors.on_sent(self.process, data)
         self._transmit(data[:size])
         self._is_within_message = size < len(data)
         self._suffer(cut if self._is_within_message else self._fault_at(Step.AFTER_SEND))
         return size
 
     def _fault_at(self, step: Step) -> Fault | None:
-        is_local = self.other.process is self.process
+        is_local = self.other.process.host is self.process.host
         return None if is_local or is_collecting() else self.process.fault_at(step)
 
     def _suffer(self, fault: Fault | None) -> None:

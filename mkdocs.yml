@@ -146,6 +146,7 @@ nav:
       - choose-a-simulation.md
       - your-own-simulation.md
       - simulate-programs.md
+      - simulate-applications.md
       - program-limits.md
       - simulate-protocols.md
       - real-bugs.md

@@ -46,6 +46,7 @@ def run_guide(page, folder):
         "search.md",
         "pictures.md",
         "simulate-programs.md",
+        "simulate-applications.md",
         "simulate-protocols.md",
     ],
 )

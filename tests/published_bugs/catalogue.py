@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 HERE = Path(__file__).absolute().parent
-LIBRARIES = HERE.parents[1] / ".cache/published-bugs"
+LIBRARIES = HERE.parents[1] / ".cache/libraries"
 HANGS = "does not end"
 BUGS = {  # a simulation with packages, the words of its failure, and the same for the fix
     "redis-reply": ("redis_reply redis==4.5.1", "asked for", "redis_reply redis==4.5.5"),

@@ -1,0 +1,43 @@
+"""Lists the applications of the campaign. project/applications_sim.py has their simulations."""
+
+from typing import NamedTuple
+
+
+class Application(NamedTuple):
+    requirements: str  # The first one is the application itself.
+    about: str
+    preparation: tuple[str, ...] = ()  # the arguments of `python`, for each command before the search
+    refusal: str = ""  # the words with which the simulator must refuse it
+
+
+FLASK, DJANGO = "flask==3.1.3", "django==5.2.20 django-tasks==0.12.0"
+CERTIFICATES = ("-m trustme -q -k RSA -i api.test",)
+TABLE = ("""-c 'import sqlite3; sqlite3.connect("shop.db").execute("create table items (name)")'""",)
+SITE = (
+    "-m wagtail.bin.wagtail start pages .",
+    "manage.py migrate -v 0",
+    "manage.py createsuperuser -v 0 --noinput --username ann --email ann@shop.test",
+)
+LISTED = (
+    Application("datasette==0.65.7", "`datasette serve`, with `own_packages`", TABLE),
+    Application(f"wagtail==8.1.1 {DJANGO}", "a new site, with login and uploads", SITE),
+    Application("hypercorn==0.18.0 quart==0.22.0", "Quart, with `--workers 0`"),
+    Application(f"huey==3.6.0 {FLASK}", "Flask and the consumer on one host"),
+    Application(
+        f"django-tasks-db==0.13.0 {DJANGO}",
+        "`runserver` and `db_worker` on one host",
+        ("-m django migrate -v 0 --settings tasks_site",),
+    ),
+    Application(f"dbos==3.9.0 {FLASK}", "workflows on SQLite, with `own_packages`"),
+    Application("ZEO==6.2", "`runzeo` and its clients, with `own_packages`"),
+    Application("requests==2.34.2", "a session with HTTPS", CERTIFICATES),
+    Application("stripe==17.2.0", "`StripeClient` with HTTPS", CERTIFICATES),
+    Application("boto3==1.45.11", "the SQS client with HTTPS", CERTIFICATES),
+    Application("openai==3.77.0", "the sync client with HTTPS", CERTIFICATES),
+    Application("radicale==3.9.4", "the calendar server", refusal="calls os.symlink"),
+    Application(
+        "distributed==2026.11.0", "dask's scheduler and worker", refusal="opens a socket that is not for TCP"
+    ),
+    Application("waitress==3.0.2", "Flask", refusal="waits for a real file descriptor"),
+)
+APPLICATIONS = {each.requirements.partition("==")[0]: each for each in LISTED}

@@ -1,0 +1,108 @@
+"""Defines one simulation with the default faults for each application."""
+
+import web_clients as web
+
+from quorker_sim import Programs, Simulation, Workload
+
+RUNSERVER = "runserver 0.0.0.0:8000 --noreload"
+
+
+class Items(Workload):
+    """After the faults, the application must accept an item, and list all confirmed items.
+
+    The functions first get `arguments`, or the result of `prepare`. A queue that `may_lose` the job
+    of a crashed worker must list only the last item.
+    """
+
+    requests = 6
+
+    def __init__(self, add, listing, *arguments, prepare=None, settle_ms=0, may_lose=False):
+        self.add, self.listing, self.arguments = add, listing, arguments
+        self.prepare, self.settle_ms, self.may_lose = prepare, settle_ms, may_lose
+
+    def served(self, client, *what):
+        call = yield client.call(*what, timeout_ms=20_000)
+        assert call.ok, f"no service without faults: {call.error}"
+        return call.value
+
+    def setup(self, client):
+        self.confirmed = []
+        if self.prepare:
+            self.arguments = [(yield from self.served(client, self.prepare))]
+
+    def request(self, client, draw):
+        item = f"item{draw.below(10**6):06}"
+        if (yield client.call(self.add, *self.arguments, item, timeout_ms=3000)).ok:
+            self.confirmed.append(item)
+
+    def check(self, client):
+        # A pooled connection may have broken unnoticed. The first call finds that out.
+        yield client.call(self.add, *self.arguments, "item-probe", timeout_ms=20_000)
+        yield from self.served(client, self.add, *self.arguments, "item-last")
+        yield self.cluster.sleep(self.settle_ms)
+        text = yield from self.served(client, self.listing, *self.arguments)
+        expected = ["item-last", *(() if self.may_lose else self.confirmed)]
+        assert not (lost := [each for each in expected if each not in text]), f"lost {lost}"
+
+
+class Computations(Workload):
+    requests = 4
+
+    def request(self, client, draw):
+        yield client.call("dask_app:upper", f"item{draw.below(1000)}")
+
+
+def on_web(commands, workload, **options):
+    return Simulation(Programs({"web": commands}, **options), workload)
+
+
+def notes(**options):
+    return Items(web.add_note, web.list_notes, **options)
+
+
+def of_sdk(name):
+    provider = (
+        "hypercorn provider:app --bind 0.0.0.0:443 --workers 0 --certfile server.pem --keyfile server.key"
+    )
+    return Simulation(Programs({"api.test": provider}), Items("sdk_clients:add", "sdk_clients:listing", name))
+
+
+SIMULATIONS = {  # Each is made on demand, because only its own packages are installed.
+    "datasette": lambda: on_web(
+        "datasette serve shop.db -m datasette.json -h 0.0.0.0 -p 8000",
+        Items(web.add_row, web.list_rows),
+        own_packages=["datasette"],
+    ),
+    "wagtail": lambda: on_web(
+        f"manage.py {RUNSERVER}", Items(web.add_document, web.list_documents, prepare=web.log_in)
+    ),
+    "hypercorn": lambda: on_web("hypercorn quart_app:app --bind 0.0.0.0:8000 --workers 0", notes()),
+    "huey": lambda: on_web(
+        [
+            "flask --app huey_app run --host 0.0.0.0 --port 8000 &",
+            "huey.bin.huey_consumer huey_app.huey -m 1",
+        ],
+        notes(settle_ms=5000, may_lose=True),
+    ),
+    "django-tasks-db": lambda: on_web(
+        [f"django {RUNSERVER} --settings tasks_site &", "django db_worker --no-reload --settings tasks_site"],
+        notes(settle_ms=5000, may_lose=True),
+    ),
+    "dbos": lambda: on_web("dbos_app.py", notes(settle_ms=8000), own_packages=["dbos"]),
+    "ZEO": lambda: Simulation(
+        Programs({"db": "ZEO.runzeo -a 0.0.0.0:8100 -f /data/Data.fs"}, own_packages=["ZEO"]),
+        Items("zeo_client:add", "zeo_client:listing"),
+    ),
+    "requests": lambda: of_sdk("requests"),
+    "stripe": lambda: of_sdk("stripe"),
+    "boto3": lambda: of_sdk("boto3"),
+    "openai": lambda: of_sdk("openai"),
+    "radicale": lambda: on_web(
+        "radicale --config '' --hosts 0.0.0.0:8000 --auth-type none --storage-filesystem-folder /data/calendars",
+        Items(web.add_event, web.list_events, prepare=web.make_calendar),
+    ),
+    "distributed": lambda: Simulation(
+        Programs({"scheduler": "dask_app:scheduler", "worker": "dask_app:worker"}), Computations
+    ),
+    "waitress": lambda: on_web("waitress --listen 0.0.0.0:8000 --call notes:web", notes()),
+}

@@ -1,0 +1,62 @@
+"""Adds and lists items through the HTTP interface of each application."""
+
+import requests
+
+USER = ("ann", "made-up")
+EVENT = "BEGIN:VCALENDAR\nVERSION:2.0\nPRODID:x\nBEGIN:VEVENT\nUID:{}\nDTSTART:20240101T100000Z\nEND:VEVENT\nEND:VCALENDAR\n"
+
+
+def http(method, path, **named):
+    reply = requests.request(method, f"http://web:8000{path}", allow_redirects=False, **named)
+    reply.raise_for_status()
+    return reply
+
+
+def add_note(item):
+    http("POST", f"/add/{item}")
+
+
+def list_notes():
+    return http("GET", "/list").text
+
+
+def add_row(item):
+    if not http("POST", "/shop/add?_json=1", json={"name": item}).json()["ok"]:
+        raise OSError("Datasette has not added the row")
+
+
+def list_rows():
+    return http("GET", "/shop/items").text
+
+
+def make_calendar():
+    http("MKCALENDAR", "/ann/work/", auth=USER)
+    return "/ann/work/"
+
+
+def add_event(calendar, item):
+    http("PUT", f"{calendar}{item}.ics", data=EVENT.format(item), auth=USER)
+
+
+def list_events(calendar):
+    return http("GET", calendar, auth=USER).text
+
+
+def post_form(path, cookies, fields, **named):
+    fields = {**fields, "csrfmiddlewaretoken": cookies["csrftoken"]}
+    if not (reply := http("POST", path, data=fields, cookies=cookies, **named)).is_redirect:
+        raise OSError("Wagtail has not accepted the form")
+    return dict(reply.cookies)
+
+
+def log_in():
+    cookies = dict(http("GET", "/admin/login/").cookies)
+    return post_form("/admin/login/", cookies, {"username": USER[0], "password": USER[1]})
+
+
+def add_document(cookies, item):
+    post_form("/admin/documents/add/", cookies, {"title": item}, files={"file": (f"{item}.txt", item)})
+
+
+def list_documents(cookies):
+    return http("GET", "/admin/documents/", cookies=cookies).text

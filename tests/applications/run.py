@@ -1,0 +1,83 @@
+"""Installs real applications, and checks that each runs unchanged and without a false alarm."""
+
+import argparse
+import json
+import re
+import shlex
+import shutil
+import subprocess
+import sys
+import tempfile
+from importlib.metadata import distributions
+from pathlib import Path
+
+from tests.applications.catalogue import APPLICATIONS
+from tests.published_bugs.catalogue import installed
+
+HERE = Path(__file__).absolute().parent
+PAGE = HERE.parents[1] / "docs/simulate-applications.md"
+SEEDS = 20
+
+
+def environment(application, home):
+    """Return all variables of a search. It inherits none, so no SDK finds real credentials."""
+    requirements = application.requirements.lower().split()
+    present = {f"{each.name}=={each.version}".lower().replace("_", "-") for each in distributions()}
+    return {
+        "PYTHONPATH": "" if present.issuperset(requirements) else installed(*requirements),
+        "HOME": home,
+        "TMPDIR": home,
+        "AWS_EC2_METADATA_DISABLED": "true",
+        "DJANGO_SUPERUSER_PASSWORD": "made-up",
+    }
+
+
+def search(name, seeds):
+    with tempfile.TemporaryDirectory() as home:
+        folder = shutil.copytree(HERE / "project", Path(home, "project"))
+        variables = environment(APPLICATIONS[name], home)
+        for command in (*APPLICATIONS[name].preparation, f"measure.py {name} {seeds}"):
+            if code := subprocess.call([sys.executable, *shlex.split(command)], cwd=folder, env=variables):
+                return {"failure": f"`python {command}` exits with {code}"}
+        return json.loads((folder / "result.json").read_text())
+
+
+def row_of(application, result):
+    """Return the row for the manual, or None if the result is not the expected one."""
+    start = f"| {application.requirements.split()[0].replace('==', ' ')} | {application.about} |"
+    if refusal := application.refusal:
+        return f"{start} is refused: it {refusal} | |" if refusal in result["failure"] else None
+    if result["failure"]:
+        return None
+    outcome = "passes" if result["is_deterministic"] else "passes, but is not deterministic"
+    return f"{start} {outcome} | {result['seconds']:.1f} |"
+
+
+def write_row(name, row):
+    text, count = re.subn(rf"^\| {name} \d.*", row, PAGE.read_text(), flags=re.MULTILINE)
+    assert count == 1, f"{PAGE.name} has {count} rows that begin with {name} and a version, and needs one"
+    PAGE.write_text(text)
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("names", nargs="*", help=f"some of {', '.join(APPLICATIONS)}")
+    choice = parser.add_mutually_exclusive_group()
+    choice.add_argument("--seeds", type=int, default=SEEDS)
+    choice.add_argument("--write", action="store_true", help=f"update the table in {PAGE.name}")
+    options, wrong = parser.parse_args(), []
+    if unknown := [name for name in options.names if name not in APPLICATIONS]:
+        parser.error(f"{unknown[0]} is not one of {', '.join(APPLICATIONS)}")
+    for name in options.names or APPLICATIONS:
+        print(f"\n{name}", flush=True)
+        row = row_of(APPLICATIONS[name], result := search(name, options.seeds))
+        print(row or f"NOT AS EXPECTED: {result['failure'] or 'it passes'}", flush=True)
+        if row is None:
+            wrong.append(name)
+        elif options.write:
+            write_row(name, row)
+    return f"not as expected: {', '.join(wrong)}" if wrong else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

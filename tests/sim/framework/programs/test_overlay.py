@@ -142,7 +142,9 @@ print("ends")
     ("first", "second", "then"),
     [("flock", "flock", "ends"), ("lockf", "lockf 1 5", "ends"), ("lockf 5", "lockf 1 5", "begins")],
 )
-def test_file_lock_keeps_other_processes_out_until_its_holder_ends(first, second, then, tmp_path, monkeypatch):
+def test_file_lock_keeps_other_processes_out_until_its_holder_ends(
+    first, second, then, tmp_path, monkeypatch
+):
     def script(cluster, client):
         yield cluster.sleep(3000)
 

@@ -329,7 +329,9 @@ def _check_other_copies(process: ProgramProcess, path: str) -> None:
     file = _file_name(path)
     others = [each for each in process.peers.values() if each.name != process.name]
     with running_on(REAL):
-        holders = [each for each in others if not each.has_foreign_jobs and (_folder_of(each) / file).exists()]
+        holders = [
+            each for each in others if not each.has_foreign_jobs and (_folder_of(each) / file).exists()
+        ]
     for host in holders:
         if process.has_foreign_jobs:
             remedy = f'to run the jobs where the database is, pass workers_on=["{host.name}"] to Programs'

@@ -181,7 +181,9 @@ class Descriptor:
     def lockf(self, operation: int, length: int = 0, start: int = 0, whence: int = os.SEEK_SET) -> None:
         start += (0, self._position, self.fstat().st_size)[whence]
         span = sorted((start, start + length if length else math.inf))
-        file_locks.apply(self.inode, file_locks.FileLock("lockf", self._process, self._process, operation, *span))
+        file_locks.apply(
+            self.inode, file_locks.FileLock("lockf", self._process, self._process, operation, *span)
+        )
 
     def flock(self, operation: int) -> None:
         file_locks.apply(self.inode, file_locks.FileLock("flock", self._process, self, operation))
@@ -322,7 +324,8 @@ def open_dbm(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
 def open_dbm_in_c(real: Any, file: Any, flag: str = "r", *args: Any) -> Any:
     if _is_simulated(file) or not flag.startswith("r"):
         refuse(
-            f"opens {os.fsdecode(file)!r} with a dbm in C, which uses real files", "use dbm.open with a new file"
+            f"opens {os.fsdecode(file)!r} with a dbm in C, which uses real files",
+            "use dbm.open with a new file",
         )
     return real(file, flag, *args)
 
@@ -535,7 +538,10 @@ def _chdir(real: Any, path: Any) -> None:
         real(path)
     except OSError:
         if _is_simulated(path) and os.path.isdir(path):
-            refuse(f"calls os.chdir into {os.fsdecode(path)}, which only the simulated disk has,", "use absolute paths")
+            refuse(
+                f"calls os.chdir into {os.fsdecode(path)}, which only the simulated disk has,",
+                "use absolute paths",
+            )
         raise
     here().memories.undo.callback(real, before)
 

@@ -28,9 +28,16 @@ from quorker_sim.framework.programs.processes.process import current, here
 from quorker_transport.assumptions import assumption
 
 FINALIZED: Final = 1  # a bit in the word before each object that the garbage collector tracks
-CALLING_PYTHON: Final = (GeneratorType, CoroutineType, AsyncGeneratorType, asyncio.Future, *io.IOBase.__bases__)
+CALLING_PYTHON: Final = (
+    GeneratorType,
+    CoroutineType,
+    AsyncGeneratorType,
+    asyncio.Future,
+    *io.IOBase.__bases__,
+)
 """The finalizers of these classes are in C, but run a `finally` block, a handler or `close`."""
 BUFFERS: Final = (io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
+REAL_FILE: Final = io.FileIO  # A run replaces this name.
 WITHOUT_FILES: Final = ("builtins", "quorker_", "trio.")
 
 
@@ -71,7 +78,7 @@ def guarding_real_files() -> Generator[None]:
 
 
 def _of_classes(objects: list[object], is_wanted: Callable[[type], bool]) -> Iterable[object]:
-    # A metaclass can make its classes unhashable.
+    # A metaclass can make its classes unhashable, and each call of `id` is an audit event.
     kinds = dict(zip(map(object.__hash__, map(type, objects)), map(type, objects), strict=True))
     wanted = {key for key, kind in kinds.items() if is_wanted(kind)}
     return [each for each in objects if object.__hash__(type(each)) in wanted]
@@ -92,10 +99,7 @@ def _is_real_file(file: Any) -> bool:
     if type(file) is io.TextIOWrapper:
         return _is_real_file(getattr(file, "buffer", None))
     raw = getattr(file, "raw", None) if type(file) in BUFFERS else file
-    return type(raw) is _REAL_FILE
-
-
-_REAL_FILE: Final = io.FileIO  # A run replaces this name.
+    return type(raw) is REAL_FILE
 
 
 def _skip_finalizers(objects: list[object]) -> list[object]:
@@ -111,7 +115,9 @@ def _flags_of(tracked: object) -> ctypes.c_size_t:
     return ctypes.c_size_t.from_address(id(tracked) - ctypes.sizeof(ctypes.c_size_t))
 
 
-@assumption("the flag of finalized objects", otherwise="finalizers of simulated programs may change real files")
+@assumption(
+    "the flag of finalized objects", otherwise="finalizers of simulated programs may change real files"
+)
 def _flag_is_known() -> bool:
     """Let Python set the flag, and only read it."""
     probe = io.RawIOBase()

@@ -63,10 +63,13 @@ class Turns(trio.abc.Instrument):
         """Return the process that has the turn, unless the caller is a thread outside the run."""
         if (process := self.process) is None:
             return None
-        threads = (self._loop_thread, *(each.ident for each in [*process.threads]))
-        return process if threading.get_ident() in threads else None
+        if (ident := threading.get_ident()) == self._loop_thread:
+            return process
+        family = (process, *process.host.family)
+        return next((each for each in family if any(one.ident == ident for one in [*each.threads])), None)
 
     def objects_of_programs(self) -> list[object]:
+        everything = gc.get_objects() if self._older else []
         young, is_programs = gc.get_objects(0), False
         found: list[object] = []
         for each in young:
@@ -76,7 +79,7 @@ class Turns(trio.abc.Instrument):
                 found.append(each)
         if self._older:
             older = self._older.difference(map(id, young))  # A new object may have reused an id.
-            found += [each for each in gc.get_objects() if id(each) in older]
+            found += [each for each in everything if id(each) in older]
         return found
 
     def remember(self, objects: list[object]) -> None:

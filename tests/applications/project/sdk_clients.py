@@ -1,17 +1,18 @@
 """Sends items to the simulated host api.test with HTTPS. Each client keeps its connections."""
 
-import ssl
+import os
 from functools import cache
 from importlib import import_module
 
 import requests
 
 URL, KEY, AUTHORITY = "https://api.test", "made-up", "client.pem"
+os.environ.update(REQUESTS_CA_BUNDLE=AUTHORITY, AWS_CA_BUNDLE=AUTHORITY, SSL_CERT_FILE=AUTHORITY)
 
 
 def of_requests(sdk):
     session = sdk.Session()
-    return lambda item: session.post(URL, json=item, verify=AUTHORITY, timeout=2).json()["id"]
+    return lambda item: session.post(URL, json=item, timeout=2).json()["id"]
 
 
 def of_stripe(sdk):
@@ -21,13 +22,12 @@ def of_stripe(sdk):
 
 
 def of_boto3(sdk):
-    client = sdk.Session(KEY, KEY, region_name="us-east-1").client("sqs", endpoint_url=URL, verify=AUTHORITY)
+    client = sdk.Session(KEY, KEY, region_name="us-east-1").client("sqs", endpoint_url=URL)
     return lambda item: client.send_message(QueueUrl=f"{URL}/items", MessageBody=item)["MessageId"]
 
 
 def of_openai(sdk):
-    transport = sdk.DefaultHttpxClient(verify=ssl.create_default_context(cafile=AUTHORITY))
-    chat = sdk.OpenAI(api_key=KEY, base_url=URL, http_client=transport).chat
+    chat = sdk.OpenAI(api_key=KEY, base_url=URL).chat
     return lambda item: chat.completions.create(model="any", messages=[{"role": "user", "content": item}]).id
 
 
@@ -41,4 +41,4 @@ def add(name, item):
 
 
 def listing(_):
-    return requests.get(f"{URL}/list", verify=AUTHORITY).text
+    return requests.get(f"{URL}/list").text

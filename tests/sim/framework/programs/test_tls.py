@@ -258,5 +258,5 @@ def test_each_program_trusts_the_authorities_of_its_own_environment(tmp_path, au
         "import ssl\nprint('trusts', 'trustme' in str(ssl.create_default_context().get_ca_certs()))"
     )
     hosts = {"one": f"SSL_CERT_FILE={authority_file} {main}", "other": str(main)}
-    printed = {each.who: each.text for each in run_call(int, hosts).check().story if "trusts" in each.text}
+    printed = {each.lane: each.text for each in run_call(int, hosts).check().story if "trusts" in each.text}
     assert printed == {"one": "prints: trusts True", "other": "prints: trusts False"}

@@ -20,6 +20,7 @@ from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
 PROGRESS_SECONDS: Final = 10  # between two lines about a long search
+FRUITLESS_BY_CHANCE: Final = 3  # Faults alone can spoil this many runs of a very short search.
 SEEDS: Final = 100
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
@@ -155,7 +156,7 @@ class Search:
 
     def _fruitless(self) -> list[str]:
         """Warn if most runs have achieved nothing. If all have, a demand of the timeline warns."""
-        if not self.runs / 2 < self.runs_without_success < self.runs:
+        if not max(self.runs / 2, FRUITLESS_BY_CHANCE) < self.runs_without_success < self.runs:
             return []
         text = (
             f"in {self.runs_without_success} of {self.runs} runs, no call succeeded outside of `setup` and "

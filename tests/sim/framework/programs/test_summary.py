@@ -119,14 +119,14 @@ def test_jobs_are_counted_by_their_last_state_and_attempts_by_their_error(has_pr
         assert re.search(f"RuntimeError {LINE} before any fault", str(search.warnings))
 
 
-@pytest.mark.parametrize(("working", "warns"), [(1, True), (2, False)])
-def test_search_warns_if_most_runs_achieve_nothing(working, warns):
+@pytest.mark.parametrize(("runs", "working", "warns"), [(7, 3, True), (8, 4, False), (4, 1, False)])
+def test_search_warns_if_most_runs_achieve_nothing(runs, working, warns):
     def script(cluster):
         yield cluster.clients[0].call(get, 200, 80 if cluster.case.seed < working else 81)
 
-    search = Simulation(Programs({"web": serve}, expected_errors=OSError), script, faults=[])._search(4)
-    assert f"no request succeeded in {4 - working} of 4 runs" in search.evidence()
-    assert ["in 3 of 4 runs, no call succeeded" in each for each in search.warnings] == [True] * warns
+    search = Simulation(Programs({"web": serve}, expected_errors=OSError), script, faults=[])._search(runs)
+    assert f"no request succeeded in {runs - working} of {runs} runs" in search.evidence()
+    assert ["in 4 of 7 runs, no call succeeded" in each for each in search.warnings] == [True] * warns
 
 
 def test_summary_stays_short_and_loses_no_count():

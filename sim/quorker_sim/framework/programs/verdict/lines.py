@@ -62,7 +62,7 @@ def line_of(error: BaseException) -> str:
 
 
 def is_users(file: str) -> bool:
-    """Return whether a source file is the user's, and belongs neither to Python nor to a library."""
+    """Return whether a source file is the user's, and neither Python's nor a library's."""
     return _is_not_installed(file) or f"{file}/".startswith(tuple(own_places))
 
 

@@ -222,6 +222,7 @@ def test_clocks_follow_the_host():
 
     def script(cluster, client):
         cluster.inject("client-clock-rate", 1, ms=1, amount=90_000)
+        cluster.inject("client-pause", 2, ms=11_000)  # The clock is corrected when all faults end.
         nap = yield client.call(asyncio.sleep, 10.9, timeout_ms=20_000)
         assert round((nap.returned_ns - nap.called_ns) / 1e9, 1) == 10
 

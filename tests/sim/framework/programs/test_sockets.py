@@ -136,3 +136,10 @@ def test_socket_behaves_as_on_linux(function):
 )
 def test_what_is_not_simulated_is_named(function, words):
     assert words in str(run_call(partial(on_a_connection, function)).violation)
+
+
+def test_hosts_are_found_by_name_and_by_address():
+    def look_up():
+        return socket.gethostbyname_ex("server"), socket.gethostbyaddr("10.0.0.1")
+
+    assert value_of(look_up) == (("server", [], ["10.0.0.1"]),) * 2

@@ -14,7 +14,7 @@ import pytest
 import requests
 import trustme
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import run_call, value_of
 from tests.sim.framework.programs.test_sockets import on_a_connection, wait_for
 
@@ -260,3 +260,18 @@ def test_each_program_trusts_the_authorities_of_its_own_environment(tmp_path, au
     hosts = {"one": f"SSL_CERT_FILE={authority_file} {main}", "other": str(main)}
     printed = {each.lane: each.text for each in run_call(int, hosts).check().story if "trusts" in each.text}
     assert printed == {"one": "prints: trusts True", "other": "prints: trusts False"}
+
+
+def test_encrypted_server_error_is_counted():
+    @encrypted
+    def answer(_, far):
+        far.sendall(b"HTTP/1.1 503 Busy\r\n\r\n")
+
+    class Calls(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield client.call(on_a_connection, answer)
+
+    with pytest.warns(SimulationWarning, match="503"):
+        Simulation(Programs({NAME: int}), Calls, faults=[]).search(1)

@@ -205,13 +205,16 @@ class Connection(Socket):
         if fault is None:
             return
         if fault.kind is FaultKind.HOLD:
-            until = self._site.seconds() + fault.for_ns / SECOND
-            self.other._busy_until, self._is_held = max(self.other._busy_until, until), True
+            self.other._delay_arrivals(fault.for_ns / SECOND)
+            self._is_held = True
         elif fault.kind is FaultKind.CONNECTION_RESET:
             self._is_aborted = True
             self.close()
         else:
             self.process.crash_for(fault)
+
+    def _delay_arrivals(self, seconds: float) -> None:
+        self._busy_until = max(self._busy_until, self._site.seconds() + seconds)
 
     def _transmit(self, data: bytes) -> None:
         site = self._site

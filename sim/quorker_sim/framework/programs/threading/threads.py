@@ -182,10 +182,10 @@ def _submit(real: Any, pool: ThreadPoolExecutor, /, *args: Any, **named: Any) ->
     return future
 
 
-def _read(real: Any, future: Future[Any], timeout: float | None = None) -> Any:
+def _read(real: Any, future: Future[Any], /, *args: Any, **named: Any) -> Any:
     """Replace `Future.result` and `Future.exception`, which hand an error to the program."""
     try:
-        return real(future, timeout)
+        return real(future, *args, **named)
     finally:
         if future.done():
             here().errors.unread.pop(future, None)
@@ -217,6 +217,7 @@ OF_THREADS: Final[dict[str, Callable[..., Any]]] = {
     "concurrent.futures.thread:ThreadPoolExecutor.shutdown": _shutdown,
     "concurrent.futures:Future.result": _read,
     "concurrent.futures:Future.exception": _read,
+    "concurrent.futures:Future._get_snapshot": _read,  # asyncio calls it from Python 3.15 on
     "trio.to_thread:run_sync": _to_thread,
     "trio.to_thread:current_default_thread_limiter": _limiter_of_process,
 }

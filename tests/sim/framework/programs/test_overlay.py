@@ -11,7 +11,8 @@ from random import Random
 
 import pytest
 
-from tests.sim.framework.programs.running import run_script, value_of
+from quorker import InvalidInput
+from tests.sim.framework.programs.running import run_call, run_script, value_of
 from tests.sim.framework.programs.test_machine import use_files, write_synced
 from tests.sim.framework.programs.test_real_data import snapshot
 
@@ -54,7 +55,7 @@ def test_changes_of_a_real_tree_have_their_real_outcomes(seed, tmp_path):
         (tmp_path / name).write_text(name)
     for name, target in {"to_a": "a", "to_b": tmp_path / "a/b", "to_old": "old", "a/up": ".."}.items():
         (tmp_path / name).symlink_to(target)
-    before, simulated = snapshot(tmp_path), value_of(change)
+    before, simulated = snapshot(tmp_path), value_of(change, copy_on_write=[tmp_path])
     assert snapshot(tmp_path) == before
     assert simulated == change_at_random(tmp_path, seed)
 
@@ -63,6 +64,20 @@ def test_new_files_at_any_path_behave_like_real_files(tmp_path):
     simulated = value_of(lambda: use_files(tmp_path))
     assert not snapshot(tmp_path)
     assert simulated == use_files(tmp_path)
+
+
+@pytest.mark.parametrize("change", [Path.unlink, lambda path: path.write_text("new")])
+def test_change_of_an_existing_file_needs_its_folder_in_copy_on_write(change, tmp_path):
+    (tmp_path / "log").mkdir()
+    (tmp_path / "logbook").write_text("real")
+    run = run_call(lambda: change(tmp_path / "logbook"), copy_on_write=[tmp_path / "log"])
+    assert f"pass copy_on_write=[{str(tmp_path)!r}]" in run.violation.detail
+
+
+@pytest.mark.parametrize("given", [".", None, [1], ["no such folder"]])
+def test_unusable_copy_on_write_is_refused(given):
+    with pytest.raises(InvalidInput, match="pass a list of folders or files that exist"):
+        run_call(int, copy_on_write=given)
 
 
 def remove_durably(path):
@@ -99,7 +114,8 @@ def test_crash_loses_unsynced_changes_of_real_files_and_no_other_host_sees_them(
         path.parent.mkdir()
         path.write_bytes(b"old")
     for seed in range(12):
-        assert run_script(script, {"server": main}, seed=seed).check().history[0].value == [b"old"] * 4
+        run = run_script(script, {"server": main}, seed=seed, copy_on_write=[*changes])
+        assert run.check().history[0].value == [b"old"] * 4
     written, *others = map(set, zip(*starts[1::2], strict=True))
     assert written >= {b"old", b"new"}
     assert others == [{b"new"}, {b"old", None}, {None}]

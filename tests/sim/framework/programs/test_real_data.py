@@ -1,27 +1,33 @@
 """A run changes no real file, also not afterwards. All attempts aim at a folder of the test."""
 
+import asyncio
 import dbm.dumb
 import gc
+import io
+import logging
 import os
 import shelve
+import signal
 import sqlite3
 import subprocess
 import sys
+import threading
+import time
 import warnings
-import weakref
 from contextlib import closing, suppress
 from contextvars import Context
 from pathlib import Path
 
 import pytest
+import trio
 
 from quorker_sim import Programs, Simulation, Workload
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 LIBRARY = """
-import atexit
-kept, sinks = [], []
-atexit.register(lambda: [sink.stop() for sink in sinks])
+import atexit, pathlib
+kept = []
+atexit.register(pathlib.Path("../library's handler").touch)
 """
 PROGRAM = """
 import atexit, io, logging, logging.handlers, os, shelve, shutil, tempfile, threading, time, weakref
@@ -44,29 +50,37 @@ class Handler(logging.Handler):
     def close(self):
         save("handler")
 
-class Sink:
-    def stop(self):
-        save("sink")
-
 def generator():
     try:
         yield
     finally:
         save("generator")
 
-def leave():
+def protected_anywhere():
     shelf = shelve.open("data/users")
     shelf["simulated"] = 1
-    next(suspended := generator())
-    weakref.finalize(watched := Sink(), save, "weakref")
-    temporary = tempfile.NamedTemporaryFile(), tempfile.TemporaryDirectory()
-    return shelf, suspended, watched, temporary, Saver(), File(), Handler()
+    weakref.finalize(watched := Handler(), save, "weakref")
+    return shelf, watched, tempfile.NamedTemporaryFile(), tempfile.TemporaryDirectory()
 
-def main():
+def leave():
+    next(suspended := generator())
+    return suspended, Saver(), File(), protected_anywhere()
+
+def named():
     global own
     own = leave()
-    library.kept.append(leave())
-    library.sinks.append(Sink())
+    library.kept.append(Saver())
+    main()
+
+def fail():
+    global own
+    own = protected_anywhere(), Saver()
+    variable = leave()
+    raise KeyError
+
+def main():
+    variable = leave()
+    library.kept.append(protected_anywhere())
     garbage = Saver()
     garbage.cycle = garbage
     local = threading.local()
@@ -79,6 +93,9 @@ def main():
         time.sleep(1000)
     finally:
         save("finally")
+
+if __name__ == "__main__":
+    named()
 """
 TEST = """
 import atexit, gc, logging, pathlib, sys, weakref
@@ -92,12 +109,15 @@ def script(cluster, client):
 
 atexit.register(pathlib.Path("../own handler").touch)
 for data_dir in ("data", "/data"):
+    options = {"data_dir": data_dir, "copy_on_write": ["."]}
     library.kept.clear()
     gc.collect()
-    for main in (program.main, "program:main"):
-        run_script(script, {"web": main}, data_dir=data_dir).check()
+    for main in (program.main, "program:named", "program.py"):
+        run_script(script, {"web": main}, **options).check()
+    failed = run_script(script, {"web": "program:fail"}, **options)
+    assert "KeyError" in failed.violation.detail
 weakref.finalize(library, pathlib.Path("../own finalizer").touch)
-assert len(library.kept) == 4
+assert len(library.kept) == 10
 """
 
 
@@ -137,7 +157,7 @@ def test_real_folder_is_the_same_after_the_whole_python_process(tmp_path):
     variables = {**os.environ, "HOME": str(real), "TMPDIR": str(real), "PYTHONPATH": os.pathsep.join(paths)}
     subprocess.run([sys.executable, "-B", "-c", TEST], cwd=real, env=variables, check=True)
     assert snapshot(real) == before
-    assert sorted(os.listdir(tmp_path)) == ["own finalizer", "own handler", "real"]
+    assert sorted(os.listdir(tmp_path)) == ["library's handler", "own finalizer", "own handler", "real"]
 
 
 STORED = {
@@ -173,39 +193,106 @@ def test_code_in_an_empty_context_is_stopped_with_a_warning(tmp_path):
     assert not snapshot(tmp_path)
 
 
+UNFINALIZED = set()
+
+
 class Saver:
     def __init__(self, path):
         self.path, self.cycle = path, self
+        UNFINALIZED.add(path)
 
-    def __del__(self):
+    def save(self):
         self.path.touch()
 
+    def __del__(self):
+        UNFINALIZED.discard(self.path)
+        self.save()
 
-@pytest.mark.parametrize("runs_in", ["asyncio", "trio"])
-def test_only_the_objects_of_the_test_are_finalized_on_the_real_machine(runs_in, tmp_path):
-    kept = [Saver(tmp_path / "before")]
 
-    async def leave():
-        kept.append(Saver(tmp_path / "kept"))
-        Saver(tmp_path / "garbage")
+@pytest.mark.parametrize("ending", ["waits", "collects", "fails", "is excused", "is refused"])
+@pytest.mark.parametrize("kind", ["asyncio", "trio", "thread"])
+@pytest.mark.parametrize("is_host", [True, False])
+def test_objects_of_a_program_are_freed_inside_the_run(is_host, kind, ending, tmp_path):
+    def begin(saver):
+        signal.signal(signal.SIGTERM, lambda *_: saver)
+        if ending == "collects":
+            gc.collect()
+        elif ending == "is refused":
+            sqlite3.Connection(tmp_path / "db")
+        elif ending != "waits":
+            raise KeyError if ending == "fails" else OSError
 
-    async def drop():
-        kept.pop().cycle = None
-        return (tmp_path / "kept").exists()
+    def in_thread():
+        begin(_saver := Saver(tmp_path / "file"))
+        time.sleep(1000)
+
+    async def in_task():
+        begin(_saver := Saver(tmp_path / "file"))
+        await (trio if kind == "trio" else asyncio).sleep(1000)
+
+    main, runs_in = (in_thread, "asyncio") if kind == "thread" else (in_task, kind)
+    run = run_call(*((int, {"web": main}) if is_host else (main,)), runs_in=runs_in)
+    assert run.violation is None or ending not in ("waits", "collects")
+    assert tmp_path / "file" not in UNFINALIZED
+    assert not snapshot(tmp_path)
+
+
+def test_finalizer_that_is_stopped_gives_a_warning(tmp_path):
+    assert "a finalizer was kept from changing" in warnings_of({"web": lambda: Saver(tmp_path / "file")})
+    assert not snapshot(tmp_path)
+
+
+def test_objects_of_the_test_and_of_its_threads_keep_their_finalizers(tmp_path):
+    kept, asked, done = [Saver(tmp_path / "used")], os.pipe(), os.pipe()
+
+    def in_background():
+        os.read(asked[0], 1)
+        kept.append(Saver(tmp_path / "thread"))
+        os.write(done[1], b".")
+
+    async def use():
+        kept[0].save()
+        os.write(asked[1], b".")
+        os.read(done[0], 1)
 
     def script(cluster, client):
         kept.append(Saver(tmp_path / "workload"))
-        yield client.call(leave)
-        gc.collect(0)
-        yield client.call(drop)
-        yield client.call(leave)
+        yield client.call(use)
 
-    assert run_script(script, {"server": leave}, runs_in=runs_in).check().history[1].value
-    references = [*map(weakref.ref, kept)]
+    threading.Thread(target=in_background, daemon=True).start()
+    old = Saver(tmp_path / "old garbage")
+    gc.collect()
+    del old
+    Saver(tmp_path / "garbage")
+    run_script(script).check()
     kept.clear()
     gc.collect()
-    assert not any(each() for each in references)
-    assert sorted(os.listdir(tmp_path)) == ["before", "workload"]
+    for number in (*asked, *done):
+        os.close(number)
+    assert sorted(os.listdir(tmp_path)) == ["garbage", "old garbage", "thread", "used", "workload"]
+
+
+def test_opener_that_cannot_lose_its_finalizer_gives_a_warning(tmp_path):
+    class Sealed:
+        def __init__(self):
+            (tmp_path / "file").write_text("")
+
+        def __init_subclass__(cls):
+            raise TypeError
+
+        def __del__(self): ...
+
+    kept = []
+    assert "leaves a Sealed" in warnings_of({"web": lambda: kept.append(Sealed())})
+
+
+def test_log_handler_that_a_program_has_made_serves_the_test_unless_it_has_a_file(tmp_path):
+    text = io.StringIO()
+    for handler in value_of(
+        lambda: (logging.StreamHandler(text), logging.FileHandler(tmp_path / "log", delay=True))
+    ):
+        handler.handle(logging.makeLogRecord({"msg": "later"}))
+    assert (text.getvalue(), snapshot(tmp_path)) == ("later\n", {})
 
 
 def test_shared_module_keeps_its_finalizers_and_its_change_gives_a_warning(tmp_path, monkeypatch):
@@ -225,6 +312,8 @@ def test_two_hosts_that_open_one_database_get_a_warning(tmp_path):
 
     assert "have two databases" in warnings_of({"web": opening("a"), "worker": opening("a")})
     assert "two databases" not in warnings_of({"web": opening("a"), "worker": opening("b")})
+    assert "two databases" not in warnings_of({"web": opening("/data/a"), "worker": opening("/data/a")})
+    assert "two databases" not in warnings_of(dict.fromkeys(("one", "two"), opening("a")))
 
 
 def test_database_follows_the_file_that_the_host_sees(tmp_path):
@@ -240,6 +329,6 @@ def test_database_follows_the_file_that_the_host_sees(tmp_path):
         return [*seen, add_table("db"), real.chmod(0o600), add_table("db"), real.unlink(), add_table("db")]
 
     add_table(real := tmp_path / "db")
-    before, simulated = snapshot(tmp_path), value_of(use)
+    before, simulated = snapshot(tmp_path), value_of(use, copy_on_write=[tmp_path])
     assert snapshot(tmp_path) == before
     assert simulated == use()

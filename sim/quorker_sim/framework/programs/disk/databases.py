@@ -325,8 +325,8 @@ def _file_name(path: str) -> str:
 
 def _check_other_copies(process: ProgramProcess, path: str) -> None:
     """Refuse a job that would change its client's copy of the database of a host, and warn of two
-    hosts that may expect to share one."""
-    file = _file_name(path)
+    hosts that may expect to share one. Replicas do not, and `data_dir` is a host's own."""
+    file, is_in_data_dir = _file_name(path), not overlay.name_of(path).startswith(overlay.ROOT)
     others = [each for each in process.peers.values() if each.name != process.name]
     with running_on(REAL):
         holders = [
@@ -336,11 +336,11 @@ def _check_other_copies(process: ProgramProcess, path: str) -> None:
         if process.has_foreign_jobs:
             remedy = f'to run the jobs where the database is, pass workers_on=["{host.name}"] to Programs'
             refuse(f"opens its own copy of the database {path!r} of {host.name}", remedy)
-        if not process.is_client and not host.is_client:
+        if not (process.is_client or host.is_client or is_in_data_dir or host.main == process.host.main):
             text = (
                 f"{host.name} and {process.name} both open {path!r}, but have two databases, because each "
                 'host has its own disk: to share one, run both commands on one host, as in ["web.py &", '
-                '"worker.py"]; if they are meant to differ, give them different paths'
+                '"worker.py"]; if they are meant to differ, use different paths or `data_dir`'
             )
             process.errors.evidence.suspicions.setdefault("two databases", text)
 

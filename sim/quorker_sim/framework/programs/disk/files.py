@@ -25,7 +25,7 @@ from zlib import crc32
 
 from quorker_core.disk.filesystem import SECTOR_BYTES, DiskFull
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs.disk import file_locks, overlay
+from quorker_sim.framework.programs.disk import file_locks, finalizers, overlay
 from quorker_sim.framework.programs.disk.overlay import ROOT, Inode, fail, inode_of, simulated_name
 from quorker_sim.framework.programs.network.tcp import error_of, shown
 from quorker_sim.framework.programs.processes.process import FIRST_DESCRIPTOR, here, refuse
@@ -457,6 +457,7 @@ def _open(name: str, flags: int, mode: int, **_: object) -> int:
     is_new, opened = here().files.is_directory(name) is None, Descriptor(name, flags)
     if is_new:
         opened.fchmod(mode & ~UMASK)
+    finalizers.note_constructors()
     return opened.number
 
 

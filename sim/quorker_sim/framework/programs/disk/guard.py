@@ -13,13 +13,11 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from functools import cache, partial
-from traceback import walk_stack
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
-from weakref import WeakValueDictionary
 
 from quorker_sim.framework.programs.disk.files import CHANGING, STREAMS
-from quorker_sim.framework.programs.disk.ownership import TURNS
+from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
 
 T = TypeVar("T")
@@ -37,8 +35,6 @@ REMEDY: Final = (
 )
 WRITER_OF_BYTECODE: Final = "<frozen importlib._bootstrap_external>"
 
-survivors: Final = WeakValueDictionary[int, object]()
-"""Holds the objects of programs that have outlived their run, by their ids."""
 _on_change: Final = ContextVar[Callable[[str], None] | None]("on a change of a real file", default=None)
 
 
@@ -138,10 +134,12 @@ def _version_of(path: str) -> object:
 
 
 @contextmanager
-def ending_at_real_change() -> Generator[None]:
-    """End the block just before it would change a real file."""
+def ending_at_real_change(note: Callable[[str], object] = str) -> Generator[None]:
+    """End the block, or a finalizer in it, just before it would change a real file, and pass the
+    path to `note`. Other threads are not affected."""
 
     def end(path: str) -> None:
+        note(path)
         raise ChangeRefused(path)
 
     token = _on_change.set(end)
@@ -150,15 +148,3 @@ def ending_at_real_change() -> Generator[None]:
             yield
     finally:
         _on_change.reset(token)
-
-
-def guard_exit() -> None:
-    """Keep the later exit handlers from changing real files through `survivors`. For example, a
-    library for logging may close a sink of a program there, and remove its old files."""
-
-    def check(path: str) -> None:
-        frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
-        if any(id(frame.f_locals.get("self")) in survivors for frame, _ in frames):
-            raise PermissionError(f"an object of a simulated program cannot change the real file {path!r}")
-
-    _on_change.set(check)

@@ -3,7 +3,7 @@
 A path in `data_dir` is always simulated, and its *name* on the disk is relative. Any other path is
 real until the host changes it. The disk then *adopts* it, with a durable copy of the real file, and
 its name is the absolute path without symbolic links. Adoption is for one path, so a directory can
-have both real and simulated entries.
+have both real and simulated entries. An existing file is adopted only if `copy_on_write` allows it.
 
 The mark of an adopted path is a hidden, durable entry on the disk itself. So a removed file stays
 hidden after a crash, and what a dead process still adopts does not reach the next one.
@@ -16,12 +16,14 @@ import os
 import posixpath
 import stat
 import sys
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from importlib import import_module
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from quorker_core.errors import InvalidInput
 from quorker_sim.framework.programs.processes.process import here, refuse
 from quorker_transport.machine import REAL, running_on
 
@@ -159,6 +161,23 @@ def entries(directory: str) -> set[str]:
 # ---------------------------------------------------------------------- adoption
 
 
+def checked_paths(given: Sequence[str | Path]) -> tuple[str, ...]:
+    """Return the user's `copy_on_write` as real paths. Raises `InvalidInput`."""
+    paths: Sequence[Any] = given if type(given) in (list, tuple) else [None]
+    if not all(isinstance(each, str | Path) and os.path.exists(each) for each in paths):
+        raise InvalidInput(
+            f'copy_on_write is {given!r}: pass a list of folders or files that exist, such as ["logs"]'
+        )
+    return tuple(os.path.realpath(each) for each in given)
+
+
+def _require_consent(name: str) -> None:
+    """Refuse by default, because an object that outlives the run could repeat the change."""
+    if not any(map(Path(name).is_relative_to, here().host.copy_on_write)):
+        option = f"copy_on_write=[{posixpath.dirname(name)!r}]"
+        refuse(f"would change the real file {name!r}", f"to let it change a copy, pass {option} to Programs")
+
+
 def adopt(name: str) -> str:
     """Move a path to the simulated disk before a change, and return its name."""
     files = here().files
@@ -166,6 +185,8 @@ def adopt(name: str) -> str:
         return name
     _add_directory(posixpath.dirname(name))
     if (status := real_status(name)) is not None:
+        if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
+            _require_consent(name)
         files.add_durably(name, _real_contents(name, stat.S_IFMT(status.st_mode)))
         inode = inode_of(name)
         inode.changed_ns, inode.mode = status.st_mtime_ns, stat.S_IMODE(status.st_mode)

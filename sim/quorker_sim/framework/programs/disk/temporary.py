@@ -8,6 +8,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from typing import Any, Final
 
+from quorker_sim.framework.programs.disk.finalizers import note_opener
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.world.randomness import key
 
@@ -34,5 +35,13 @@ def _next_name(*_: object) -> str:
     return f"{drawn:08x}"[-8:]
 
 
-OF_TEMPFILE: Final[dict[str, Callable[..., Any]]] = {"tempfile:_RandomNameSequence.__next__": _next_name}
+def _new_closer(real: Any, closer: object, /, *args: Any, **named: Any) -> None:
+    real(closer, *args, **named)
+    note_opener(closer)
+
+
+OF_TEMPFILE: Final[dict[str, Callable[..., Any]]] = {
+    "tempfile:_RandomNameSequence.__next__": _next_name,
+    "tempfile:_TemporaryFileCloser.__init__": _new_closer,
+}
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from quorker_sim.cases.case import JobsKnobs
-from quorker_sim.framework.programs.disk.ownership import TURNS
+from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.network.asyncio_loop import ProgramLoop
 from quorker_sim.framework.programs.processes.children import ChildProcess, run_children
 from quorker_sim.framework.programs.processes.memory import MemorySwitch
@@ -38,6 +38,7 @@ class Installation:
     workers_on: tuple[str, ...]  # the hosts that have a worker; none means the clients
     has_real_workers: bool = False
     own_packages: tuple[str, ...] = ()
+    copy_on_write: tuple[str, ...] = ()
 
 
 class ProgramDeployment(Deployment):
@@ -52,6 +53,7 @@ class ProgramDeployment(Deployment):
         self.memories = MemorySwitch()
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
+        self._started: list[ProgramProcess] = []
         self._loops: dict[Process, ProgramLoop] = {}
         hosts = {name: Computer(name) for name in self.hosts}
         if not installation.has_cluster:  # The hosts take the places of the members.
@@ -75,6 +77,9 @@ class ProgramDeployment(Deployment):
                     self.steps,
                     is_client=name not in self.hosts,
                 )
+                process.copy_on_write = self.installation.copy_on_write
+                process.main = self.program_of(process)
+                self._started.append(process)
                 self.processes[name] = self._peers[name] = process
                 process.start(partial(self._main, 0 if name in self.hosts else int(name[1:])))
                 process.at_end += [partial(release_all, process), partial(self._on_ended, process)]
@@ -140,3 +145,10 @@ class ProgramDeployment(Deployment):
                 loop.unwind()
         for process in [*self.site.frozen]:
             process.resume()
+
+    def drop_objects(self) -> None:
+        """After `unwind`, let go of the objects of all programs."""
+        self._loops.clear()
+        self.errors.drop_futures()
+        for process in self._started:
+            process.drop_objects()

@@ -39,6 +39,7 @@ QUORKERS_FOR_DJANGO: Final = (
     (quorker.runtime, ("django_sync_orm", "django_lock_waits")),
 )
 LARGE_CACHE: Final = 128
+OWN_MAIN: Final = "__simulated__"  # marks the globals of a command, which `runpy` keeps in no module
 _MISSING: Final = object()
 _large_caches: Final[dict[str, list[Any]]] = {}  # by module; searching all modules after each run is slow
 
@@ -77,6 +78,14 @@ class Memory:
         sys.modules.update(self._modules)
         self._in_use, self._modules, self._count = [*self._modules], taken, len(sys.modules)
         self._variables = [(place, name, _exchange(place, name, new)) for place, name, new in self._variables]
+
+    def owns(self, variables: dict[str, Any]) -> bool:
+        """Return whether these are the globals of an own module. The memory must not be in use."""
+        return getattr(self._modules.get(variables.get("__name__", "")), "__dict__", None) is variables
+
+    def clear(self) -> None:
+        for each in (self._modules, self._variables, self.exit_handlers):
+            each.clear()
 
     def _is_own(self, module: str) -> bool:
         return module.partition(".")[0] in self._packages or f"{module}.".startswith(self._prefixes)
@@ -177,7 +186,7 @@ class MemorySwitch(trio.abc.Instrument):
 
     def __init__(self) -> None:
         self._in_use: Memory | None = None
-        self._was_used = False
+        self.used: set[Memory] = set()
         self.undo = ExitStack()  # what the modules of processes have left in shared ones
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
@@ -190,13 +199,20 @@ class MemorySwitch(trio.abc.Instrument):
         if memory is not self._in_use:
             for each in filter(None, (self._in_use, memory)):
                 each.swap()
-            self._in_use, self._was_used = memory, True
+                self.used.add(each)
+            self._in_use = memory
+
+    def owns(self, variables: dict[str, Any]) -> bool:
+        """Return whether these are the globals of a process's own module or command."""
+        return OWN_MAIN in variables or any(each.owns(variables) for each in self.used)
 
     def close(self) -> None:
         """Put the shared modules back after the run, and let those of the processes be freed."""
         self.use(None)
         self.undo.close()
-        for name, module in [*sys.modules.items()] if self._was_used else ():
+        for memory in self.used:
+            memory.clear()
+        for name, module in [*sys.modules.items()] if self.used else ():
             if name not in _large_caches:
                 _large_caches[name] = _large_caches_in(name, module)
             for each in _large_caches[name]:

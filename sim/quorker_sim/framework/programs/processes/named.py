@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.processes.memory import OWN_MAIN
 from quorker_sim.framework.programs.processes.process import current, here
 from quorker_sim.real.threads import in_loop
 
@@ -64,12 +65,12 @@ class Command:
         if self.folder not in sys.path[:1]:
             sys.path.insert(0, self.folder)
         if self.is_file:
-            runpy.run_path(self.target, run_name="__main__")
+            runpy.run_path(self.target, {OWN_MAIN: True}, run_name="__main__")
         elif ":" in self.target:
             return _imported(self.target)()
         else:
             here().own_memory().claims(self.target)  # `runpy` does not ask `__import__`.
-            runpy.run_module(self.target, run_name="__main__", alter_sys=True)
+            runpy.run_module(self.target, {OWN_MAIN: True}, run_name="__main__", alter_sys=True)
         return None
 
 

@@ -40,6 +40,7 @@ T = TypeVar("T")
 FIRST_DESCRIPTOR: Final = 1_000_000  # No real file descriptor is as high.
 GRACE_SECONDS: Final = 5  # how long a program may handle SIGTERM
 POWER_LOSS: Final = "loses power"
+STAYING: Final = "programs stay in the simulation"
 TRIO_THREADS: Final = 40  # trio's default limit
 
 
@@ -64,9 +65,11 @@ class ProgramProcess(Process):
         is_client: bool,
     ):
         super().__init__(site, computer)
-        self._steps, self.is_client = steps, is_client
+        self.steps, self.is_client = steps, is_client
         self.peers, self.data_dir = peers, os.path.abspath(data_dir)
         self.errors = errors
+        self.copy_on_write: tuple[str, ...] = ()  # the real paths in which the host may change files
+        self.main: object = None  # what the host runs
         self.host = self  # the first process of this computer, which faults strike
         self.children: list[ProgramProcess] = []
         self.last_command_begins = trio.Event()
@@ -160,6 +163,14 @@ class ProgramProcess(Process):
         if text == POWER_LOSS and (lost := [path for path in before if before[path] != after.get(path, 0)]):
             self.site.tell(self.name, EventKind.NOTE, f"loses unsynced data of {', '.join(lost)}", outlined=1)
 
+    def drop_objects(self) -> None:
+        """After the run, let go of the program's objects."""
+        for each in (self.descriptors, self.ports, self.handlers, self.threads, self.pools, self.at_end):
+            each.clear()
+        self.in_main_thread = lambda call: call()
+        for child in self.children:
+            child.drop_objects()
+
     def freeze(self) -> None:
         super().freeze()
         self.site.frozen.update(self.family[1:])
@@ -193,7 +204,7 @@ class ProgramProcess(Process):
         """Count a step, and return the fault that the caller must perform there."""
         if self.is_dead or self.site.is_over:
             return None
-        due = self._steps.reach(step, self.name, self.site.now_ns(), is_client=self.is_client)
+        due = self.steps.reach(step, self.name, self.site.now_ns(), is_client=self.is_client)
         if due is None:
             return None
         self.site.struck.add(self.name)
@@ -225,14 +236,14 @@ class ProgramProcess(Process):
     def hurry_threads(self) -> bool:
         """Run the threads of this computer that only pause, and return whether there was one. A
         thread of another process may hold the lock of a file or of a database."""
-        count = self._hurry_own_threads()
+        count = self.hurry_own_threads()
         for other in (each for each in self.host.children if each is not self and not each.is_dead):
             self.memories.use(other.memory)
-            count += other._hurry_own_threads()
+            count += other.hurry_own_threads()
             self.memories.use(self.memory)
         return count > 0
 
-    def _hurry_own_threads(self) -> int:
+    def hurry_own_threads(self) -> int:
         return sum(thread.hurry() for thread in [*self.threads.values()] if not self.is_dead)
 
 
@@ -270,6 +281,6 @@ def refuse(act: str, remedy: str) -> NoReturn:
     """Fail the run because the program does what cannot be simulated. The verdict stands even if
     the program catches the error."""
     process, line = here(), users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
-    violation = Violation("programs stay in the simulation", f"{process.name} {act} at {line}: {remedy}")
+    violation = Violation(STAYING, f"{process.name} {act} at {line}: {remedy}")
     in_loop(partial(process.site.fail, violation))
     raise violation

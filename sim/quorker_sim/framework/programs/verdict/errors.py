@@ -223,6 +223,10 @@ class ErrorJudge:
             if future.done() and not future.cancelled():
                 self._weigh_all(process, future.exception(), "never reads a future that raises", BLUNDERS)
 
+    def drop_futures(self) -> None:
+        self.unread.clear()
+        self._failed.clear()
+
     def _weigh_all(
         self, process: Process, error: BaseException | None, verb: str, fatal: ErrorClasses
     ) -> None:

@@ -4,8 +4,9 @@ import socket
 
 import pytest
 
+from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from quorker_sim.world.violation import Violation
-from tests.sim.framework.programs.running import run_script
+from tests.sim.framework.programs.running import idle, run_script
 
 WEB = """
 import os, socket, sqlite3, sys
@@ -124,3 +125,18 @@ def test_an_error_of_any_process_fails_the_run(answers):
 def test_an_expected_error_restarts_the_host(answers):
     worker = "add('starts'); db.execute('select * from t').fetchall()[1]"
     assert answers(worker, expected_errors=[IndexError]) == ["starts", "starts"]
+
+
+def test_a_disk_error_that_ends_one_process_restarts_the_host(answers):
+    worker = "add('starts'); time.sleep(0.4); open('/data/log', 'wb', buffering=0).write(b'.')"
+    assert answers(worker, fault={"kind": "file-error"}) == ["starts", "starts"]
+
+
+def test_a_search_warns_of_an_ampersand_inside_a_command(tmp_path):
+    class Idle(Workload):
+        def request(self, client, draw):
+            yield client.call(idle)
+
+    (web := tmp_path / "web.py").touch()
+    with pytest.warns(SimulationWarning, match="passes & as an argument"):
+        Simulation(Programs({"web": f"{web} & worker.py"}), Idle, faults=[]).search(1)

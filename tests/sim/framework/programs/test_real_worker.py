@@ -3,6 +3,8 @@
 import socket
 import sys
 import warnings
+from contextlib import closing
+from http.client import HTTPConnection
 from importlib import import_module
 
 import pytest
@@ -180,3 +182,57 @@ def test_the_command_needs_its_app(app, other):
 def test_an_unusable_option_is_refused(value, message):
     with pytest.raises(InvalidInput, match=message):
         Programs({"web": idle}, real_worker=value)
+
+
+DJANGO_SETTINGS = """
+SECRET_KEY, ROOT_URLCONF, ALLOWED_HOSTS = "test", "site_urls", ["web"]
+INSTALLED_APPS = ["quorker.contrib.django", "quorker.contrib.django.outbox"]
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "/data/site.db"}}
+OPTIONS = {"open": lambda app: app.connect("127.0.0.1:7701")}
+TASKS = {"default": {"BACKEND": "quorker.contrib.django.QuorkerBackend", "OPTIONS": OPTIONS}}
+"""
+DJANGO_URLS = """
+from pathlib import Path
+from django.db import transaction
+from django.http import HttpResponse
+from django.urls import path
+from quorker.contrib.django.outbox import Outbox
+from quorker.contrib.django_app import app
+
+outbox, invoice = Outbox(app), Path("/data/invoice")
+
+
+@app.task
+def write_invoice() -> None:
+    invoice.write_text("paid")
+
+
+def order(request):
+    existed = invoice.exists()
+    with transaction.atomic():
+        outbox.add(write_invoice)
+    return HttpResponse(str(existed))
+
+
+urlpatterns = [path("", order)]
+"""
+
+
+def test_a_django_project_runs_its_server_and_its_worker_from_their_commands(tmp_path, monkeypatch):
+    def order():
+        with closing(HTTPConnection("web", 80)) as server:
+            server.request("GET", "/")
+            return server.getresponse().read()
+
+    def script(cluster, client):
+        for _ in range(2):
+            yield cluster.sleep(1500)
+            yield client.call(order)
+
+    (tmp_path / "site_settings.py").write_text(DJANGO_SETTINGS)
+    (tmp_path / "site_urls.py").write_text(DJANGO_URLS)
+    monkeypatch.chdir(tmp_path)
+    commands = "migrate", "runserver 0.0.0.0:80 --noreload &", "quorker worker"
+    hosts = {"web": [f"DJANGO_SETTINGS_MODULE=site_settings django {each}" for each in commands]}
+    history = run_script(script, hosts, app=App("django")).check().history
+    assert [call.value for call in history] == [b"False", b"True"]

@@ -15,7 +15,7 @@ from quorker_sim.faults.network import links_across
 from quorker_sim.framework.programs.network.sockets import UNNAMED
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
-from quorker_sim.real.devices import Link
+from quorker_sim.real.devices import Link, Socket
 from quorker_sim.real.faults import Strike
 from quorker_sim.world.kernel import SECOND
 
@@ -75,13 +75,16 @@ class HostStrike(Strike):
     async def mute(self) -> None:
         await self._cut([(self._process.name, other) for other in self._others()])
 
+    def _sockets(self) -> list[Socket]:
+        return [socket for process in self._process.family for socket in process.sockets]
+
     async def connection_reset(self) -> None:
-        for socket in [each for each in self._process.sockets if getattr(each, "address", None) != UNNAMED]:
+        for socket in [each for each in self._sockets() if getattr(each, "address", None) != UNNAMED]:
             socket.close()
             socket.other.close()
 
     async def line_reset(self) -> None:
-        for socket in [each for each in self._process.sockets if each.other.process.name in self._clients()]:
+        for socket in [each for each in self._sockets() if each.other.process.name in self._clients()]:
             socket.close()
             socket.other.close()
 

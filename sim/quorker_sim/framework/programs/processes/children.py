@@ -26,7 +26,7 @@ class ChildProcess(ProgramProcess):
     """Runs one of the programs of `host`."""
 
     def __init__(self, host: ProgramProcess, program: NamedProgram) -> None:
-        shared = host.site, host.computer, host.peers, host.data_dir, host.errors, host.memories, host._steps
+        shared = host.site, host.computer, host.peers, host.data_dir, host.errors, host.memories, host.steps
         super().__init__(*shared, is_client=False)
         self.host, self.program, self.ended = host, program, trio.Event()
         self.files, self.inodes, self.before_call = host.files, host.inodes, host.before_call

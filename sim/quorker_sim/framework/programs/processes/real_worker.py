@@ -15,8 +15,8 @@ from typing import Any, Final
 
 import trio
 
-from quorker import App
 from quorker.admin.declared_schedules import declaring
+from quorker.application import App
 from quorker.client.gateway import LoopGateway
 from quorker.options import WorkerSettings
 from quorker.outbox import BaseOutbox

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import trio
 
-from quorker import App
+from quorker.application import App
 from quorker.connection_context import OpenConnection
 from quorker.options import WorkerSettings
 from quorker_sim.framework.programs.processes.named import Main, commands_of

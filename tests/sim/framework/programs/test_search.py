@@ -21,12 +21,13 @@ from tests.sim.framework.programs.campaign import digests, digests_elsewhere
 from tests.sim.framework.programs.planted import BUGS, FIXED, Writes, count, tallies, tally
 from tests.sim.framework.programs.running import idle, run_script
 
+NEED_CALLS = ("client-cancel", "hold")
+
 
 @pytest.mark.sim_self_test
 @pytest.mark.parametrize("bug", BUGS)
 def test_bug_is_found_and_shrunk(bug):
-    # Removing a request changes where TCP splits the others, so not all such failures shrink well.
-    failure = BUGS[bug].search(range(55, 60) if bug.startswith("one read") else 30).failure
+    failure = BUGS[bug].search().failure
     smallest = failure.shrink(runs=40)
     assert smallest.violation.oracle == "Writes"
     assert len(smallest.case.plan) <= 2 < len(failure.case.plan) + len(failure.case.custom)
@@ -41,7 +42,7 @@ def test_corrected_program_passes(name):
 
 @pytest.mark.sim_self_test
 def test_two_phase_commit_is_explained_by_the_names_of_its_hosts(tmp_path):
-    smallest = two_phase_commit.simulation.search(30).failure.shrink(runs=40)
+    smallest = two_phase_commit.simulation.search().failure.shrink(runs=40)
     assert "ends as" in smallest.violation.detail
     assert re.search(r"(east|west) +writes 't\d+ abort", smallest.explain())
     assert not re.search(r"\bn\d\b", smallest.outline())
@@ -68,7 +69,7 @@ def test_each_kind_of_fault_strikes_programs():
             Fault(200 * MS, kind, 100 * MS, node=2, amount=amount, peer=int(kind in OF_PAIRS), host=host),
         )
         run = simulation.run(replace(case, chaos_ns=400 * MS, custom=(), plan=plan)).check()
-        assert run.report.sometimes.get(f"fault {kind}", 0) == (kind != "client-cancel")  # Nobody calls.
+        assert run.report.sometimes.get(f"fault {kind}", 0) == (kind not in NEED_CALLS)
 
 
 @pytest.mark.slow
@@ -102,12 +103,12 @@ def test_linearizable_judges_calls_by_a_model():
     async def position(word):
         return (await count(word)).index(word)
 
-    def search(remembers):
+    def simulation(remembers):
         programs = Programs({"tally": partial(tally, remembers)})
-        return Simulation(programs, Writes(position), Linearizable(Words)).search(10)
+        return Simulation(programs, Writes(position), Linearizable(Words))
 
-    assert search(remembers=True).failure is None
-    assert search(remembers=False).failure.violation.oracle == "Linearizable"
+    assert simulation(remembers=True).search(10).failure is None
+    assert simulation(remembers=False).search().failure.violation.oracle == "Linearizable"
 
 
 def test_run_that_is_not_deterministic_is_reported_with_its_first_difference():

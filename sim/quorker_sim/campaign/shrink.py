@@ -167,6 +167,8 @@ class _Shrinker:
     def _leave_out_all(self) -> None:
         self._try(self._cut_short(), "ends after the violation", self.reseeds)
         for name in LISTS:
+            if (plan := self.report.simpler_plan) is not None:
+                self._try(replace(self.case, plan=plan), "steps count from their request", 0)
             self._shorten(name)
         self._first_of(_fewer_nodes(self.case), self.reseeds)
         self._first_of(_fewer_clients(self.case), self.reseeds)

@@ -578,3 +578,4 @@ class RunReport:
     sometimes: dict[str, int] = field(default_factory=dict[str, int])
     setup_ns: int = 0  # when the setup of a `Simulation` ended; the times of its case count from then
     missed: tuple[int, ...] = ()  # the positions in `case.plan` of the faults that had no effect
+    simpler_plan: tuple[Fault, ...] | None = None  # for shrinking: a plan that strikes at the same steps

@@ -10,11 +10,11 @@ without it. A fault that never reaches its step appears in neither the story nor
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass, replace
 from typing import Any
 
-from quorker_sim.cases.case import Fault, FaultKind, Step, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
 from quorker_sim.cases.fault_rules import steps_of
 from quorker_sim.cases.fault_words import step_words
 
@@ -24,7 +24,7 @@ class _Waiting:
     fault: Fault
     position: int | None  # in the plan
     steps: tuple[Step, ...]
-    left: int
+    counted_ns: list[int]  # the times of its steps so far
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,11 +41,12 @@ class StepFaults:
 
     def __init__(self, on_due: Callable[[Fault, int], None]) -> None:
         self.struck: list[tuple[Fault, int | None]] = []  # each with its position in the plan
+        self._counted_ns: dict[int | None, list[int]] = {}  # of the faults that struck, by position
         self._waiting: list[_Waiting] = []
         self._on_due = on_due
 
     def add(self, fault: Fault, position: int | None) -> None:
-        self._waiting.append(_Waiting(fault, position, steps_of(fault), fault.nth))
+        self._waiting.append(_Waiting(fault, position, steps_of(fault), []))
 
     def clear(self) -> None:
         self._waiting.clear()
@@ -59,15 +60,28 @@ class StepFaults:
         for each in self._waiting:
             is_possible = step in each.steps and (can_hold or each.fault.kind is not FaultKind.HOLD)
             if is_possible and _aims_at(each.fault, who, is_client=is_client):
-                each.left -= 1
-                if each.left <= 0 and due is None:
+                each.counted_ns.append(now_ns)
+                if len(each.counted_ns) >= each.fault.nth and due is None:
                     due = each
         if due is None:
             return None
         self._waiting.remove(due)
         self.struck.append((due.fault, due.position))
+        self._counted_ns[due.position] = due.counted_ns
         self._on_due(due.fault, now_ns)
         return Due(due.fault, *step_words(due.fault, who, step))
+
+    def recounted(self, case: Case, origin_ns: int) -> Iterator[Fault]:
+        """Yield the plan without the faults that waited in vain. The others count from the last
+        request before they struck, so that they do not need the steps of earlier requests."""
+        for position, fault in enumerate(case.plan):
+            if not fault.waits:
+                yield fault
+            elif times := [at_ns - origin_ns for at_ns in self._counted_ns.get(position, ())]:
+                since_ns = max(
+                    [fault.at_ns, *(each.at_ns for each in case.custom if each.at_ns <= times[-1])]
+                )
+                yield replace(fault, at_ns=since_ns, nth=sum(at_ns >= since_ns for at_ns in times))
 
 
 def _aims_at(fault: Fault, who: str, *, is_client: bool) -> bool:

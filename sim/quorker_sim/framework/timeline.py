@@ -23,7 +23,7 @@ from typing import Final, Protocol, TypeAlias
 
 from simpy.events import ProcessGenerator
 
-from quorker_sim.cases.case import DURATION_MAX_NS, Fault, FaultKind, RunReport
+from quorker_sim.cases.case import DURATION_MAX_NS, Fault, FaultKind, RunReport, by_time
 from quorker_sim.cases.fault_rules import PAUSE_ENDED, length_of
 from quorker_sim.cases.fault_table import rule_of
 from quorker_sim.cases.units import duration_text
@@ -208,6 +208,10 @@ class Timeline:
     def _with_step_faults(self, report: RunReport) -> RunReport:
         """Add the faults that have struck at steps, which the engine has not counted."""
         counts = Counter(f"fault {fault.kind}" for fault, _ in self.steps.struck) + Counter(report.sometimes)
+        if any(fault.waits for fault in self._plan):
+            report = replace(
+                report, simpler_plan=by_time(self.steps.recounted(self._case, self._origin_ns or 0))
+            )
         missed = {*report.missed} - {position for _, position in self.steps.struck}
         return replace(report, sometimes=dict(sorted(counts.items())), missed=tuple(sorted(missed)))
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import replace
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,6 +28,7 @@ from quorker_sim.cases.expansion import PROFILES, Profile, expand
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY, check_case
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.real_stack import OF_REAL_PROCESSES
+from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
@@ -62,6 +64,9 @@ def with_knob(section: str, name: str, value: int) -> Case:
     case = JOBS if section == "jobs" else BARE
     if name in OF_REAL_PROCESSES:
         case = replace(case, real=True, raft=RaftKnobs(), plan=())
+    if name == "outlive_ppm":
+        hosts = Path(__file__).parents[1] / "framework/test_step_faults.py"
+        case = simulation_at(f"{hosts}:counting").case(2)
     beside = {
         "election_ms": {"heartbeat_ms": 1},
         "heartbeat_ms": {"election_ms": 2 * value},

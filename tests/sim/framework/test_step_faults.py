@@ -132,6 +132,13 @@ def test_search_finds_a_reply_before_the_write(faults):
     assert Simulation(Hosts(Counter), Unique, faults=faults).search().failure.violation.oracle == "Unique"
 
 
+def test_simpler_plan_counts_from_the_last_request_and_takes_the_same_course():
+    run = run_of(CRASH | {"step": "any", "nth": 12}, HOLD | {"nth": 99})
+    (crash,) = plan = run.report.simpler_plan
+    assert (crash.at_ns, crash.nth) == (run.case.custom[2].at_ns, 2)
+    assert counting.run(replace(run.case, plan=plan)).report.digest == run.report.digest
+
+
 @pytest.mark.slow
 def test_shrinking_lowers_the_number_of_the_step():
     simulation = Simulation(Hosts(Counter, Counter), Unique)

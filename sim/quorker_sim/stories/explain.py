@@ -113,9 +113,10 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     about = _key_events(story, number, limit)
     troubles = _troubles(story.events[: number - 1])
     is_violation = story[number].kind is EventKind.VIOLATION  # A silent peer is no cause, but matters.
-    past = sorted({*causal_past(story, number), *about, *(troubles if is_violation else ())})
-    in_past = {*past}
-    steps = [step for step in _steps_to(story, number) if any(each.number in in_past for each in step)]
+    past = {*causal_past(story, number), *about, *(troubles if is_violation else ())}
+    if is_violation and is_of_protocol(story.events):  # So does what the client was promised.
+        past.update(each.number for each in story.events[:number] if "call" in each.details)
+    steps = [step for step in _steps_to(story, number) if any(each.number in past for each in step)]
     whole = sum(map(len, steps))
     if whole > limit and is_of_protocol(story.events):
         causes = {*direct_past(story, number)}
@@ -136,9 +137,9 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     for group, share in (
         (about, 1),
         ([each for each in of_programs if story[each].kind is EventKind.PERSIST], 1 / 5),
-        (sorted(surprising_arrivals(story) & in_past), 1 / 5),
+        (sorted(surprising_arrivals(story) & past), 1 / 5),
         (direct, 1 / 8),
-        (sorted({*troubles} & in_past), 1 / 3),
+        (sorted({*troubles} & past), 1 / 3),
         (sorted({*_causes_of(story, about)} & {*related}), 1 / 4),
         ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
         ([each for each in things if _is_call(story[each], has_subject=has_subject)], 1),

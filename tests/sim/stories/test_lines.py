@@ -140,3 +140,11 @@ def test_heartbeat_is_shown_only_when_it_changes():
         for _ in range(100):
             handle(story, "beat", f"commit {commit}")
     assert explained(story)[:-1] == ["<- n2 beat; -> n2 commit 0", "<- n2 beat; -> n2 commit 1"]
+
+
+def test_violation_of_one_host_shows_the_calls_that_never_reached_it():
+    story = protocol()
+    story.enter("c1", K.OPERATION, "asks 'put' of n2", call="ask")
+    story.follow(0)
+    story.violation("mine", "lost", (), "n1")
+    assert "asks 'put' of n2" in texts(explain(story))

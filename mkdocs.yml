@@ -145,9 +145,11 @@ nav:
       - state-machines.md
       - choose-a-simulation.md
       - your-own-simulation.md
+      - search.md
       - simulate-programs.md
       - program-limits.md
       - simulate-protocols.md
+      - bug-gallery.md
       - real-bugs.md
       - faults.md
       - scenarios.md

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cache, partial
-from itertools import takewhile, tee
+from itertools import chain, takewhile, tee
 from multiprocessing import current_process
 from typing import TYPE_CHECKING, Any, Final
 
@@ -80,8 +80,11 @@ class SeedRuns:
             reason = "a daemon process cannot start other processes: search with one job"
         else:
             return True
-        warn(f"the search runs in one process instead of {self._budget.jobs}, because {reason}")
+        self._warn_of_one_process(reason)
         return False
+
+    def _warn_of_one_process(self, reason: str) -> None:
+        warn(f"the search runs in one process instead of {self._budget.jobs}, because {reason}")
 
     def _is_over(self) -> bool:
         seconds = self._budget.seconds
@@ -100,7 +103,7 @@ class SeedRuns:
         search, (ahead, left) = self._search, tee(seeds)
         numbered = enumerate(takewhile(lambda _: not self._is_over(), ahead), search.runs)
         tasks = ((seed, search.should_repeat(number)) for number, seed in numbered)
-        work = partial(_answer, self._load, self._simulation.reference)
+        work = partial(_answer, self._load, self._simulation.reference, self._simulation.fingerprint)
         with closing(map_in_order(work, tasks, self._budget.jobs, self._tell_of_slow_run)) as answers:
             for answer, seed in zip(answers, left, strict=False):  # noqa: B007  # used after the loop
                 if not isinstance(answer, Result) or answer.report.violation is not None:
@@ -108,6 +111,9 @@ class SeedRuns:
                 self._add_pass(answer)
             else:
                 return left
+        if answer is None:
+            self._warn_of_one_process("an import of its file gives another simulation: assign it only once")
+            return chain([seed], left)
         self._confirm(seed, answer)
         return left
 
@@ -164,11 +170,16 @@ def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation:
     return load(reference)
 
 
-def _answer(load: Callable[[str], Simulation], reference: str, task: tuple[int, bool]) -> Result | str:
-    """Run a seed in another process. Return its result without users' objects, or its error."""
+def _answer(
+    load: Callable[[str], Simulation], reference: str, fingerprint: str, task: tuple[int, bool]
+) -> Result | str | None:
+    """Run a seed in another process. Return its result without users' objects, or its error.
+    Return None if the import gives another simulation than the parent's."""
     seed, repeats = task
     try:
         simulation = _prepare(load, reference)
+        if simulation.fingerprint != fingerprint:
+            return None
         _warnings.clear()
         result = simulation.judge(simulation.case(seed), repeats=repeats)
     except BaseException as error:  # noqa: BLE001  # The parent raises it, by running the seed again.

@@ -233,3 +233,11 @@ def test_printed_command_shows_a_difference_between_runs_again(checking, capsys)
     assert main(["sim", "test", FILE, "--first", "4"]) == EXIT_REFUSED
     assert main(capsys.readouterr().out.rpartition("(quorker ")[2].rstrip(")\n").split()) == EXIT_REFUSED
     assert "seed 4 breaks runs are deterministic" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_search_stays_in_its_process_if_an_import_gives_another_simulation(checking):
+    checking("assert is_child or seed != 1")
+    exec("simulation = Simulation(Hosts(Echo), Asks)", names := vars(sys.modules["budget_sim"]))  # noqa: S102
+    with pytest.warns(SimulationWarning, match="gives another simulation"):
+        assert names["simulation"].search(5, jobs=2).failure.case.seed == 1

@@ -6,7 +6,16 @@ from dataclasses import replace
 import pytest
 
 from quorker_core.errors import InvalidInput
-from quorker_sim import CustomFault, ExactlyOnce, Host, Hosts, Simulation, Violation, Workload
+from quorker_sim import (
+    CustomFault,
+    ExactlyOnce,
+    Host,
+    Hosts,
+    Simulation,
+    SimulationWarning,
+    Violation,
+    Workload,
+)
 from quorker_sim.cases.case import CustomStep
 from quorker_sim.world.kernel import MS
 from tests.support.plain_words import assert_plain
@@ -102,3 +111,25 @@ def test_bad_input_is_refused():
         Hosts([Front, Store])
     with pytest.raises(InvalidInput, match="transfer strikes only members"):
         Simulation(Hosts(Front), Names, faults=["transfer"]).run()
+
+
+def test_fsync_error_that_has_not_struck_ends_with_the_other_faults():
+    class Syncs(Host):
+        def on_request(self, request, reply):
+            self.files.pwrite(file := self.files.create("log"), b"x", 0)
+            self.files.fdatasync(file)
+            reply(request)
+
+        def on_message(self, source, message): ...
+
+    class WritesInCheck(Workload):
+        requests = 2
+
+        def request(self, client, draw):
+            yield self.cluster.inject("fsync-error", 1)
+
+        def check(self, client):
+            assert (yield client.ask(1, "write")).ok
+
+    with pytest.warns(SimulationWarning, match="fsync-error"):  # It has had no effect.
+        Simulation(Hosts(Syncs), WritesInCheck, faults=[]).run(0).check()

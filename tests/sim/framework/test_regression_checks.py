@@ -121,3 +121,12 @@ def test_nearby_cases_are_valid_and_different_and_keep_the_order(kind):
         for each in cases:
             check_case(each, "nearby")
             assert order(each) == order(case)
+
+
+def test_code_that_no_longer_answers_gives_a_warning(save):
+    class Takes(Workload):
+        def request(self, client, draw):
+            yield client.ask(1, 0)
+
+    with pytest.warns(CourseChanged, match="no call succeeded"):
+        Simulation(counting(wait_ms=10**9).subject, Takes).check_regression(save(CRASH))

@@ -47,6 +47,7 @@ SUBCLASSES_KEPT: Final = 2
 WRITING: Final = re.compile(r"\s*(insert|update|delete|replace|create|drop|alter)\b", re.IGNORECASE)
 OF_SCHEMA: Final = re.compile(r"\s*(create|drop|alter)\b", re.IGNORECASE)
 WITHOUT_DATA: Final = re.compile(r"\s*(pragma\b|select\b(?!.*\bfrom\b))", re.IGNORECASE | re.DOTALL)
+RELEASING: Final = re.compile(r"\s*release\b", re.IGNORECASE)  # The outermost savepoint commits.
 COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
 READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
 RETURNING: Final = re.compile(r"\breturning\b", re.IGNORECASE)
@@ -161,7 +162,9 @@ class _Connection(sqlite3.Connection):
             self._repeat_while_busy(partial(super().executescript, "begin exclusive; commit"), may_wait=True)
         # SQLite does not let a reader wait to become a writer, because two of them would deadlock.
         may_wait = not (self.in_transaction and self._has_read) or bool(COMMITTING.match(sql))
+        changes, releases = self.total_changes, bool(RELEASING.match(sql))
         result = self._repeat_while_busy(call, may_wait=may_wait)
+        commits |= not self.in_transaction and (releases or self.total_changes != changes)
         self._has_read = self.in_transaction and (self._has_read or bool(READING.search(sql)))
         if found := SETTING_TIMEOUT.search(sql):
             self._busy_seconds = int(found[1]) / 1000

@@ -27,13 +27,12 @@ NEED_CALLS = ("client-cancel", "hold")
 @pytest.mark.sim_self_test
 @pytest.mark.parametrize("bug", BUGS)
 def test_bug_is_found_and_shrunk(bug):
-    # Removing a request changes where TCP splits the others, so only about half of such failures
-    # shrink well. One of ten must.
-    for first_seed in range(0, 1_000 if bug.startswith("one read") else 100, 100):
-        failure = BUGS[bug].search(range(first_seed, first_seed + 100)).failure
-        smallest = failure.shrink(runs=40)
-        if len(smallest.case.custom) <= 2:
-            break
+    failure = BUGS[bug].search().failure
+    assert failure is not None
+    # Removing a request changes where TCP splits the others, so not all such failures shrink well.
+    if bug.startswith("one read"):
+        failure = BUGS[bug].run(Path(__file__).with_name("split_message.toml"))
+    smallest = failure.shrink(runs=40)
     assert smallest.violation.oracle == "Writes"
     assert len(smallest.case.plan) <= 2 < len(failure.case.plan) + len(failure.case.custom)
     assert len(smallest.case.custom) <= 2

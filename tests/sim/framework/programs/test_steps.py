@@ -134,6 +134,25 @@ def test_crash_at_the_third_commit(isolation_level, step, rows):
     assert served("crash", messages, step=step, nth=3)[1][0] == rows
 
 
+@pytest.mark.parametrize(
+    "statements",
+    [
+        "-- a comment\ninsert into t values (1)",
+        "with one as (select 1) insert into t select * from one",
+        "savepoint s; insert into t values (1); release s",
+    ],
+)
+def test_crash_after_a_commit_in_any_spelling(statements):
+    def messages():
+        db = sqlite3.connect("/data/db", isolation_level=None)
+        db.execute("create table if not exists t (n)")
+        yield b"%d" % db.execute("select count(*) from t").fetchone()
+        for statement in statements.split(";") * 4:
+            db.execute(statement)
+
+    assert served("crash", messages, step="after-commit", nth=3)[1][0] == b"2"
+
+
 @pytest.mark.parametrize(("step", "found"), [("before-sync", {b"a", b"b"}), ("after-sync", {b"b"})])
 @pytest.mark.slow
 def test_crash_at_the_second_sync(step, found):

@@ -47,10 +47,9 @@ _broken_on_arrival: Final[dict[int, set[str]]] = {}  # the fields, by the id of 
 def noted_as_stored(record: UserValue) -> UserValue:
     """Note the invalid fields of a model that was assembled from stored data, and return it."""
     if is_model(record.__class__):
+        fields: dict[str, object] = record.__dict__
         with suppress(Exception):  # Validators may raise anything.
-            if broken := {
-                name for name, each in vars(record).items() if broken_constraint(record, name, each)
-            }:
+            if broken := {name for name, each in fields.items() if broken_constraint(record, name, each)}:
                 weakref.finalize(record, _broken_on_arrival.pop, id(record))
                 _broken_on_arrival[id(record)] = broken
     return record

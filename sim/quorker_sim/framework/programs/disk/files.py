@@ -288,7 +288,8 @@ def open_file(
     if isinstance(file, int):
         number = file
     elif opener or flags & CHANGING or _is_simulated(file):
-        number = (opener or partial(os.open, mode=0o666))(os.fspath(file), flags)
+        open_path: Any = opener or partial(os.open, mode=0o666)
+        number = open_path(os.fspath(file), flags)
     else:
         return real(file, mode, buffering, encoding, errors, newline, closefd)
     if not _is_simulated(number):

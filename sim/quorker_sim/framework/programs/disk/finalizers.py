@@ -61,7 +61,7 @@ def disarm_own_code(objects: Iterable[Any], is_own: Callable[[dict[str, Any]], b
     for each in objects:
         if issubclass(type(each), type):
             names = ("__del__", "close") if io.IOBase in each.__mro__ else ("__del__",)
-            methods = map(vars(each).get, names)
+            methods: list[Any] = [each.__dict__.get(name) for name in names]
             if any(type(method) is FunctionType and is_own(method.__globals__) for method in methods):
                 type.__setattr__(each, "__del__", _skip)
         elif type(each) is GeneratorType and each.gi_frame and is_own(each.gi_frame.f_globals):

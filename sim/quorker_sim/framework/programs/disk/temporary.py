@@ -18,7 +18,8 @@ _unlink: Final = os.unlink
 @contextmanager
 def simulated_removal() -> Generator[None]:
     """Replace the `os.unlink` that `NamedTemporaryFile` keeps as a default argument."""
-    methods = vars(vars(tempfile)["_TemporaryFileCloser"]).values()
+    closer: type = vars(tempfile)["_TemporaryFileCloser"]
+    methods = vars(closer).values()
     before = {each: each.__defaults__ for each in methods if getattr(each, "__defaults__", None)}
     try:
         for method, defaults in before.items():

@@ -143,3 +143,9 @@ def test_hosts_are_found_by_name_and_by_address():
         return socket.gethostbyname_ex("server"), socket.gethostbyaddr("10.0.0.1")
 
     assert value_of(look_up) == (("server", [], ["10.0.0.1"]),) * 2
+
+
+def test_finalizer_can_close_a_socket_after_the_run():
+    sock = value_of(socket.socket)
+    sock.close()
+    assert sock.fileno() == -1

@@ -186,7 +186,7 @@ class ProgramSocket(socket.socket):
             in_loop(self._release)
 
     def _release(self) -> None:
-        del self.process.descriptors[self._number]
+        self.process.descriptors.pop(self._number, None)  # The end of a run removes all of them.
         self._number = -1
         if self.process.ports.get(self._address[1]) is self:
             del self.process.ports[self._address[1]]

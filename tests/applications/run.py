@@ -26,7 +26,7 @@ def environment(application, home):
     return {
         "PYTHONPATH": "" if present.issuperset(requirements) else installed(*requirements),
         "HOME": home,
-        "TMPDIR": home,
+        "TMPDIR": tempfile.mkdtemp(dir=home),  # apart from the project, as on a user's machine
         "AWS_EC2_METADATA_DISABLED": "true",
         "DJANGO_SUPERUSER_PASSWORD": "made-up",
     }

@@ -1,5 +1,7 @@
 """Defines one simulation with the default faults for each application."""
 
+from pathlib import Path
+
 import web_clients as web
 
 from quorker_sim import Programs, Simulation, Workload
@@ -64,7 +66,11 @@ def of_sdk(name):
     provider = (
         "hypercorn provider:app --bind 0.0.0.0:443 --workers 0 --certfile server.pem --keyfile server.key"
     )
-    return Simulation(Programs({"api.test": provider}), Items("sdk_clients:add", "sdk_clients:listing", name))
+    home = [Path.home()] if name == "stripe" else []  # It writes into ~/.config.
+    return Simulation(
+        Programs({"api.test": provider}, copy_on_write=home),
+        Items("sdk_clients:add", "sdk_clients:listing", name),
+    )
 
 
 SIMULATIONS = {  # Each is made on demand, because only its own packages are installed.
@@ -74,7 +80,9 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
         own_packages=["datasette"],
     ),
     "wagtail": lambda: on_web(
-        f"manage.py {RUNSERVER}", Items(web.add_document, web.list_documents, prepare=web.log_in)
+        f"manage.py {RUNSERVER}",
+        Items(web.add_document, web.list_documents, prepare=web.log_in),
+        copy_on_write=["."],
     ),
     "hypercorn": lambda: on_web("hypercorn quart_app:app --bind 0.0.0.0:8000 --workers 0", notes()),
     "huey": lambda: on_web(

@@ -224,3 +224,10 @@ def test_settings_of_the_real_process_end_with_the_run(tmp_path):
 def test_chdir_into_the_simulated_disk_is_refused_by_name(tmp_path):
     run = run_call(lambda: os.chdir(tmp_path / "data"), data_dir=str(tmp_path / "data"))
     assert "calls os.chdir into" in str(run.violation)
+
+
+def test_console_script_is_a_command(tmp_path):
+    (script := tmp_path / "serve").write_text(
+        "#!/usr/bin/python3\nimport sys\nassert not sys.argv[1:], sys.argv[1]"
+    )
+    assert "--port=80" in run_call(int, {"web": f"{script} --port=80"}).violation.detail

@@ -6,6 +6,7 @@ import gc
 import io
 import logging
 import os
+import py_compile
 import shelve
 import signal
 import sqlite3
@@ -79,6 +80,7 @@ def fail():
     raise KeyError
 
 def main():
+    import late
     variable = leave()
     library.kept.append(protected_anywhere())
     garbage = Saver()
@@ -147,6 +149,7 @@ def warnings_of(hosts):
 def test_real_folder_is_the_same_after_the_whole_python_process(tmp_path):
     real = tmp_path / "real"
     files = {"site-packages/library.py": LIBRARY, "program.py": PROGRAM, "data/state": "", "tree/a/b": ""}
+    files["site-packages/late.py"] = "import atexit, os; atexit.register(os.remove, 'data/state')"
     for name, text in files.items():
         (real / name).parent.mkdir(parents=True, exist_ok=True)
         (real / name).write_text(text)
@@ -182,6 +185,22 @@ def test_function_that_was_stored_before_the_run_is_refused(name, tmp_path, monk
     before = snapshot(tmp_path)
     assert "would change the real file" in run_call(lambda: function("file", *args)).violation.detail
     assert snapshot(tmp_path) == before
+
+
+def test_only_the_bytecode_cache_may_be_written(tmp_path):
+    run = run_call(lambda: py_compile.compile(os.__file__, str(tmp_path / "notes")))
+    assert "would change the real file" in run.violation.detail
+    assert not snapshot(tmp_path)
+
+
+def test_new_file_outside_of_the_temporary_folder_needs_consent(tmp_path, monkeypatch):
+    (temporary := tmp_path / "tmp").mkdir()
+    monkeypatch.setattr("tempfile.tempdir", str(temporary))
+    assert f"copy_on_write=['{tmp_path}']" in run_call((tmp_path / "new.log").touch).violation.detail
+    value_of((tmp_path / "new.log").touch, copy_on_write=[tmp_path])
+    value_of((temporary / "new.log").touch)
+    value_of(lambda: sqlite3.connect(tmp_path / "new.db").close())
+    assert [*snapshot(tmp_path)] == [temporary]
 
 
 def test_code_in_an_empty_context_is_stopped_with_a_warning(tmp_path):

@@ -15,7 +15,7 @@ import requests
 import trustme
 
 from quorker_sim import Programs, Simulation, SimulationWarning, Workload
-from tests.sim.framework.programs.running import run_call, value_of
+from tests.sim.framework.programs.running import run_call, run_script, value_of
 from tests.sim.framework.programs.test_sockets import on_a_connection, wait_for
 
 NAME = "api.test"
@@ -275,3 +275,21 @@ def test_encrypted_server_error_is_counted():
 
     with pytest.warns(SimulationWarning, match="503"):
         Simulation(Programs({NAME: int}), Calls, faults=[]).search(1)
+
+
+def test_call_that_times_out_in_its_handshake_closes_its_socket():
+    def read_until_the_end():
+        with socket.create_server(("0.0.0.0", 443)) as listener, listener.accept()[0] as accepted:
+            while accepted.recv(4096):
+                pass
+            ended.append(True)
+
+    def script(cluster, client):
+        yield client.call(
+            lambda: contexts()[0].wrap_socket(socket.create_connection((NAME, 443)), server_hostname=NAME)
+        )
+        yield cluster.sleep(1000)
+
+    ended = []
+    run_script(script, {NAME: read_until_the_end}).check()
+    assert ended

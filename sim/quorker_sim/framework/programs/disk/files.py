@@ -71,7 +71,7 @@ def _refuse_database(act: str, name: str) -> None:
 def reserve_for_sqlite(name: str, *, creates: bool) -> bool:
     """Give a database a durable file, and return whether SQLite has not used that file yet."""
     if creates:
-        overlay.adopt(name)
+        overlay.adopt(name, needs_consent=False)
     opened = Descriptor(name, os.O_RDWR | os.O_CREAT * creates)
     opened.discard()
     is_new, opened.inode.is_database = not opened.inode.is_database, True

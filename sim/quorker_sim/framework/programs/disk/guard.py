@@ -7,6 +7,7 @@ program, or the cleanup of what a program has left behind.
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 from collections.abc import Callable, Generator
@@ -58,9 +59,14 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
     react = _on_change.get() if process is None else partial(_stop_program, process)
     if react is not None and (paths := _changed_paths(event, args)):
         caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]
-        if caller is None or caller.f_code.co_filename != WRITER_OF_BYTECODE:
-            for path in paths:
+        writes_bytecode = caller is not None and caller.f_code.co_filename == WRITER_OF_BYTECODE
+        for path in paths:
+            if not (writes_bytecode and _is_in_bytecode_cache(path)):
                 react(path)
+
+
+def _is_in_bytecode_cache(path: str) -> bool:
+    return "__pycache__" in path or (sys.pycache_prefix is not None and path.startswith(sys.pycache_prefix))
 
 
 def _changed_paths(event: str, args: tuple[Any, ...]) -> list[str]:
@@ -112,8 +118,17 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
                 if "__pycache__" not in path:
                     process.errors.evidence.suspicions.setdefault("import", _words_for_import(process, path))
 
-    with TURNS.given_to(None):
-        return Context().run(run)
+    def register_at_exit(function: Any, /, *given: Any, **keywords: Any) -> Any:
+        # Another thread of the test may call this, and so may the module after its import.
+        register(_ExitHandler(function) if _on_change.get() is note else function, *given, **keywords)
+        return function
+
+    register, vars(atexit)["register"] = atexit.register, register_at_exit
+    try:
+        with TURNS.given_to(None):
+            return Context().run(run)
+    finally:
+        vars(atexit)["register"] = register
 
 
 def _words_for_import(process: ProgramProcess, path: str) -> str:
@@ -148,3 +163,27 @@ def ending_at_real_change(note: Callable[[str], object] = str) -> Generator[None
             yield
     finally:
         _on_change.reset(token)
+
+
+class _ExitHandler:
+    """Wraps the exit handler of a shared module that a program has imported. The module holds the
+    program's paths and data by then, as loguru does, which removes old logs at the exit."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        self._function = function
+
+    def __eq__(self, other: object) -> bool:
+        return self._function == other  # for `atexit.unregister`
+
+    def __hash__(self) -> int:
+        return hash(self._function)
+
+    def __call__(self, /, *args: Any, **named: Any) -> None:
+        with ending_at_real_change(self._warn):
+            self._function(*args, **named)
+
+    def _warn(self, path: str) -> None:
+        sys.stderr.write(
+            f"quorker: an exit handler was kept from changing the real file {path!r}, because a simulated "
+            f"program imported its module: name the program by its file, and the library in `own_packages`\n"
+        )

@@ -15,7 +15,7 @@ import logging
 import sys
 import weakref
 from collections.abc import Callable, Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import count
 from traceback import clear_frames
 from typing import Any, Final, cast
@@ -112,7 +112,7 @@ def _finalize(real: Any, finalizer: Any, target: object, function: Any, /, *args
     def guarded(*given: Any, **keywords: Any) -> object:
         if current() is not None:
             return function(*given, **keywords)
-        with guard.ending_at_real_change():
+        with guard.ending_at_real_change(), suppress(OSError):  # Its simulated files are gone.
             return function(*given, **keywords)
         return None
 

@@ -3,7 +3,8 @@
 A path in `data_dir` is always simulated, and its *name* on the disk is relative. Any other path is
 real until the host changes it. The disk then *adopts* it, with a durable copy of the real file, and
 its name is the absolute path without symbolic links. Adoption is for one path, so a directory can
-have both real and simulated entries. An existing file is adopted only if `copy_on_write` allows it.
+have both real and simulated entries. A path is adopted only if `copy_on_write` allows it, or if it
+is a new SQLite database, or no existing file and in the temporary folder.
 
 The mark of an adopted path is a hidden, durable entry on the disk itself. So a removed file stays
 hidden after a crash, and what a dead process still adopts does not reach the next one.
@@ -171,22 +172,26 @@ def checked_paths(given: Sequence[str | Path]) -> tuple[str, ...]:
     return tuple(os.path.realpath(each) for each in given)
 
 
-def _require_consent(name: str) -> None:
-    """Refuse by default, because an object that outlives the run could repeat the change."""
-    if not any(map(Path(name).is_relative_to, here().host.copy_on_write)):
-        option = f"copy_on_write=[{posixpath.dirname(name)!r}]"
+def _require_consent(name: str, kind: int) -> None:
+    """Refuse by default, because a library could repeat the change after the run, or clean up the
+    real folder. `kind` is that of the real file."""
+    host = here().host
+    folders = host.copy_on_write if kind not in (0, stat.S_IFDIR) else (*host.copy_on_write, host.temporary)
+    if not any(map(Path(name).is_relative_to, folders)):
+        with running_on(REAL):
+            option = f"copy_on_write=[{str(next(filter(Path.is_dir, Path(name).parents), ROOT))!r}]"
         refuse(f"would change the real file {name!r}", f"to let it change a copy, pass {option} to Programs")
 
 
-def adopt(name: str) -> str:
+def adopt(name: str, *, needs_consent: bool = True) -> str:
     """Move a path to the simulated disk before a change, and return its name."""
     files = here().files
     if is_simulated(name):
         return name
+    if needs_consent and (kind := real_kind(name)) in (0, stat.S_IFDIR, stat.S_IFREG, stat.S_IFLNK):
+        _require_consent(name, kind)
     _add_directory(posixpath.dirname(name))
     if (status := real_status(name)) is not None:
-        if stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode):
-            _require_consent(name)
         files.add_durably(name, _real_contents(name, stat.S_IFMT(status.st_mode)))
         inode = inode_of(name)
         inode.changed_ns, inode.mode = status.st_mtime_ns, stat.S_IMODE(status.st_mode)

@@ -61,8 +61,14 @@ class _Channel:
 
     def do_handshake(self) -> None:
         wait = self._waiter("handshake")
-        self._complete(self._tls.do_handshake, wait)
-        self._flush(wait)
+        try:
+            self._complete(self._tls.do_handshake, wait)
+            self._flush(wait)
+        except BaseException as error:
+            # The timeout of a call interrupts `wrap_socket`, whose caller has no socket to close.
+            if not isinstance(error, Exception):
+                self._socket.close()
+            raise
 
     def read(self, *args: Any) -> Any:
         result = self._complete(partial(self._tls.read, *args), self._waiter("read"))

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import inspect
+import os
+import tempfile
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -53,6 +55,7 @@ class ProgramDeployment(Deployment):
         self.memories = MemorySwitch()
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
+        self._temporary = os.path.realpath(tempfile.gettempdir())
         self._started: list[ProgramProcess] = []
         self._loops: dict[Process, ProgramLoop] = {}
         hosts = {name: Computer(name) for name in self.hosts}
@@ -77,7 +80,7 @@ class ProgramDeployment(Deployment):
                     self.steps,
                     is_client=name not in self.hosts,
                 )
-                process.copy_on_write = self.installation.copy_on_write
+                process.copy_on_write, process.temporary = self.installation.copy_on_write, self._temporary
                 process.main = self.program_of(process)
                 self._started.append(process)
                 self.processes[name] = self._peers[name] = process

@@ -45,7 +45,7 @@ class Command:
 
     @property
     def is_file(self) -> bool:
-        return self.target.endswith(".py")
+        return os.path.isabs(self.target)
 
     @property
     def package(self) -> str:
@@ -148,7 +148,7 @@ def _command_of(line: object) -> Command:
     while words and words[0] in ("python", "python3", "-m"):
         del words[0]
     target, *arguments = words or [""]
-    if target.endswith(".py"):
+    if target.endswith(".py") or _is_console_script(target):
         if not os.path.isfile(target := os.path.abspath(target)):
             raise ValueError(f"there is no file {target}; a path is relative to the current directory")
         return Command(target, tuple(arguments), variables, os.path.dirname(target))
@@ -158,6 +158,14 @@ def _command_of(line: object) -> Command:
             "a function takes no arguments; set variables instead, as in NAME=value module:function"
         )
     return Command(target, tuple(arguments), variables, os.getcwd())
+
+
+def _is_console_script(target: str) -> bool:
+    """Return whether this is the path of a script that pip has made, such as .venv/bin/isso."""
+    if os.sep not in target or not os.path.isfile(target):
+        return False
+    with open(target, "rb") as script:
+        return (head := script.read(1024)).startswith(b"#!") and b"python" in head
 
 
 def require_module(target: str) -> None:

@@ -54,7 +54,7 @@ def owning(packages: Sequence[str]) -> Generator[None]:
 def expect_own_module(program: NamedProgram, process: ProgramProcess, proofs: Demands) -> None:
     """Let a search warn unless some process of this program imports a module of its own."""
     command = program.commands[-1]
-    if command.is_file or command.package in sys.stdlib_module_names:
+    if command.target.endswith(".py") or command.package in sys.stdlib_module_names:
         return
     warning = (
         f"{process.name} imports only installed packages for `{program}`, so a crash forgets none of their "

@@ -69,6 +69,7 @@ class ProgramProcess(Process):
         self.peers, self.data_dir = peers, os.path.abspath(data_dir)
         self.errors = errors
         self.copy_on_write: tuple[str, ...] = ()  # the real paths in which the host may change files
+        self.temporary = ""  # the real temporary folder, in which it may make new files
         self.main: object = None  # what the host runs
         self.host = self  # the first process of this computer, which faults strike
         self.children: list[ProgramProcess] = []

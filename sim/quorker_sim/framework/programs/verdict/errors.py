@@ -13,6 +13,7 @@ the user expects.
 from __future__ import annotations
 
 import asyncio
+import errno
 import re
 import sys
 from collections.abc import Callable, Sequence
@@ -274,6 +275,8 @@ def _violation_of(process: Process, error: BaseException, remark: str) -> Violat
     name, text, line = process.name, str(error), line_of(error)
     if "bad yield" in text or "no running event loop" in text:
         text += ': pass runs_in="trio" or runs_in="asyncio" to Programs'
+    if isinstance(error, OSError) and error.errno == errno.EBADF:
+        text += " (C code, as in Pillow, cannot use a simulated file: give it a BytesIO)"
     if isinstance(error, AssertionError):
         violation = Violation(name, f"{text or 'an assertion fails'} at {line}{remark}", blames=name)
     else:

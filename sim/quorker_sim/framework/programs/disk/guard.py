@@ -185,5 +185,6 @@ class _ExitHandler:
     def _warn(self, path: str) -> None:
         sys.stderr.write(
             f"quorker: an exit handler was kept from changing the real file {path!r}, because a simulated "
-            f"program imported its module: name the program by its file, and the library in `own_packages`\n"
+            f"program imported its module: name the program by its file, and the library in `own_packages`, "
+            "or import the module before the run if your test needs its cleanup\n"
         )

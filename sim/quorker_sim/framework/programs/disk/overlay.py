@@ -167,7 +167,8 @@ def checked_paths(given: Sequence[str | Path]) -> tuple[str, ...]:
     paths: Sequence[Any] = given if type(given) in (list, tuple) else [None]
     if not all(isinstance(each, str | Path) and os.path.exists(each) for each in paths):
         raise InvalidInput(
-            f'copy_on_write is {given!r}: pass a list of folders or files that exist, such as ["logs"]'
+            f'copy_on_write is {given!r}: pass a list of folders or files that exist, such as ["logs"]; '
+            "create a missing folder first"
         )
     return tuple(os.path.realpath(each) for each in given)
 
@@ -180,7 +181,11 @@ def _require_consent(name: str, kind: int) -> None:
     if not any(map(Path(name).is_relative_to, folders)):
         with running_on(REAL):
             option = f"copy_on_write=[{str(next(filter(Path.is_dir, Path(name).parents), ROOT))!r}]"
-        refuse(f"would change the real file {name!r}", f"to let it change a copy, pass {option} to Programs")
+        risk = "a library can still clean up there at the exit, unless it is in `own_packages`"
+        refuse(
+            f"would change the real file {name!r}",
+            f"to let it change a copy, pass {option} to Programs; {risk}",
+        )
 
 
 def adopt(name: str, *, needs_consent: bool = True) -> str:

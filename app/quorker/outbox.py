@@ -38,6 +38,7 @@ ROW_VERSION: Final = 1
 """Raise this if a relay of the last release could not read a row, as after a new field of `NewJob`.
 A relay leaves rows of a higher version in the table, and must go on reading all lower versions."""
 TABLE_NAME: Final = "quorker_outbox"
+KEY_PREFIX: Final = OUTBOX_KEY_PREFIX
 POLL_SECONDS: Final = 0.2
 REMEMBER_SECONDS: Final = 3600
 """A full store cannot evict keys, and then refuses the jobs of all producers. With a day, 75 rows
@@ -149,7 +150,7 @@ class BaseOutbox(ABC):
 
     def _encode(self, given: Sequence[NewJob]) -> NewRow:
         key = uuid4().hex
-        jobs = [self._with_key(job, f"{OUTBOX_KEY_PREFIX}{key}:{number}") for number, job in enumerate(given)]
+        jobs = [self._with_key(job, f"{KEY_PREFIX}{key}:{number}") for number, job in enumerate(given)]
         require_whole_chain(jobs)
         tenant = next((job.start.tenant for job in jobs if job.start and job.start.tenant), "")
         return NewRow(key, ROW_VERSION, wall_ms(), jobs[0].task, tenant, pack(new_jobs_to_wire(jobs)))

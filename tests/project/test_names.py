@@ -8,9 +8,11 @@ import typing
 from functools import cache, reduce
 from operator import getitem
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+import pytest_quorker
 import quorker
 import quorker_sim
 from quorker import App, machines, monitoring, options, steps, task_options
@@ -40,6 +42,7 @@ CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
 
 OF_OTHERS = {
     "--backend": "manage.py quorker",
+    "--collect-only": "pytest",
     "--help": "all commands",
     "--keep": "the beginning of --keep-failed and others",
     "--out": "quorker_jepsen_like.chaos",
@@ -125,7 +128,10 @@ def test_options_with_the_same_help_text_have_the_same_name():
 
 @cache
 def known_options():
-    return set().union(*commands().values(), OF_OTHERS)
+    parser = Mock()
+    pytest_quorker.pytest_addoption(parser)
+    of_pytest = {call.args[0] for call in parser.getgroup().addoption.call_args_list}
+    return set().union(*commands().values(), of_pytest, OF_OTHERS)
 
 
 def unknown_options(text):
@@ -188,6 +194,8 @@ def misspelled_settings(text):
 
 
 def unknown_calls(text):
+    if "app = FastAPI(" in text or "app = Flask(" in text:
+        text = text.replace("@app.get(", "")
     for names in CALL.findall(text):
         found = App("shop")
         for name in names.split(".")[1:]:

@@ -49,7 +49,7 @@ def test_commands_name_files_that_exist(table):
 
 
 def test_every_benchmark_is_listed():
-    helpers = ("_member.py", "_sender.py", "web_page.py", "machine.py")
+    helpers = ("_member.py", "_sender.py", "web_page.py", "machine.py", "bug_trial.py")
     scripts = [path for path in (ROOT / "bench").glob("*.py") if '__name__ == "__main__"' in path.read_text()]
     listed = commands_of("bench/benchmarks.toml")
     assert [

@@ -337,6 +337,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
         "framework/programs/processes/caller.py",
         "framework/programs/processes/process.py",
         "framework/programs/threading/threads.py",
+        "framework/programs/verdict/errors.py",
     )
     ours -= {ROOT / "sim/quorker_sim" / name for name in of_programs}
     raised = {name for path in ours for name in oracles_in(path)}

@@ -123,12 +123,13 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
         register(_ExitHandler(function) if _on_change.get() is note else function, *given, **keywords)
         return function
 
-    register, vars(atexit)["register"] = atexit.register, register_at_exit
+    module: Any = atexit
+    register, module.register = module.register, register_at_exit
     try:
         with TURNS.given_to(None):
             return Context().run(run)
     finally:
-        vars(atexit)["register"] = register
+        module.register = register
 
 
 def _words_for_import(process: ProgramProcess, path: str) -> str:

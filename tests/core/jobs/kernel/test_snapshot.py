@@ -178,11 +178,12 @@ def resealed(body: bytes, rows: int) -> bytes:
     return body + snapshot.END_MARK + rows.to_bytes(8, "big") + sha256(body).digest()
 
 
-def test_unknown_level_is_refused_by_name(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(LEVELS, NEWEST, replace(LEVELS[NEWEST], mark=(2, 9)))
+@pytest.mark.parametrize(("mark", "words"), [((2, 9), "it has level 9"), ((7, 9), "begins with (7, 9)")])
+def test_unknown_level_is_refused_by_name(monkeypatch, mark, words):
+    monkeypatch.setitem(LEVELS, NEWEST, replace(LEVELS[NEWEST], mark=mark))
     data = whole(JobStore(level=NEWEST))
     monkeypatch.undo()
-    assert "begins with (2, 9)" in refused([data])
+    assert words in refused([data])
 
 
 def test_snapshot_in_another_format_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:

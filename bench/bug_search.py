@@ -61,7 +61,10 @@ def all_rows() -> Iterator[Row]:
                 yield Row(f"{file.stem}:{name}", type(value.subject).__name__, f"{file.stem}:{name}")
     fixes = {fixed: name for name, (_, _, fixed) in catalogue.BUGS.items() if fixed}
     yield from (_published(name, broken, symptom) for name, (broken, symptom, _) in catalogue.BUGS.items())
-    yield from (_published(f"{name}:correct", fixed, "") for fixed, name in fixes.items())
+    for fixed, name in fixes.items():
+        # Any failure of a fixed version is a false alarm, unless it is known to have a second bug.
+        _, symptom, _ = catalogue.BUGS[name]
+        yield _published(f"{name}:correct", fixed, symptom if name in catalogue.SECOND_BUGS else "")
 
 
 def _published(name: str, words: str, symptom: str) -> Row:

@@ -17,6 +17,8 @@ BUGS = {  # a simulation with packages, the words of its failure, and the same f
     "httpcore-1.0": ("httpx_pool httpx==0.28.1 httpcore==1.0.9", "PoolTimeout", "httpx_pool httpx2"),
     "aiohttp": ("aiohttp_pool aiohttp==3.10.10", HANGS, ""),  # Later versions lose a wake-up too.
 }
+SECOND_BUGS = {"tinydb": "JSONDecodeError"}
+"""For a simulation, the words of another bug, which the fixed version has too. See docs/real-bugs.md."""
 
 
 def installed(*packages):

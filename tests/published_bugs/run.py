@@ -17,10 +17,18 @@ from tests.published_bugs.catalogue import BUGS, HERE, installed
 
 CPU_SECONDS, SEEDS_OF_FIX = 30, 100
 SEARCH = """
-import itertools, sys, time, simulations
+import itertools, sys, time, catalogue, simulations
 name, seeds_max, seconds = sys.argv[1], int(sys.argv[2]), int(sys.argv[3])
 seeds = itertools.takewhile(lambda _: time.process_time() < seconds, range(seeds_max))
-search = getattr(simulations, name).search(seeds)
+simulation, second_bug = getattr(simulations, name), catalogue.SECOND_BUGS.get(name)
+
+def shows_second_bug(seed):
+    failure = simulation.search([seed]).failure
+    if is_shown := failure is not None and second_bug in str(failure.violation):
+        print(f"{name}: seed {seed} shows the second bug: {failure.violation}", file=sys.stderr)
+    return is_shown
+
+search = simulation.search(itertools.filterfalse(shows_second_bug, seeds) if second_bug else seeds)
 failure, spent = search.failure, f"{time.process_time():.1f} CPU s"
 print(f"fails at seed {failure.case.seed}, {spent}: {failure.violation}" if failure else f"passes {search}, {spent}")
 """

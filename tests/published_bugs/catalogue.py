@@ -18,7 +18,7 @@ BUGS = {  # a simulation with packages, the words of its failure, and the same f
     "aiohttp": ("aiohttp_pool aiohttp==3.10.10", HANGS, ""),  # Later versions lose a wake-up too.
 }
 SECOND_BUGS = {"tinydb": "JSONDecodeError"}
-"""For a simulation, the words of another bug, which the fixed version has too. See docs/real-bugs.md."""
+"""For a simulation, the words of another bug, which the fixed version has too."""
 
 
 def installed(*packages):

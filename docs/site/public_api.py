@@ -15,7 +15,7 @@ INTERNAL = {
     "Performed": "packed",
     "QuorkerBackend": "validate_task app capture check app_task new_connection open_connection",
     "Retry": "policy headers function",
-    "Search": "add require_success weigh should_repeat",
+    "Search": "add require_success should_repeat",
     "SimulatedCluster": "start_call on_returned timeout_ms note_fault",
     "Simulation": "report",
     "Task": "job_function only_avoids_asyncio new_job enqueue_job with_options options require_own_delays",

@@ -334,9 +334,8 @@ class ForgetfulFileSystem:
     def _files(self) -> list[ForgetfulFile]:
         """Return every file that a crash state could show."""
         found = [*self._names.values(), *self._durable.values(), *(change.file for change in self._changes)]
-        if (
-            "/" in self._names
-        ):  # A program's files outside `data_dir` must not shift the draws of those in it.
+        if "/" in self._names:
+            # A program's files outside `data_dir` must not shift the draws of those in it.
             outside = {file for path, file in self._names.items() if path.startswith("/")}
             found.sort(key=outside.__contains__)
         return list({id(file): file for file in found if file is not None}.values())

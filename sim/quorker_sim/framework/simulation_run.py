@@ -88,14 +88,14 @@ class SimulationRun(Pictures):
         return self.report.sometimes
 
     @property
-    def _needs_two_runs(self) -> bool:
+    def needs_two_runs(self) -> bool:
         return self.violation is not None and self.violation.oracle == DETERMINISTIC
 
     @property
     def replay(self) -> str:
         """Return the command or the call that repeats this run."""
         seed, reference = self.case.seed, self._simulation.printed_reference
-        if self._needs_two_runs and self.case == self._simulation.case(seed):
+        if self.needs_two_runs and self.case == self._simulation.case(seed):
             command = f"quorker sim test {shlex.quote(reference)} --first {seed} --seeds 1"
             return f"simulation.check([{seed}])" if reference == UNNAMED else command
         if reference == UNNAMED:
@@ -142,7 +142,7 @@ class SimulationRun(Pictures):
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
         as soon as `is_stopped` returns true."""
         case = self.case
-        if self._needs_two_runs:
+        if self.needs_two_runs:
             return self
 
         def run_alike(candidate: Case) -> RunReport:

@@ -58,9 +58,8 @@ class SimWorld:
     running: set[NodeId] = field(default_factory=set[NodeId])  # the members that are not down
     on_ended: list[Callable[[NodeId], None]] = field(default_factory=list[Callable[[NodeId], None]])
     sometimes: dict[str, int] = field(default_factory=dict[str, int])  # counts the calls of `note`
-    begun: set[int | None] = field(
-        default_factory=set[int | None]
-    )  # the positions of faults that found a target
+    # The positions of the faults that found a target.
+    begun: set[int | None] = field(default_factory=set[int | None])
 
     def __post_init__(self) -> None:
         self.elections = Elections(self.oracles.leaders, self.note)

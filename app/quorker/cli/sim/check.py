@@ -29,7 +29,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.framework.seed_runs import Budget, seed_range
 from quorker_sim.framework.simulation import search_within, simulation_at
-from quorker_sim.framework.simulation_run import DETERMINISTIC, SHRINK_RUNS, SimulationRun
+from quorker_sim.framework.simulation_run import SHRINK_RUNS, SimulationRun
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
@@ -128,8 +128,7 @@ def _report_failure(
     seed = failure.case.seed
     with writing(to):
         smallest.save_scenario(to)
-    needs_two_runs = smallest.violation is not None and smallest.violation.oracle == DETERMINISTIC
-    again = smallest.replay if needs_two_runs else f"quorker sim replay {shlex.quote(to.as_posix())}"
+    again = smallest.replay if smallest.needs_two_runs else f"quorker sim replay {shlex.quote(to.as_posix())}"
     story = smallest.outline().splitlines()
     print_result(
         output,

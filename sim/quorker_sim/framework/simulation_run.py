@@ -89,6 +89,7 @@ class SimulationRun(Pictures):
 
     @property
     def needs_two_runs(self) -> bool:
+        """Return whether the failure is that a second run of the same seed differs."""
         return self.violation is not None and self.violation.oracle == DETERMINISTIC
 
     @property

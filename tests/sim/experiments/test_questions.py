@@ -176,7 +176,7 @@ def test_failure_of_a_scenario_shrinks_and_explains_itself():
 
 def test_both_kinds_of_runs_have_the_same_methods():
     different = {name for name in {*dir(Run)} ^ {*dir(SimulationRun)} if name[0] != "_"}
-    assert different == {"at", "shrink_steps", "repeated"}
+    assert different == {"at", "shrink_steps", "repeated", "needs_two_runs"}
 
 
 class Echo(Host):

@@ -374,6 +374,8 @@ def socket_of(process: ProgramProcess, file: Any) -> ProgramSocket:
     number = file if isinstance(file, int) else file.fileno()
     if number < 0:
         raise ValueError(f"file descriptor cannot be a negative integer ({number})")
+    if process.new_relay is not None and number < FIRST_DESCRIPTOR:
+        process.new_relay.attach(number)
     found = process.descriptors.get(number)
     if found is None and number >= FIRST_DESCRIPTOR:
         raise error_of(errno.EBADF)

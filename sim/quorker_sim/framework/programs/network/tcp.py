@@ -232,7 +232,10 @@ class Connection(Socket):
         if self._site.trace.story is None:
             return ()
         text, to = f"{len(data)} bytes of TLS" if self._is_encrypted else shown(data), self.other.process.name
-        details: dict[str, Any] = {"to": to, "outlined": 1, **({"held": 1} if self._is_held else {})}
+        is_outlined = not (self.process.is_service or self.other.process.is_service)
+        details: dict[str, Any] = {"to": to, "outlined": int(is_outlined)}
+        if self._is_held:
+            details |= {"held": 1, "outlined": 1}
         sent = self._site.tell(self.process.name, EventKind.SEND, f"-> {to} {text}", **details)
         self._is_held = False
         return [(sent, (text, {}))]

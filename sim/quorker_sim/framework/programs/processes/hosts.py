@@ -17,6 +17,7 @@ from quorker_sim.framework.programs.processes.children import ChildProcess, run_
 from quorker_sim.framework.programs.processes.memory import MemorySwitch
 from quorker_sim.framework.programs.processes.named import Main, SeveralPrograms
 from quorker_sim.framework.programs.processes.process import ProgramProcess
+from quorker_sim.framework.programs.services.service import Engine
 from quorker_sim.framework.programs.threading.locks import release_all
 from quorker_sim.framework.programs.threading.threads import as_main_thread, in_thread
 from quorker_sim.framework.programs.verdict.errors import ErrorJudge, ExpectedError
@@ -53,6 +54,7 @@ class ProgramDeployment(Deployment):
         self.installation, self.hosts = installation, [*installation.mains]
         self.errors = ErrorJudge(installation.expected_errors)
         self.memories = MemorySwitch()
+        self.engines: dict[str, Engine[Any]] = {}  # of the hosts that are services
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
         self._temporary = os.path.realpath(tempfile.gettempdir())
@@ -90,7 +92,9 @@ class ProgramDeployment(Deployment):
     async def _main(self, number: int, process: Process) -> None:
         """Run the client with this number, or a host if it is 0."""
         assert isinstance(process, ProgramProcess)
-        if isinstance(program := self.program_of(process), SeveralPrograms):
+        if process.name in self.engines:
+            await self.engines[process.name].serve()
+        elif isinstance(program := self.program_of(process), SeveralPrograms):
             await run_children(process, program.programs, partial(self._main, 0))
         else:
             await (self._client if self.installation.has_cluster else self._serve_alone)(number, process)

@@ -23,10 +23,11 @@ from typing import Any, Final, TypeAlias
 from quorker_core.errors import InvalidInput
 from quorker_sim.framework.programs.processes.memory import OWN_MAIN
 from quorker_sim.framework.programs.processes.process import current, here
+from quorker_sim.framework.programs.services.service import Service
 from quorker_sim.real.threads import in_loop
 
-Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path]"
-Main: TypeAlias = "Callable[[], object] | SeveralPrograms"
+Program: TypeAlias = "Callable[[], object] | str | Path | Sequence[str | Path] | Service"
+Main: TypeAlias = "Callable[[], object] | SeveralPrograms | Service"
 IN_BACKGROUND: Final = re.compile(r"\s+&\s*\Z")
 VARIABLE: Final = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)
 MODULE: Final = re.compile(r"[A-Za-z_][\w.]*(:[A-Za-z_][\w.]*)?")
@@ -116,7 +117,9 @@ def commands_of(main: Main) -> list[Command]:
 
 def program_of(host: str, given: Any) -> Main:
     """Return what a host runs at each start. Raises `InvalidInput` if it cannot be found."""
-    if callable(given):
+    if isinstance(given, type) and issubclass(given, Service):
+        raise InvalidInput(f"the program of {host} is a class: write {given.__name__}()")
+    if callable(given) or isinstance(given, Service):
         return given  # type: ignore[no-any-return]
     lines: list[object] = [*given] if isinstance(given, list | tuple) else [given]  # pyright: ignore[reportUnknownArgumentType]
     if not lines or not all(isinstance(line, str | Path) for line in lines):

@@ -1,0 +1,1 @@
+"""Runs a real PostgreSQL server as a host."""

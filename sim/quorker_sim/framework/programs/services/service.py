@@ -1,0 +1,126 @@
+"""Runs a ready-made server on a host, in one trio task.
+
+A `Service` is the user's description, which all runs share. Its `Engine` holds the data of one run,
+and outlives the crashes of the host. The engine sees each connection as a `Session` with two
+buffers, so it never waits for the network.
+"""
+
+from __future__ import annotations
+
+import math
+from abc import ABC, abstractmethod
+from contextlib import ExitStack, suppress
+from itertools import count
+from typing import Any, Generic, TypeVar
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.network.sockets import ANY, ProgramSocket
+from quorker_sim.framework.programs.network.tcp import WINDOW_BYTES, Connection
+from quorker_sim.framework.programs.processes.process import ProgramProcess, here
+from quorker_sim.stories.story import EventKind
+
+
+class Service(ABC):
+    """Describes a server that listens on `port`."""
+
+    def __init__(self, port: int) -> None:
+        if type(port) is not int or not 0 < port < 65_536:
+            raise InvalidInput(f"port is {port!r}: it must be a number from 1 to 65535")
+        self.port = port
+
+    @abstractmethod
+    def open(self, host: str, undo: ExitStack) -> Engine[Any]:
+        """Return the engine for one run. This is called before the run, and `undo` ends after."""
+
+
+class Peer:
+    """Buffers both directions of one simulated connection."""
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection, self.inbox, self.outbox = connection, bytearray(), bytearray()
+        self.is_gone = False  # whether the other end will send nothing more
+        self.is_closing = False  # whether this end closes once its outbox is empty
+
+    def receive(self) -> None:
+        while not self.is_gone and self.connection.can_receive:
+            data = b""
+            with suppress(OSError):
+                data = self.connection.receive_nowait(WINDOW_BYTES)
+            self.inbox += data
+            self.is_gone = not data
+
+    def send(self) -> None:
+        try:
+            while self.outbox and not self.connection.process.is_dead:
+                del self.outbox[: self.connection.send(bytes(self.outbox[:WINDOW_BYTES]))]
+        except BlockingIOError:
+            return
+        except OSError:
+            self.outbox.clear()
+        if self.is_closing:
+            self.connection.close()
+
+    def next_change(self) -> float:
+        return math.inf if self.is_gone and not self.outbox else self.connection.next_change()
+
+
+class Session(Peer):
+    """Holds the server's end of a connection. Sessions have the numbers 1, 2, 3 and so on."""
+
+    def __init__(self, connection: Connection, number: int) -> None:
+        super().__init__(connection)
+        self.number, self.client = number, connection.other.process
+
+    def __str__(self) -> str:
+        return f"{self.client.name}#{self.number}"
+
+
+S = TypeVar("S", bound=Session)
+
+
+class Engine(ABC, Generic[S]):
+    """Holds the state of a server during a run."""
+
+    process: ProgramProcess  # of the newest start
+
+    def __init__(self, port: int) -> None:
+        self.sessions: list[S] = []
+        self._port, self._numbers = port, count(1)
+
+    @abstractmethod
+    def accept(self, connection: Connection, number: int) -> S: ...
+
+    @abstractmethod
+    def step(self) -> float:
+        """Do all that is due now, and return the true time at which more will be due."""
+
+    @abstractmethod
+    def crash(self) -> None:
+        """End all sessions, because the process of the host has ended."""
+
+    def tell(self, session: S, text: str, *, is_outlined: bool = True) -> None:
+        """Add a line to the story. The outline shows these lines instead of the packets."""
+        name, site = self.process.name, self.process.site
+        site.tell(name, EventKind.NOTE, f"{session} {text}", outlined=int(is_outlined))
+
+    async def serve(self) -> None:
+        """Run the server in the current process, until that ends."""
+        process = self.process = here()
+        listener = ProgramSocket()
+        listener.setblocking(False)
+        listener.bind((ANY, self._port))
+        listener.listen()
+        process.is_service, self.sessions = True, []
+        process.at_end.append(self.crash)
+        process.up.set()
+        while not process.is_dead:
+            while listener.events() and (connection := listener.accept()[0].connection):
+                self.sessions.append(self.accept(connection, next(self._numbers)))
+            for each in self.sessions:
+                each.receive()
+            due = self.step()
+            for each in self.sessions:
+                each.send()
+            self.sessions = [each for each in self.sessions if each.outbox or not each.is_closing]
+            if not any(each.connection.can_receive and not each.is_gone for each in self.sessions):
+                await process.sleep_until(min([due, *(each.next_change() for each in self.sessions)]))

@@ -24,10 +24,10 @@ from quorker_sim.framework.evidence import Demands
 from quorker_sim.framework.programs.network.asyncio_loop import WorkerLoop
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.named import SeveralPrograms
+from quorker_sim.framework.programs.processes.outbox_watch import OutboxWatch
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.processes.real_worker import (
     OF_WORKERS,
-    OutboxWatch,
     open_real_worker,
     warn_of_omissions,
     worker_patches,
@@ -45,7 +45,7 @@ class AppConnections:
         self._app, self._deployment, self._proofs = app, deployment, proofs
         self._installation = deployment.installation
         self._with_command = hosts_with_worker_command(self._installation.mains)
-        self.outboxes = OutboxWatch(self._has_relay, proofs)
+        self.outboxes = OutboxWatch(self._installation, self._has_relay, proofs)
         self._gateways: dict[ProgramProcess, LoopGateway] = {}
         self._copies: dict[ProgramProcess, App] = {}
 

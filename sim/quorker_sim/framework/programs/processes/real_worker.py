@@ -7,7 +7,6 @@ once for all those threads.
 from __future__ import annotations
 
 import logging
-import threading
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextlib import asynccontextmanager
@@ -19,13 +18,11 @@ from quorker.admin.declared_schedules import declaring
 from quorker.application import App
 from quorker.client.gateway import LoopGateway
 from quorker.options import WorkerSettings
-from quorker.outbox import BaseOutbox
 from quorker.worker.loops import AsyncioLoop
-from quorker.worker.relay import Relay
 from quorker.worker.worker import OpenExecutor, open_worker_on
 from quorker_sim.framework.app_process import narrated_executor, needs_worker_processes
 from quorker_sim.framework.evidence import Demands
-from quorker_sim.framework.programs.processes.process import ProgramProcess, here
+from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.framework.programs.standard_library import Replacements
 from quorker_sim.framework.programs.threading.threads import in_thread
 
@@ -104,57 +101,3 @@ def warn_of_omissions(app: App, proofs: Demands) -> None:
         proofs.expect(
             f"the workers of {app.name!r} leave out {', '.join(omitted)}: pass real_worker=True to Programs"
         )
-
-
-class OutboxWatch:
-    """Knows whether an outbox may still have rows, so that `check` can wait for their jobs.
-
-    A row is committed some time after it is made, but at the latest when all requests and jobs have
-    ended. The outbox is empty once a relay of that computer has found no row after that moment.
-    """
-
-    def __init__(self, has_relay: Callable[[ProgramProcess], bool], proofs: Demands) -> None:
-        self._has_relay, self._proofs = has_relay, proofs
-        # For each computer and outbox with rows, the time by which they were committed, if known.
-        self._committed_ns: dict[tuple[str, str], int | None] = {}
-        self._empty_ns: dict[tuple[ProgramProcess, str, threading.Thread], int] = {}
-
-    def replacements(self) -> Replacements:
-        return {
-            "quorker.outbox:BaseOutbox._encode": self._make_row,
-            "quorker.worker.relay:Relay.move_page": self._move_page,
-        }
-
-    def _make_row(self, real: Any, outbox: BaseOutbox, /, *args: Any) -> Any:
-        if self._has_relay(process := here()):
-            self._committed_ns[process.name, outbox.name] = None
-        else:
-            self._proofs.expect(
-                f"{process.name} adds rows to the outbox {outbox.name}, but runs no relay for its database: "
-                f"pass real_worker=True to Programs, and add the rows on a host that is in `workers_on`"
-            )
-        return real(outbox, *args)
-
-    def _move_page(self, real: Any, relay: Relay) -> Any:
-        key, began_ns = (here(), relay.name, threading.current_thread()), here().site.now_ns()
-        self._empty_ns.setdefault(key, 0)
-        if not (rows := real(relay)) and not relay.over_quota:
-            self._empty_ns[key] = began_ns
-        return rows
-
-    def unsent(self, now_ns: int) -> str:
-        """Return a message about the first outbox that may have rows, or "". Call this only while
-        no request and no job runs."""
-        self._committed_ns = {place: known or now_ns for place, known in self._committed_ns.items()}
-        for (computer, outbox), committed_ns in self._committed_ns.items():
-            if self._last_empty_ns(computer, outbox) <= (committed_ns or 0):
-                return f"no relay has emptied the outbox {outbox} of {computer}"
-        return ""
-
-    def _last_empty_ns(self, computer: str, outbox: str) -> int:
-        times = (
-            empty_ns
-            for (process, name, _), empty_ns in self._empty_ns.items()
-            if (process.name, name) == (computer, outbox) and not process.is_dead
-        )
-        return min(times, default=0)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import os
 import tempfile
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -13,11 +14,12 @@ from typing import Any, TypeAlias
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.network.asyncio_loop import ProgramLoop
+from quorker_sim.framework.programs.processes.backoff import Backoff
 from quorker_sim.framework.programs.processes.children import ChildProcess, run_children
 from quorker_sim.framework.programs.processes.memory import MemorySwitch
 from quorker_sim.framework.programs.processes.named import Main, SeveralPrograms
 from quorker_sim.framework.programs.processes.process import ProgramProcess
-from quorker_sim.framework.programs.services.service import Engine
+from quorker_sim.framework.programs.services.service import Engine, Service
 from quorker_sim.framework.programs.threading.locks import release_all
 from quorker_sim.framework.programs.threading.threads import as_main_thread, in_thread
 from quorker_sim.framework.programs.verdict.errors import ErrorJudge, ExpectedError
@@ -43,6 +45,13 @@ class Installation:
     own_packages: tuple[str, ...] = ()
     copy_on_write: tuple[str, ...] = ()
 
+    @property
+    def stateful_libraries(self) -> set[str]:
+        """Return the libraries that each process imports anew. Beside an App there are none,
+        because quorker's adapters for Celery and Dramatiq build on the shared copies."""
+        services = [each for each in self.mains.values() if isinstance(each, Service)]
+        return set() if self.has_cluster else {name for each in services for name in each.stateful_clients}
+
 
 class ProgramDeployment(Deployment):
     """Adds the hosts to the computers of a run. Hosts and clients run `ProgramProcess`es."""
@@ -53,8 +62,10 @@ class ProgramDeployment(Deployment):
         super().__init__(site, replace(knobs, colocated=0))
         self.installation, self.hosts = installation, [*installation.mains]
         self.errors = ErrorJudge(installation.expected_errors)
-        self.memories = MemorySwitch()
+        self.memories = MemorySwitch(installation.stateful_libraries)
         self.engines: dict[str, Engine[Any]] = {}  # of the hosts that are services
+        self.errors.services = lambda: [self.processes[name] for name in self.engines]
+        self._backoffs = defaultdict[str, Backoff](Backoff)
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
         self._temporary = os.path.realpath(tempfile.gettempdir())
@@ -88,6 +99,18 @@ class ProgramDeployment(Deployment):
                 self.processes[name] = self._peers[name] = process
                 process.start(partial(self._main, 0 if name in self.hosts else int(name[1:])))
                 process.at_end += [partial(release_all, process), partial(self._on_ended, process)]
+
+    async def _supervise(self, process: Process) -> None:
+        if process.name in self.errors.ended_by_outage:
+            self.errors.ended_by_outage.remove(process.name)
+            await self._backoffs[process.name].wait()
+            if self.processes[process.name] is not process:  # The end of a fault has started the host.
+                return
+        await super()._supervise(process)
+
+    def hurry_restarts(self) -> None:
+        for each in self._backoffs.values():
+            each.reset()
 
     async def _main(self, number: int, process: Process) -> None:
         """Run the client with this number, or a host if it is 0."""

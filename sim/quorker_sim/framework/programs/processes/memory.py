@@ -8,6 +8,7 @@ thread runs at a time, so that is a swap before a step of a trio task.
 Installed libraries stay shared, because importing them at each start would be slow, and many C
 extensions cannot be imported twice. Django is the exception. It keeps the settings and the models
 of its one project in variables, so each process imports it anew, with all packages that import it.
+The same holds for Celery and Dramatiq on a simulated Redis, which keep their broker in variables.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import os
 import re
 import sys
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import ExitStack, suppress
 from functools import cache
 from importlib.util import find_spec
@@ -48,10 +49,11 @@ class Memory:
     """Holds whichever is not in use: the modules and variables of one process, or the shared
     ones."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
+    def __init__(self, tell: Callable[[str], None], libraries: Collection[str] = ()) -> None:
+        self._libraries = libraries
         output = io.TextIOWrapper(io.BufferedWriter(_Output(tell)), "utf-8", line_buffering=True)
         self.exit_handlers: list[Callable[[], object]] = []
-        self.has_own_module = False  # apart from `__main__` and Django
+        self.has_own_module = False  # apart from `__main__` and libraries
         self._modules: dict[str, ModuleType] = {"__main__": ModuleType("__main__")}
         self._variables: list[tuple[Any, str, object]] = [
             (vars(sys), "argv", [""]),
@@ -106,10 +108,12 @@ class Memory:
             self._claim_django()
         if package not in self._packages and package not in self._shared and self._wants(package):
             self._claim(package)
-        self.has_own_module |= package in self._packages and package not in ("__main__", "django")
+        self.has_own_module |= package in self._packages and package not in ("__main__", "django", *self._libraries)
         return self._is_own(module)
 
     def _wants(self, package: str) -> bool:
+        if package in self._libraries:
+            return True
         is_fixed = is_always_shared(package)
         has_django = "django" in self._packages
         with running_on(REAL):
@@ -184,7 +188,8 @@ class _Output(io.RawIOBase):
 class MemorySwitch(trio.abc.Instrument):
     """Puts the memory of a process in place before each step of its tasks."""
 
-    def __init__(self) -> None:
+    def __init__(self, libraries: Collection[str] = ()) -> None:
+        self.libraries = libraries  # which each process imports anew
         self._in_use: Memory | None = None
         self.used: set[Memory] = set()
         self.undo = ExitStack()  # what the modules of processes have left in shared ones

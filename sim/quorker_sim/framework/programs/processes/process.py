@@ -79,6 +79,7 @@ class ProgramProcess(Process):
         self.last_command_begins = trio.Event()
         self.descriptors: dict[int, Any] = {}
         self.ports: dict[int, Any] = {}
+        self.uuid_time = 0  # of the newest result of `uuid1`
         self.handlers: dict[int, Any] = {}
         self.numbers = count(FIRST_DESCRIPTOR)
         self.threads: dict[threading.Thread, SimulatedThread] = {}  # in the order of their starts
@@ -114,7 +115,7 @@ class ProgramProcess(Process):
     def own_memory(self) -> Memory:
         """Give the process its own memory if it has none. Call this in a thread of the process."""
         if self.memory is None:
-            self.memory = Memory(self._on_print)
+            self.memory = Memory(self._on_print, self.memories.libraries)
             self.memories.use(self.memory)
             self.memory.claim_imported()
         return self.memory

@@ -23,6 +23,9 @@ from quorker_sim.stories.story import EventKind
 class Service(ABC):
     """Describes a server that listens on `port`."""
 
+    stateful_clients: tuple[str, ...] = ()
+    """Names the libraries that keep their connections to such a server in global variables."""
+
     def __init__(self, port: int) -> None:
         if type(port) is not int or not 0 < port < 65_536:
             raise InvalidInput(f"port is {port!r}: it must be a number from 1 to 65535")

@@ -1,0 +1,155 @@
+"""Performs the commands of all connections to a simulated Redis, one at a time.
+
+After each command, the blocked ones are tried again, the oldest first. So a pushed element goes to
+the client that has waited longest, before any other command can take it, as in Redis.
+"""
+
+from __future__ import annotations
+
+import math
+from typing import Final
+
+import trio
+
+from quorker_sim.framework.programs.network.tcp import Connection
+from quorker_sim.framework.programs.services.redis.interpreter import Interpreter, Server
+from quorker_sim.framework.programs.services.redis.resp import (
+    ProtocolError,
+    Reply,
+    Status,
+    encoded,
+    take_command,
+)
+from quorker_sim.framework.programs.services.redis.story import command_text, reply_text
+from quorker_sim.framework.programs.services.service import Engine, Session
+from quorker_sim.stories.story import EventKind
+from quorker_sim.world.violation import Violation
+
+HANDSHAKE: Final = (b"AUTH", b"CLIENT", b"HELLO")  # Drivers send these commands, some with a password.
+UNKNOWN: Final = (b"ERR unknown command", b"ERR unknown subcommand")
+EXPIRY_SECONDS: Final = 0.1  # how often Redis looks for expired keys that nobody reads
+
+
+class RedisSession(Session):
+    def __init__(self, connection: Connection, number: int, server: Server) -> None:
+        super().__init__(connection, number)
+        self.interpreter = Interpreter(server, number, self.reply)
+        self.command: list[bytes] = []  # the newest
+        self.untold: list[Reply] = []  # the replies and messages that the story lacks
+
+    def reply(self, reply: Reply) -> None:
+        self.outbox += encoded(reply, is_resp3=self.interpreter.is_resp3)
+        self.untold.append(reply)
+
+
+class RedisEngine(Engine[RedisSession]):
+    _server: Server
+
+    def __init__(self, port: int, *, is_durable: bool) -> None:
+        super().__init__(port)
+        self._is_durable, self._has_started = is_durable, False
+        self._blocked: list[RedisSession] = []
+
+    async def serve(self) -> None:
+        if not (self._has_started and self._is_durable):
+            self._server, self._has_started = Server(), True
+        await super().serve()
+
+    def accept(self, connection: Connection, number: int) -> RedisSession:
+        return RedisSession(connection, number, self._server)
+
+    def crash(self) -> None:
+        for each in self.sessions:
+            self._close(each)
+        self._server.forget_unsaved()
+        if not (self._is_durable or self.process.site.is_over):
+            self.process.site.tell(self.process.name, EventKind.NOTE, "loses all keys", outlined=1)
+
+    def step(self) -> float:
+        for each in [each for each in self._blocked if each.is_gone]:
+            self._close(each)
+        self._server.remove_expired_keys()
+        self._tell_messages()
+        self._retry_blocked()
+        while sum(self._advance(each) for each in self.sessions):
+            pass
+        sweep = trio.current_time() + EXPIRY_SECONDS if self._server.has_keyspace_subscriber() else math.inf
+        return min([sweep, *(each.interpreter.deadline for each in self._blocked)])
+
+    def _advance(self, session: RedisSession) -> bool:
+        """Perform the commands of a session until one blocks, and return whether there was any."""
+        has_advanced = False
+        while (command := self._next_command(session)) is not None:
+            session.command, has_advanced = command, True
+            if command and not self._perform(session):
+                self._blocked.append(session)
+                self.tell(session, f"{command_text(command)} waits")
+            self._retry_blocked()
+        if session.is_gone and not session.is_closing:
+            self._close(session)
+        return has_advanced
+
+    def _next_command(self, session: RedisSession) -> list[bytes] | None:
+        try:
+            return None if session.is_closing or session in self._blocked else take_command(session.inbox)
+        except ProtocolError as error:
+            session.reply(Status(f"ERR Protocol error: {error}".encode(), is_error=True))
+            self._tell_messages()
+            self._close(session)
+            return None
+
+    def _retry_blocked(self) -> None:
+        """Begin again after each success, because BLMOVE can fill the list of an older waiter."""
+        while served := next(filter(self._perform, self._blocked), None):
+            self._blocked.remove(served)
+
+    def _perform(self, session: RedisSession) -> bool:
+        """Try the newest command of a session, and return whether it has ended."""
+        try:
+            if session.command[0].upper() == b"QUIT":  # fakeredis lacks it.
+                session.reply(Status(b"OK"))
+                self._close(session)
+            elif not session.interpreter.perform(session.command):
+                return False
+        except Violation:
+            raise
+        except Exception as error:  # noqa: BLE001  # reported to the client, and as a warning
+            session.reply(Status(f"ERR fakeredis raises {error!r}".encode(), is_error=True))
+            self._warn(session, f"raises {type(error).__name__} for")
+        self._tell_command(session)
+        self._tell_messages()
+        for each in self.sessions:
+            if each.interpreter.is_killed and not each.is_closing:  # by CLIENT KILL
+                self._close(each)
+        return True
+
+    def _close(self, session: RedisSession) -> None:
+        if session in self._blocked:
+            self._blocked.remove(session)
+        session.is_closing = True
+        session.interpreter.kill()
+
+    # ------------------------------------------------------------------ the story and warnings
+
+    def _tell_command(self, session: RedisSession) -> None:
+        replies, session.untold = session.untold, []
+        if session.command[0].upper() in HANDSHAKE:
+            return
+        answer = ", ".join(map(reply_text, replies)) or "no reply"
+        self.tell(session, f"{command_text(session.command)} -> {answer}")
+        if any(isinstance(each, Status) and each.text.startswith(UNKNOWN) for each in replies):
+            self._warn(session, "does not know")
+
+    def _tell_messages(self) -> None:
+        for session in self.sessions:
+            for each in session.untold:
+                self.tell(session, f"is sent {reply_text(each)}")
+            session.untold.clear()
+
+    def _warn(self, session: RedisSession, verb: str) -> None:
+        name = command_text([session.command[0].upper()])
+        self.process.errors.evidence.suspicions.setdefault(
+            f"Redis {name}",
+            f"{self.process.name} only imitates Redis, and {verb} a command {name} of {session.client.name}: "
+            f"it answers with an error, so test this code on a real Redis",
+        )

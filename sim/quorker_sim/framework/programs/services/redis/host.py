@@ -1,0 +1,45 @@
+"""Describes a host with Redis. This module can be imported without fakeredis."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from importlib.metadata import PackageNotFoundError, version
+from typing import Any, Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.services.service import Engine, Service
+
+FAKEREDIS: Final = "2.42"  # as in the extra; its private modules change between releases
+INSTALL: Final = 'pip install "quorker[sim-redis]"'
+
+
+class Redis(Service):
+    """Describes a host of `Programs` that imitates Redis. It needs the extra `sim-redis`.
+
+    Args:
+        durable: Whether a crash keeps all keys, as with `appendfsync always`, or none.
+        port: The port on which it listens.
+    """
+
+    stateful_clients = ("celery", "dramatiq", "kombu")
+
+    def __init__(self, *, durable: bool = True, port: int = 6379) -> None:
+        super().__init__(port)
+        if type(durable) is not bool:
+            raise InvalidInput(f"durable is {durable!r}: it must be True or False")
+        self._is_durable = durable
+        _require_fakeredis()
+
+    def open(self, host: str, undo: ExitStack) -> Engine[Any]:
+        from quorker_sim.framework.programs.services.redis.engine import RedisEngine  # noqa: PLC0415
+
+        return RedisEngine(self.port, is_durable=self._is_durable)
+
+
+def _require_fakeredis() -> None:
+    try:
+        found, _ = version("fakeredis"), version("lupa")
+    except PackageNotFoundError as error:
+        raise InvalidInput(f"Redis() needs {error.name}, which is not installed: {INSTALL}") from None
+    if not found.startswith(f"{FAKEREDIS}."):
+        raise InvalidInput(f"Redis() needs fakeredis {FAKEREDIS}, but {found} is installed: {INSTALL}")

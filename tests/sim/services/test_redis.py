@@ -29,7 +29,7 @@ both_protocols = pytest.mark.parametrize("protocol", [2, 3])
 
 
 def connect(protocol=2, module=redis, **options):
-    return module.Redis("cache", protocol=protocol, decode_responses=True, **options)
+    return module.Redis(host="cache", protocol=protocol, decode_responses=True, **options)
 
 
 def answer_to(data):
@@ -50,7 +50,12 @@ def test_replies_keep_their_types(protocol):
         assert len(cache.get("large")) == 300_000
         with pytest.raises(redis.ResponseError, match="WRONGTYPE"):
             cache.smembers("hash")
-        return cache.hgetall("hash"), cache.zmscore("ranks", ["a", "b"]), cache.smembers("set"), cache.get("x")
+        return (
+            cache.hgetall("hash"),
+            cache.zmscore("ranks", ["a", "b"]),
+            cache.smembers("set"),
+            cache.get("x"),
+        )
 
     assert value_of(use, CACHE) == ({"a": "1\r\n2"}, [0.1, float("inf")], {"a"}, None)
 
@@ -225,7 +230,8 @@ def test_uuid1_keeps_its_arguments_and_counts_the_time_of_its_host():
 
 
 @pytest.mark.parametrize(
-    "data", [b"*x\r\n", b"*1\r\n:1\r\n", b"*1\r\n$-5\r\n", b"*1\r\n$999999999\r\n", b"GET 'a\n", b"x" * 65_536],
+    "data",
+    [b"*x\r\n", b"*1\r\n:1\r\n", b"*1\r\n$-5\r\n", b"*1\r\n$999999999\r\n", b"GET 'a\n", b"x" * 65_536],
     ids=lambda data: repr(data[:20]),
 )
 def test_malformed_input_ends_only_its_connection(data):
@@ -258,7 +264,7 @@ def test_client_kill_closes_the_connection():
 def test_gap_of_the_imitation_is_an_error_and_a_warning(command, words):
     run = run_call(lambda: answer_to(command + b"\r\nQUIT\r\n"), CACHE).check()
     assert run.history[0].value.startswith(b"-ERR")
-    assert words in str(run.evidence.suspicions)
+    assert words in str(run.cluster.evidence.suspicions)
 
 
 def test_story_has_a_short_and_printable_line_for_each_command():
@@ -267,7 +273,7 @@ def test_story_has_a_short_and_printable_line_for_each_command():
         cache.mget("key", "x" * 100)
         cache.blpop("list", 1)
 
-    events = run_call(use, CACHE).check().events
+    events = run_call(use, CACHE).check().story.events
     assert [each.text.partition("#1 ")[2] for each in events if "#1 " in each.text] == [
         r"SET key '\x1b[0m\n' -> OK",
         rf"MGET key {'x' * 48}... -> ['\x1b[0m\n', nil]",
@@ -277,10 +283,16 @@ def test_story_has_a_short_and_printable_line_for_each_command():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("hosts", "app", "is_shared"), [(CACHE, None, False), ({}, None, True), (CACHE, App, True)])
-def test_dramatiq_is_imported_anew_only_beside_redis_and_without_an_app(hosts, app, is_shared, tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("hosts", "app", "is_shared"), [(CACHE, None, False), ({}, None, True), (CACHE, App, True)]
+)
+def test_dramatiq_is_imported_anew_only_beside_redis_and_without_an_app(
+    hosts, app, is_shared, tmp_path, monkeypatch
+):
     monkeypatch.setattr("dramatiq.mark", True, raising=False)
-    (program := tmp_path / "main.py").write_text(f"import dramatiq\nassert hasattr(dramatiq, 'mark') is {is_shared}")
+    (program := tmp_path / "main.py").write_text(
+        f"import dramatiq\nassert hasattr(dramatiq, 'mark') is {is_shared}"
+    )
     options = {"app": app("shop"), "workers_on": ["web"]} if app else {}
     assert run_call(time.time, {**hosts, "web": str(program)}, **options).check().history
 
@@ -290,7 +302,10 @@ def test_missing_or_unknown_fakeredis_is_refused_with_the_remedy(monkeypatch):
         raise PackageNotFoundError(name)
 
     assert f"fakeredis[lua]>={host.FAKEREDIS}," in (ROOT / "pyproject.toml").read_text()
-    for version, words in ((missing, "fakeredis, which is not installed"), (lambda _: "2.420.0", "but 2.420.0")):
+    for version, words in (
+        (missing, "fakeredis, which is not installed"),
+        (lambda _: "2.420.0", "but 2.420.0"),
+    ):
         monkeypatch.setattr(host, "version", version)
         with pytest.raises(InvalidInput, match=rf"{words}.*quorker\[sim-redis\]"):
             Redis()

@@ -4,6 +4,7 @@ import asyncio
 import sys
 import time
 from contextlib import closing, suppress
+from dataclasses import replace
 from functools import partial
 from itertools import pairwise
 
@@ -18,7 +19,9 @@ import redis
 import sqlalchemy
 
 from quorker_sim import Postgres, Programs, Redis, Simulation, Workload
+from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.programs.verdict.outages import is_of_outage
+from quorker_sim.world.kernel import MS
 from tests.sim.framework.programs.running import idle
 from tests.support.postgres import needs_postgres
 
@@ -35,15 +38,15 @@ def run_outage(program, server=None, seconds=1, **options):
         program()
 
     class Outage(Workload):
-        def run(self, client):
-            yield self.cluster.sleep(300)
+        def request(self, client, draw):
             yield self.cluster.inject("crash", "db", duration=seconds)
 
         def check(self, client):
             yield self.cluster.sleep(500)
 
     programs = Programs({"db": server or Redis(), "worker": main}, **options)
-    return Simulation(programs, Outage, faults=[], duration=seconds + 0.5).run(0), starts
+    simulation = Simulation(programs, Outage, faults=[], duration=seconds + 0.5)
+    return simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))), starts
 
 
 def poll(ask):
@@ -84,7 +87,7 @@ def raises_after(seconds, error):
 @pytest.mark.parametrize("program", [with_redis, exits_in_its_handler, exits_later])
 def test_program_restarts_and_its_errors_are_counted(program):
     run, starts = run_outage(program)
-    assert run.check().evidence.errors.total() == len(starts) - 1 > 0
+    assert run.check().cluster.evidence.errors.total() == len(starts) - 1 > 0
 
 
 def test_restarts_slow_down_in_a_long_outage_and_not_beyond_it():
@@ -156,4 +159,4 @@ def test_programs_restart_with_each_driver_of_postgresql():
     server, plain = Postgres(), [partial(with_dbapi, each) for each in (psycopg, psycopg2, pg8000)]
     for program in (*plain, with_sqlalchemy, lambda: asyncio.run(with_asyncpg())):
         run, starts = run_outage(program, server)
-        assert run.check().evidence.errors.total() == len(starts) - 1 == 2  # lost, and then refused
+        assert run.check().cluster.evidence.errors.total() == len(starts) - 1 == 2  # lost, and then refused

@@ -108,7 +108,11 @@ class Memory:
             self._claim_django()
         if package not in self._packages and package not in self._shared and self._wants(package):
             self._claim(package)
-        self.has_own_module |= package in self._packages and package not in ("__main__", "django", *self._libraries)
+        self.has_own_module |= package in self._packages and package not in (
+            "__main__",
+            "django",
+            *self._libraries,
+        )
         return self._is_own(module)
 
     def _wants(self, package: str) -> bool:

@@ -31,9 +31,10 @@ class Redis(Service):
         _require_fakeredis()
 
     def open(self, host: str, undo: ExitStack) -> Engine[Any]:
-        from quorker_sim.framework.programs.services.redis.engine import RedisEngine  # noqa: PLC0415
+        from quorker_sim.framework.programs.services.redis import engine, interpreter
 
-        return RedisEngine(self.port, is_durable=self._is_durable)
+        undo.enter_context(interpreter.ordering_sets())
+        return engine.RedisEngine(self.port, is_durable=self._is_durable)
 
 
 def _require_fakeredis() -> None:

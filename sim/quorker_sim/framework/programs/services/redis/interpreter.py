@@ -7,8 +7,10 @@ fakeredis lets a thread wait inside a blocking command, such as BLPOP. Here the 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
 from typing import Any, Final, cast
+from unittest.mock import patch
 
 import redis
 import trio
@@ -16,12 +18,22 @@ from fakeredis import FakeServer
 from fakeredis._command_args_parsing import Timeout
 from fakeredis._helpers import OK, PushMessage, SimpleError, SimpleString
 from fakeredis._socket import FakeSocket
+from fakeredis.model import ExpiringMembersSet
 
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.framework.programs.services.redis.resp import Push, Reply, Status
 
 VERSION: Final = (7, 4)
-UNORDERED: Final = ("sdiff", "sinter", "smembers", "sunion")  # Their order would follow PYTHONHASHSEED.
+
+
+def ordering_sets() -> AbstractContextManager[object]:
+    """Sort the members of sets during a block. Their order would follow PYTHONHASHSEED."""
+    unordered = ExpiringMembersSet.__iter__
+
+    def ordered(members: ExpiringMembersSet) -> Iterator[bytes]:
+        return iter(sorted(unordered(members)))
+
+    return patch.object(ExpiringMembersSet, "__iter__", ordered)
 
 
 class WouldBlock(BaseException):
@@ -107,7 +119,7 @@ class Interpreter(FakeSocket):
         result = super()._run_command(func, sig, args, from_script)
         if sig.name == "blmove" and result is None:  # fakeredis does not wait for a missing list.
             return self._blocking(Timeout.decode(args[-1]), lambda _: None)
-        return sorted(result) if sig.name in UNORDERED and not isinstance(result, SimpleError) else result
+        return result
 
     def _get_server_runtime(self, server: FakeServer) -> Any:
         """Seed Lua before each script. Its generator is that of C, which outlives a run."""
@@ -115,7 +127,7 @@ class Interpreter(FakeSocket):
         runtime.execute(f"math.randomseed({here().machine.random.getrandbits(31)})")
         return runtime
 
-    def auth(self, *_: bytes) -> SimpleString:
+    def _auth(self, *_: bytes) -> SimpleString:
         """Accept every password, so that a program can keep its settings."""
         return OK
 

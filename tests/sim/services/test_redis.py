@@ -18,9 +18,10 @@ from hypothesis import strategies as st
 
 from quorker import App
 from quorker_core.errors import InvalidInput
-from quorker_sim import Redis
+from quorker_sim import Programs, Redis, Simulation, Workload
 from quorker_sim.framework.programs.services.redis import host
 from quorker_sim.framework.programs.services.redis.resp import encoded, take_command
+from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 ROOT = Path(__file__).parents[3]
@@ -262,9 +263,12 @@ def test_client_kill_closes_the_connection():
     ],
 )
 def test_gap_of_the_imitation_is_an_error_and_a_warning(command, words):
-    run = run_call(lambda: answer_to(command + b"\r\nQUIT\r\n"), CACHE).check()
-    assert run.history[0].value.startswith(b"-ERR")
-    assert words in str(run.cluster.evidence.suspicions)
+    class Send(Workload):
+        def request(self, client, draw):
+            assert (yield client.call(answer_to, command + b"\r\nQUIT\r\n")).value.startswith(b"-ERR")
+
+    with pytest.warns(SimulationWarning, match=words):
+        assert Simulation(Programs(CACHE), Send, faults=[]).search(1).failure is None
 
 
 def test_story_has_a_short_and_printable_line_for_each_command():

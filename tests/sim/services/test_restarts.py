@@ -23,14 +23,13 @@ from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.programs.verdict.outages import is_of_outage
 from quorker_sim.world.kernel import MS
 from tests.sim.framework.programs.running import idle
-from tests.support.postgres import needs_postgres
 
 URL = "postgresql://postgres@db/postgres"
 
 
 def run_outage(program, server=None, seconds=1, **options):
-    """Crash the server for a while, and return the run and the times at which the program starts."""
-    starts = []
+    """Crash the server for a while, and return the run, the starts and the counted errors."""
+    starts, errors = [], []
 
     def main():
         starts.append(time.monotonic())
@@ -43,10 +42,11 @@ def run_outage(program, server=None, seconds=1, **options):
 
         def check(self, client):
             yield self.cluster.sleep(500)
+            errors.extend(self.cluster.evidence.errors.elements())
 
     programs = Programs({"db": server or Redis(), "worker": main}, **options)
     simulation = Simulation(programs, Outage, faults=[], duration=seconds + 0.5)
-    return simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))), starts
+    return simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))), starts, errors
 
 
 def poll(ask):
@@ -86,16 +86,17 @@ def raises_after(seconds, error):
 
 @pytest.mark.parametrize("program", [with_redis, exits_in_its_handler, exits_later])
 def test_program_restarts_and_its_errors_are_counted(program):
-    run, starts = run_outage(program)
-    assert run.check().cluster.evidence.errors.total() == len(starts) - 1 > 0
+    run, starts, errors = run_outage(program)
+    run.check()
+    assert len(errors) == len(starts) - 1 > 0
 
 
 def test_restarts_slow_down_in_a_long_outage_and_not_beyond_it():
-    run, starts = run_outage(with_redis, seconds=600)
+    run, starts, _ = run_outage(with_redis, seconds=200)
     run.check()
     gaps = [int(later - earlier) for earlier, later in pairwise(starts)]
     assert gaps[1:9] == [1, 2, 4, 8, 16, 32, 60, 60]
-    assert 600 < starts[-1] - starts[0] < 602
+    assert 200 < starts[-1] - starts[0] < 202
 
 
 @pytest.mark.parametrize(
@@ -153,10 +154,10 @@ async def with_asyncpg():
         await asyncio.sleep(0.2)
 
 
-@needs_postgres
 @pytest.mark.slow
 def test_programs_restart_with_each_driver_of_postgresql():
     server, plain = Postgres(), [partial(with_dbapi, each) for each in (psycopg, psycopg2, pg8000)]
     for program in (*plain, with_sqlalchemy, lambda: asyncio.run(with_asyncpg())):
-        run, starts = run_outage(program, server)
-        assert run.check().cluster.evidence.errors.total() == len(starts) - 1 == 2  # lost, and then refused
+        run, starts, errors = run_outage(program, server)
+        run.check()
+        assert len(errors) == len(starts) - 1 == 2  # lost, and then refused

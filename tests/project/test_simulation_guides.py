@@ -48,6 +48,7 @@ def run_guide(page, folder):
         "simulate-programs.md",
         "simulate-applications.md",
         "simulate-protocols.md",
+        "simulate-redis.md",
     ],
 )
 def test_guide_runs_as_printed(page, tmp_path):

@@ -46,7 +46,11 @@ def run_outage(program, server=None, seconds=1, **options):
 
     programs = Programs({"db": server or Redis(), "worker": main}, **options)
     simulation = Simulation(programs, Outage, faults=[], duration=seconds + 0.5)
-    return simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))), starts, errors
+    return (
+        simulation.run(replace(simulation.case(0), custom=(CustomStep(300 * MS, "Outage"),))),
+        starts,
+        errors,
+    )
 
 
 def poll(ask):

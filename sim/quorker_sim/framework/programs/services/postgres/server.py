@@ -1,139 +1,179 @@
-"""Makes and starts a private PostgreSQL server. It has no TCP port, and ends with this process."""
+"""Runs a private PostgreSQL server. It has no TCP port, and never outlives this process.
+
+Each run gets a new server on a copy of the same files. A new database on a shared server would be
+cheaper, but its object ids and transaction ids would differ from run to run.
+"""
 
 from __future__ import annotations
 
-import glob
 import os
-import select
+import selectors
 import shutil
+import signal
 import subprocess
+import sys
 import tempfile
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.services.postgres import catalog
+from quorker_sim.framework.programs.services.postgres.installation import HOW_TO_INSTALL, SETTING, account
 
-PATIENCE_SECONDS = 60
-SETTINGS = """
-listen_addresses = ''
-unix_socket_directories = '.'
-port = 5432
-fsync = off
-full_page_writes = off
-shared_buffers = 16MB
-min_wal_size = 2MB
-wal_level = minimal
-max_wal_senders = 0
-max_worker_processes = 0
-max_parallel_workers_per_gather = 0
-autovacuum = off
-bgwriter_lru_maxpages = 0
-checkpoint_timeout = 1d
-synchronize_seqscans = off
-jit = off
-timezone = UTC
-deadlock_timeout = 1ms
-log_lock_waits = on
-log_min_messages = log
-log_min_error_statement = panic
-log_error_verbosity = terse
-log_line_prefix = ''
-quorker.statement_timeout = 0
-quorker.lock_timeout = 0
-quorker.idle_in_transaction_session_timeout = 0
+Image: TypeAlias = Mapping[str, bytes | None]
+"""Holds a data directory by relative paths. A folder is None, and comes before its files."""
+VERSION_MIN: Final = 15
+PATIENCE_SECONDS: Final = 120
+MEMORY_FOLDER, ROOM_BYTES_MIN = "/dev/shm", 1 << 30  # noqa: S108  # Docker gives it only 64 MB.
+GUARD: Final = """
+trap '' HUP INT TERM
+while read -r line && [ "$line" != end ]; do pid=$line; done
+for _ in 1 2 3 4 5 6 7 8 9 10; do
+    [ "$pid" ] && kill -s QUIT "$pid" || break
+    sleep 1
+done
+rm -rf "$0"
 """
-# The shell stops the server when its input ends, which also happens if Python is killed.
-GUARD = '"$0" -D "$1" -k "$1" & read _; kill -$2 $!; wait $!; [ $2 = INT ] || rm -rf "$1"'
-TIME = "timestamptz 'epoch' + quorker_reading({}) * interval '1 microsecond'"
-UUID = "overlay(overlay(md5(random()::text) placing '4' from 13) placing '8' from 17)::uuid"
-REPLACED = {
-    "now()": ("timestamptz STABLE", TIME.format(0)),
-    "transaction_timestamp()": ("timestamptz STABLE", TIME.format(0)),
-    "statement_timestamp()": ("timestamptz STABLE", TIME.format(1)),
-    "clock_timestamp()": ("timestamptz", TIME.format(2)),
-    "pg_backend_pid()": ("int STABLE", "quorker_reading(3)::int"),
-    "gen_random_uuid()": ("uuid", UUID),
-    "age(timestamptz)": ("interval STABLE", "age(now()::date::timestamptz, $1)"),
-    "age(timestamp)": ("interval STABLE", "age(now()::date::timestamp, $1)"),
-}
-KEYWORDS = {
-    "current_timestamp": "timestamptz",
-    "localtimestamp": "timestamp",
-    "current_date": "date",
-    "current_time": "timetz",
-    "localtime": "time",
-}
+"""Reads the id of the running program. If Python is killed, the input ends, and this cleans up."""
+ANNOUNCED: Final = 'echo $$ && exec "$0" "$@" >/dev/null'
+APART: Final[dict[str, Any]] = {"env": {"PATH": os.defpath}, "cwd": "/", "start_new_session": True}
+"""Keeps the user's `PG...` variables, and the terminal's Ctrl-C, from a program."""
 
 
-def _definitions():
-    yield "SET check_function_bodies = off"
-    yield (
-        "CREATE FUNCTION pg_catalog.quorker_reading(int) RETURNS bigint STABLE SECURITY DEFINER LANGUAGE sql "
-        "AS $$ SELECT pg_read_file('clock.' || real_pg_backend_pid(), $1 * 20, 20)::bigint $$"
-    )
-    made = {**REPLACED}
-    for name in REPLACED:
-        yield f"ALTER FUNCTION pg_catalog.{name} RENAME TO real_{name.partition('(')[0]}"
-    for word, kind in KEYWORDS.items():
-        made[f'"{word}"()'] = f"{kind} STABLE", f"now()::{kind}"
-        made[f'"{word}"(int)'] = f"{kind} STABLE", f"pg_catalog.timestamptz(now(), $1)::{kind}"
-    for name, (kind, body) in made.items():
-        yield f"CREATE FUNCTION pg_catalog.{name} RETURNS {kind} LANGUAGE sql AS $$ SELECT {body} $$"
+class Folder:
+    """Holds a data directory that only `owner` can enter. None means our own user."""
+
+    def __init__(self, path: str, owner: int | None, guard: int) -> None:
+        self.path, self._owner, self._guard = path, owner, guard
+
+    def write(self, image: Image) -> None:
+        """Fill the folder, and then give it to its owner."""
+        for name, data in image.items():
+            if data is None:
+                os.mkdir(f"{self.path}/{name}")
+            else:
+                with open(f"{self.path}/{name}", "wb") as file:
+                    file.write(data)
+        if self._owner is not None:
+            for name in (*image, ""):
+                os.chown(f"{self.path}/{name}", self._owner, self._owner)
+
+    def read(self) -> Image:
+        paths = sorted(each for each in Path(self.path).rglob("*") if not each.is_symlink())
+        return {str(each.relative_to(self.path)): None if each.is_dir() else each.read_bytes() for each in paths}
+
+    @contextmanager
+    def running(self, *command: str | Path) -> Generator[subprocess.Popen[bytes]]:
+        """Run a program as the owner, at most until the block ends."""
+        with subprocess.Popen(  # noqa: S603
+            ["/bin/sh", "-c", ANNOUNCED, *command],
+            stdin=subprocess.DEVNULL,
+            stdout=self._guard,
+            stderr=subprocess.PIPE,
+            user=self._owner,
+            group=self._owner,
+            extra_groups=None if self._owner is None else [],
+            **APART,
+        ) as program:
+            try:
+                yield program
+            finally:
+                if program.poll() is None:
+                    program.send_signal(signal.SIGQUIT)
+                    program.communicate()
+                os.write(self._guard, b"\n")
 
 
-def _program(name):
-    places = [os.environ.get("QUORKER_POSTGRES_BIN"), os.environ["PATH"], *glob.glob("/usr/lib/postgresql/*/bin")]
-    if found := shutil.which(name, path=os.pathsep.join(filter(None, places))):
-        return found
-    raise InvalidInput(f"PostgreSQL's {name} is not installed: install the server, or set QUORKER_POSTGRES_BIN")
+@contextmanager
+def _new_folder(image: Image, owner: int | None) -> Generator[Folder]:
+    path = tempfile.mkdtemp(prefix="quorker-postgres-", dir=_parent_folder())
+    pipes: dict[str, Any] = dict.fromkeys(("stdout", "stderr"), subprocess.DEVNULL)
+    with subprocess.Popen(["/bin/sh", "-c", GUARD, path], stdin=subprocess.PIPE, **pipes, **APART) as guard:  # noqa: S603
+        assert guard.stdin is not None
+        try:
+            folder = Folder(path, owner, guard.stdin.fileno())
+            folder.write(image)
+            yield folder
+        finally:
+            os.write(guard.stdin.fileno(), b"end\n")  # A forked process may hold the pipe open.
 
 
-def _options():
-    """PostgreSQL refuses to run as root. No PG* variable of the user reaches it."""
-    user = {"user": "postgres"} if os.geteuid() == 0 else {}
-    return {"env": {"PATH": os.defpath, "LC_ALL": "C"}, "cwd": "/", **user}
+def _parent_folder() -> str | None:
+    """Avoid `TMPDIR`, which may be too long for a socket's path, or closed to the server."""
+    if os.access(MEMORY_FOLDER, os.W_OK) and shutil.disk_usage(MEMORY_FOLDER).free >= ROOM_BYTES_MIN:
+        return MEMORY_FOLDER
+    return "/tmp" if os.access("/tmp", os.W_OK) else None  # noqa: S108
 
 
-def _new_folder():
-    folder = tempfile.mkdtemp(prefix="quorker-pg-", dir="/dev/shm" if os.path.isdir("/dev/shm") else "/tmp")
-    if os.geteuid() == 0:
-        shutil.chown(folder, "postgres")
-    return folder
+def version_of(image: Image) -> int:
+    return int(float(image["PG_VERSION"] or 0))
 
 
-def _run(*command, lines=()):
-    done = subprocess.run(command, input="\n".join([*lines, ""]), capture_output=True, text=True, **_options())
-    if done.returncode:
-        raise InvalidInput(f"{command[0]} fails: {done.stderr}")
-
-
-def initialised(user, database):
-    """Return a new data directory whose database has the simulated functions."""
-    folder = _new_folder()
-    _run(_program("initdb"), folder, "-U", user, "-Atrust", "-EUTF8", "--no-sync", "--wal-segsize=1")
-    Path(folder, "postgresql.conf").write_text(SETTINGS)
-    alone = _program("postgres"), "--single", "-D", folder, "-c", "exit_on_error=on"
-    _run(*alone, "postgres", lines=_definitions())
-    rename = [f'ALTER DATABASE postgres RENAME TO "{database}"'] * (database != "postgres")
-    _run(*alone, "template1", lines=[*rename, "ALTER DATABASE template0 IS_TEMPLATE false", "DROP DATABASE template0"])
-    return folder
+def initialized(programs: Path) -> Image:
+    """Return a new data directory with the simulation's settings. Raises `InvalidInput`."""
+    locale = "C.UTF-8" if sys.platform == "linux" else "C"
+    options = f"-U {catalog.ADMIN} -A trust -E UTF8 --locale={locale} --no-sync --wal-segsize=1".split()
+    with _new_folder({}, owner := account(needs_name=True)) as folder:
+        with folder.running(programs / "initdb", *options, folder.path) as initdb:
+            said = " ".join(initdb.communicate()[1].decode(errors="replace").split())
+        if initdb.returncode:
+            remedy = f"set {SETTING} to another installation"
+            if owner is not None and "Permission denied" in said:
+                remedy = "PostgreSQL does not run as root, so install it where all users can read it"
+            raise InvalidInput(f"{programs / 'initdb'} fails with `{said}`: {remedy}")
+        image = folder.read()
+    if (version := version_of(image)) < VERSION_MIN:
+        raise InvalidInput(
+            f"{programs} has PostgreSQL {version}, but a simulation needs {VERSION_MIN} or later: {HOW_TO_INSTALL}"
+        )
+    return {**image, "postgresql.conf": catalog.settings(version).encode(), catalog.CLOCK_FILE: b""}
 
 
 class Server:
-    """Runs on a copy of `template`, or with `in_place` on the template itself."""
+    """Holds a running server. `log` is the descriptor from which its log can be read."""
 
-    def __init__(self, template, *, in_place):
-        self.folder = template if in_place else _new_folder()
-        if not in_place:
-            _run("cp", "-R", f"{template}/.", self.folder)
-        command = "sh", "-c", GUARD, _program("postgres"), self.folder, "INT" if in_place else "QUIT"
-        pipes = {"stdin": subprocess.PIPE, "stderr": subprocess.PIPE, "stdout": subprocess.DEVNULL}
-        self._guard = subprocess.Popen(command, start_new_session=True, **pipes, **_options())
-        self.log, self.address, said = self._guard.stderr.fileno(), f"{self.folder}/.s.PGSQL.5432", b""
-        while b"ready to accept connections" not in said:
-            if b"FATAL" in said or not select.select([self.log], [], [], PATIENCE_SECONDS)[0]:
-                self.close()
-                raise InvalidInput(f"PostgreSQL does not start: {said.decode()}")
-            said += os.read(self.log, 65_536)
+    def __init__(self, folder: Folder, program: subprocess.Popen[bytes], clock: int) -> None:
+        assert program.stderr is not None
+        self.log, self.address = program.stderr.fileno(), f"{folder.path}/.s.PGSQL.5432"
+        self._folder, self._program, self._clock = folder, program, clock
+        os.set_blocking(self.log, False)
 
-    def close(self):
-        self._guard.communicate()
+    def read_log(self) -> bytes:
+        """Return the lines that are new since the last call."""
+        lines = b""
+        with suppress(BlockingIOError):
+            while data := os.read(self.log, 65_536):
+                lines += data
+        return lines
+
+    def wait_until_ready(self) -> None:
+        said = b""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self.log, selectors.EVENT_READ)
+            while b"ready to accept connections" not in said:
+                if not (selector.select(PATIENCE_SECONDS) and (lines := self.read_log())):
+                    raise InvalidInput(f"PostgreSQL does not start: {said.decode(errors='replace')}")
+                said += lines
+
+    def set_clock(self, readings: catalog.Readings) -> None:
+        os.pwrite(self._clock, readings.packed(), 0)
+
+    def shut_down(self) -> Image:
+        """Stop the server in good order, and return its files."""
+        self._program.send_signal(signal.SIGINT)
+        self._program.communicate(timeout=PATIENCE_SECONDS)
+        return self._folder.read()
+
+
+@contextmanager
+def open_server(programs: Path, image: Image) -> Generator[Server]:
+    with (
+        _new_folder(image, account(needs_name=False)) as folder,
+        open(f"{folder.path}/{catalog.CLOCK_FILE}", "wb") as clock,
+        folder.running(programs / "postgres", "-D", folder.path, "-k", folder.path) as program,
+    ):
+        server = Server(folder, program, clock.fileno())
+        server.wait_until_ready()
+        yield server

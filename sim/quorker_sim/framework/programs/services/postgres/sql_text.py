@@ -1,55 +1,199 @@
-"""Rewrites the few words of SQL that read a real clock and are no functions."""
+"""Rewrites the few words of SQL that would use a real clock, and are no functions.
+
+`CURRENT_DATE` becomes `pg_catalog.CURRENT_DATE()`, and `SET lock_timeout` becomes
+`SET quorker.lock_timeout`. There is no parser: a lexer that follows "Lexical Structure" in
+PostgreSQL's manual finds the words, and their neighbours decide. Strings, comments and quoted names
+never change. The dollar-quoted body of a function or of `DO` is code, and has the same rules.
+"""
 
 from __future__ import annotations
 
 import re
-from functools import lru_cache
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
-TIMEOUTS = (b"statement_timeout", b"lock_timeout", b"idle_in_transaction_session_timeout")
-SETTING = re.compile(rb"(?<![\w.])(%s|deadlock_timeout|log_lock_waits)\b" % b"|".join(TIMEOUTS), re.I)
-CLOCK = re.compile(rb"\b(current_(timestamp|date|time)|localtime(stamp)?)\b", re.I)
-REAL = re.compile(
-    rb"pg_sleep\w*|timeofday|pg_(cancel|terminate)_backend|pg_stat_activity|pg_locks|pg_blocking_pids|uuidv[47]"
-    rb"|uuid_generate_v[14]\w*|gen_random_bytes|gen_salt|(transaction|idle_session)_timeout|unlogged"
-    rb"|synchronous_commit|'(now|today|tomorrow|yesterday)'"
+from quorker_sim.framework.programs.services.postgres.catalog import CLOCK_KEYWORDS
+from quorker_sim.framework.programs.services.postgres.timeouts import PREFIX, TIMEOUTS
+
+LETTER: Final = r"A-Za-z_\x80-\U0010ffff"
+COMMENT: Final = r"--[^\n\r]*+"
+NEXT_LINE: Final = rf"'(?:[ \t\f\v]|{COMMENT})*+[\n\r](?:\s|{COMMENT})*+'"  # A string continues there.
+TOKEN: Final = re.compile(
+    rf"""(?P<comment> {COMMENT} | /\* )
+    | (?P<string> [eE]'(?: [^'\\]++ | \\. | '' | {NEXT_LINE} )*+'? | '(?: [^']++ | '' )*+'? )
+    | (?P<name> "(?: [^"]++ | "" )*+"? )
+    | (?P<dollars> (?P<tag> \$(?:[{LETTER}][{LETTER}0-9]*+)?\$ ) .*? (?: (?P=tag) | \Z ) )
+    | (?P<word> [{LETTER}][{LETTER}0-9$]*+ )
+    | (?P<number> \$?[0-9]++ )
+    | (?P<sign> :: | := | \S )""",
+    re.VERBOSE | re.DOTALL | re.ASCII,
 )
-OUTSIDE = re.compile(rb'"?(dblink\w*|\w+_fdw)"?')
-TOKEN = re.compile(
-    rb"""--[^\n]*|/\*.*?\*/|[eE]'(?:[^'\\]|\\.|'')*'|'(?:[^']|'')*'|"[^"]*"|(\$(?:[A-Za-z_]\w*)?\$)(.*?)\1|[\w$]+|\S""",
-    re.S,
-)
+COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
+REWRITTEN: Final = re.compile(rf"\b({'|'.join([*CLOCK_KEYWORDS, *TIMEOUTS])})\b", re.IGNORECASE)
+RELATIVE_TIME: Final = re.compile(r"\s*(now|today|tomorrow|yesterday)[\s\d:]*", re.IGNORECASE)
+TIME_TYPES: Final = ("date", "time", "timetz", "timestamp", "timestamptz", "zone")
+UNSIMULATED: Final = {
+    word: effect
+    for effect, words in {
+        "shows the real server's process ids or times": (
+            "pg_stat_activity pg_locks pg_blocking_pids pg_postmaster_start_time pg_xact_commit_timestamp"
+        ),
+        "does not follow the seed": (
+            "gen_random_bytes gen_salt pgp_sym_encrypt pgp_pub_encrypt uuid_generate_v1 uuid_generate_v1mc "
+            "tablesample array_sample array_shuffle"
+        ),
+        "loses no data in a simulated crash": "unlogged synchronous_commit",
+    }.items()
+    for word in words.split()
+}
+FORBIDDEN_ROLES: Final = ("pg_execute_server_program", "pg_write_server_files")
+WORDS: Final = (*CLOCK_KEYWORDS, *UNSIMULATED, *FORBIDDEN_ROLES, "timeout", "now", "day", "tomorrow", "listen")
+"""SQL without any of these needs no lexer."""
+DEFINES_CODE: Final = re.compile(r"(do|create (or replace )?(function|procedure)) ")
+BEGINNINGS: Final = ("", "begin", "then", "else", "loop")  # A statement of PL/pgSQL can follow these.
 
 
-@lru_cache(4096)
-def rewritten(sql, is_body=False):
-    """Return the new text, and the words in it that are not simulated."""
-    doubts, before = [], [b"", b""]
+class Token(NamedTuple):
+    kind: str  # the name of a group of `TOKEN`
+    text: str
+    start: int
 
-    def replace(found):
-        text, word = found[0], found[0].lower()
-        if word.startswith((b"--", b"/*")):
-            return text
-        is_set = before[-1] in (b"set", b"local", b"session", b"reset", b"show") and b"update" not in before[-3:]
-        if found[1] and before[-1] in (b"as", b"do"):
-            body, more = rewritten(found[2], True)
-            text = found[1] + body + found[1]
-            doubts.extend(more)
-        elif CLOCK.fullmatch(word):
-            if before[-1] not in (b"as", b"."):
-                text = b'"%s"%s' % (word, b"" if sql[found.end() :].lstrip().startswith(b"(") else b"()")
-        elif SETTING.fullmatch(word.strip(b"'\"")) and (is_set or before[-2] in (b"set_config", b"current_setting")):
-            text = SETTING.sub(rb"quorker.\1", text)
-            doubts.extend([word + b" in a function"] * (is_body or b"function" in before))
-        elif REAL.fullmatch(word) or OUTSIDE.fullmatch(word):
-            doubts.append(word)
-        elif word[-1:] in b"'$" and (inside := CLOCK.search(word) or SETTING.search(word)):
-            doubts.append(inside[0] + b" in a string")
-        before.append(word)
+    @property
+    def end(self) -> int:
+        return self.start + len(self.text)
+
+
+def tokens_of(sql: str) -> Iterator[Token]:
+    """Yield everything but spaces and comments. An open quote or comment reaches to the end."""
+    at = 0
+    while found := TOKEN.search(sql, at):
+        at = _end_of_comment(sql, found.start()) if found[0] == "/*" else found.end()
+        if found.lastgroup != "comment":
+            yield Token(str(found.lastgroup), found[0], found.start())
+
+
+def _end_of_comment(sql: str, start: int) -> int:
+    depth = 0
+    for edge in COMMENT_EDGE.finditer(sql, start):
+        depth += 1 if edge[0] == "/*" else -1
+        if not depth:
+            return edge.end()
+    return len(sql)
+
+
+@dataclass(slots=True)
+class Rewritten:
+    """Holds SQL for the server. Each doubt and refusal continues a sentence about the client."""
+
+    sql: str
+    sets_timeout: bool = False
+    doubts: list[str] = field(default_factory=list[str])
+    refusals: list[str] = field(default_factory=list[str])
+
+
+def rewritten(sql: str) -> Rewritten:
+    result, lower = Rewritten(sql), sql.lower()
+    if any(word in lower for word in WORDS):
+        result.sql = _rewrite(sql, result, is_body=False)
+    return result
+
+
+def relative_time_words(value: str) -> str:
+    return f"sends the value {value.strip().lower()!r:.20}, which as a date or time reads the real clock: use now()"
+
+
+def _rewrite(sql: str, result: Rewritten, *, is_body: bool) -> str:
+    statements: list[list[Token]] = [[]]
+    for token in tokens_of(sql):
+        if token.text == ";":
+            statements.append([])
+        else:
+            statements[-1].append(token)
+    pieces, done = list[str](), 0
+    for tokens in statements:
+        statement = _Statement(tokens, result, is_body=is_body)
+        for at, token in enumerate(tokens):
+            pieces += sql[done : token.start], statement.new_text(at)
+            done = token.end
+    return "".join([*pieces, sql[done:]])
+
+
+class _Statement:
+    """Decides about each token between two semicolons, and adds its findings to `result`."""
+
+    def __init__(self, tokens: list[Token], result: Rewritten, *, is_body: bool) -> None:
+        self._tokens, self._result, self._is_body = tokens, result, is_body
+        words = self._words = [each.text.lower() for each in tokens]
+        self._defines_code = bool(DEFINES_CODE.match(" ".join(words[:5])))
+        self._is_definition = self._word(0) in ("alter", "create") and "update" not in words
+        languages = {self._word(at + 1).strip("'\"") for at, word in enumerate(words) if word == "language"}
+        self._is_sql = not languages or not languages.isdisjoint(("sql", "plpgsql"))
+
+    def _word(self, at: int) -> str:
+        return self._words[at] if 0 <= at < len(self._words) else ""
+
+    def new_text(self, at: int) -> str:
+        (kind, text, _), word = self._tokens[at], self._words[at]
+        if word in CLOCK_KEYWORDS and not self._is_name(at):
+            return f"pg_catalog.{text}{'' if self._word(at + 1) == '(' else '()'}"
+        if word.strip('"') in TIMEOUTS and self._is_setting(at):
+            self._note_timeout(word)
+            return PREFIX + text if kind == "word" else f" {PREFIX}{text}"
+        if kind == "dollars" and self._is_code(at) and self._is_sql:
+            tag = text[: text.index("$", 1) + 1]
+            return tag + _rewrite_body(text.removeprefix(tag), tag, self._result)
+        if kind in ("string", "dollars"):
+            self._note_string(at)
+        else:
+            self._note_name(at)
         return text
 
-    return TOKEN.sub(replace, sql), tuple(doubts)
+    def _is_name(self, at: int) -> bool:
+        """Return whether a keyword is the name of a column, or of a variable of PL/pgSQL."""
+        if self._word(at - 1) in ("", ".", "as", "declare", "into") or self._word(at + 1) == ":=":
+            return True
+        return self._tokens[at - 1].kind not in ("word", "sign")  # a label without AS
+
+    def _is_setting(self, at: int) -> bool:
+        verb = at - 2 if self._word(at - 1) in ("local", "session") else at - 1
+        begins = verb == 0 or (self._is_body and self._word(verb - 1) in BEGINNINGS)
+        is_whole_name = self._word(at + 1) != "."
+        return self._word(verb) in ("set", "reset", "show") and (begins or self._is_definition) and is_whole_name
+
+    def _is_code(self, at: int) -> bool:
+        return self._defines_code and (self._word(0) == "do" or self._word(at - 1) == "as")
+
+    def _note_timeout(self, name: str) -> None:
+        self._result.sets_timeout = True
+        if self._is_body or self._defines_code or self._word(1) in ("function", "procedure"):
+            self._result.doubts.append(f"sets {name} in a function, where it is not enforced: set it before the call")
+
+    def _note_string(self, at: int) -> None:
+        value, caller = self._words[at].removeprefix("e").strip("'$"), self._word(at - 2)
+        if value in TIMEOUTS and caller in ("set_config", "current_setting"):
+            if caller == "set_config":
+                self._note_timeout(value)
+        elif RELATIVE_TIME.fullmatch(value):
+            is_cast = self._word(at + 1) == "::" or (caller, self._word(at + 1)) == ("cast", "as")
+            is_certain = self._word(at + 2 if is_cast else at - 1) in TIME_TYPES
+            (self._result.refusals if is_certain else self._result.doubts).append(relative_time_words(value))
+        elif (self._is_body or self._is_code(at)) and (found := REWRITTEN.search(value)):
+            self._result.doubts.append(
+                f"has {found[0]} in a string of a function, where it would use the real clock: "
+                "write it directly in a body between $$, or use now() or set_config()"
+            )
+
+    def _note_name(self, at: int) -> None:
+        name = self._words[at].strip('"')
+        if name in UNSIMULATED:
+            self._result.doubts.append(f"uses {name}, which {UNSIMULATED[name]}")
+        elif name in FORBIDDEN_ROLES:
+            self._result.refusals.append(f"uses the role {name}, which can change real files: leave it out")
+        elif name == "listen" and self._is_body and self._word(at - 1) in BEGINNINGS:
+            self._result.doubts.append("runs LISTEN in a function, so its notifications come late: send it directly")
 
 
-def seconds_of(value):
-    number, unit = re.fullmatch(rb"\s*([\d.]*)\s*(\w*)\s*", value).groups()
-    return float(number or 0) * {b"us": 1e-6, b"s": 1, b"min": 60, b"h": 3600, b"d": 86400}.get(unit, 1e-3)
+def _rewrite_body(rest: str, tag: str, result: Rewritten) -> str:
+    body = rest.removesuffix(tag)
+    return _rewrite(body, result, is_body=True) + rest[len(body) :]

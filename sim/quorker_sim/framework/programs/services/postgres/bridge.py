@@ -1,0 +1,321 @@
+"""Drives a real PostgreSQL server in lock-step with the simulation.
+
+Each simulated connection has a real one, and so its own backend. At most one backend runs at any
+real moment, and simulated time stands still meanwhile. It runs until it has answered, or until the
+server's log says that it waits for a lock. So PostgreSQL decides about locks, deadlocks and
+isolation, and the seed decides about the order.
+
+A backend that waits is *parked* with SIGSTOP. Otherwise one COMMIT could free several waiters,
+which would race in real time. The seed chooses which of the freed ones continues first.
+
+The server itself never crashes. A crash of its host ends all backends, which keeps exactly what was
+committed.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+import signal
+from collections.abc import Generator, Iterable, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from typing import Any, Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import FaultKind, Step
+from quorker_sim.framework.programs.disk.turns import TURNS
+from quorker_sim.framework.programs.network.tcp import KEEPALIVE, Connection
+from quorker_sim.framework.programs.services.postgres import catalog, timeouts, wire
+from quorker_sim.framework.programs.services.postgres.backend import Backend, QueryFailed, connect, explained
+from quorker_sim.framework.programs.services.postgres.catalog import Readings
+from quorker_sim.framework.programs.services.postgres.monitor import Monitor
+from quorker_sim.framework.programs.services.postgres.narration import Line, is_of_driver
+from quorker_sim.framework.programs.services.postgres.server import Server
+from quorker_sim.framework.programs.services.postgres.session import SqlSession
+from quorker_sim.framework.programs.services.postgres.sql_text import rewritten
+from quorker_sim.framework.programs.services.postgres.timeouts import TIMEOUTS, Timeout
+from quorker_sim.framework.programs.services.postgres.values import encoded
+from quorker_sim.framework.programs.services.postgres.wire import Message, Reader
+from quorker_sim.framework.programs.services.service import Engine
+from quorker_sim.world.kernel import SECOND, US
+from quorker_transport.machine import REAL, running_on
+
+DELAY_CHANCE, DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 1 / 4, 1e-4, 2e-2
+COMMIT: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
+DEADLOCK: Final = "40P01"
+PROCESS_ID: Final = re.compile(r"(?<=[Pp]rocess )\d+")
+UNLEXABLE: Final = {
+    "standard_conforming_strings": ("off",),
+    "client_encoding": ("BIG5", "GB18030", "GBK", "JOHAB", "SHIFT_JIS_2004", "SJIS", "UHC"),
+}
+"""With these settings, `sql_text` would not know where a string ends."""
+
+
+@contextmanager
+def _really() -> Generator[None]:
+    """Use the real sockets, clocks and signals."""
+    with running_on(REAL), TURNS.given_to(None):
+        yield
+
+
+class Bridge(Engine[SqlSession]):
+    """Connects the sessions of one run to a server. `doubts` are the warnings of its setup."""
+
+    def __init__(self, port: int, server: Server, database: str, doubts: dict[str, str], undo: ExitStack) -> None:
+        super().__init__(port)
+        self.has_delays = True
+        self._server, self._database, self._doubts = server, database, doubts
+        self._monitor = Monitor(undo.enter_context(closing(connect(server, catalog.ADMIN, database))))
+        self._by_pid: dict[int, SqlSession] = {}
+        self._reader: Backend | None = None
+        self._last_us = 0
+        undo.callback(self._close_reader)
+        undo.callback(self.crash)
+
+    def accept(self, connection: Connection, number: int) -> SqlSession:
+        connection.options[KEEPALIVE] = 1
+        self.process.errors.evidence.suspicions.update(self._doubts)
+        return SqlSession(connection, number)
+
+    def step(self) -> float:
+        with _really():
+            while any(self._advance(each) for each in self._living()):
+                self._continue_freed()
+        return min((min(each.starts_at, each.expires_at) for each in self._living()), default=math.inf)
+
+    def crash(self) -> None:
+        with _really():
+            for each in self._living():
+                each.is_closing, each.is_parked = True, False
+                if each.has_started:
+                    each.backend.close()  # A waiter that this frees is stopped, and ends before it runs.
+            self._monitor.has_new_commit()  # Dropping temporary tables is a commit too.
+
+    def _living(self) -> list[SqlSession]:
+        return [each for each in self.sessions if not each.is_closing]
+
+    @property
+    def _now(self) -> float:
+        return self.process.site.seconds()
+
+    def _is_due(self, at: float) -> bool:
+        return at <= self._now + 1 / SECOND
+
+    def _wall_us(self) -> int:
+        """Read the host's clock, which has milliseconds. As on a real server, readings differ."""
+        wall_us = self.process.time_ns() // US
+        self._last_us = self._last_us + 1 if 0 <= self._last_us - wall_us < 1_000 else wall_us
+        return self._last_us
+
+    # ------------------------------------------------------------------ what a session does next
+
+    def _advance(self, session: SqlSession) -> bool:
+        """Do the next thing that is due in this session, and return whether there was one."""
+        if not session.has_started:
+            return self._greet(session)
+        if self._is_due(session.expires_at):
+            session.backend.signal(signal.SIGTERM if session.timeout.ends_session else signal.SIGINT)
+            self._run(session, session.timeout)
+        elif self._is_due(session.starts_at):
+            session.forward_batch(self._now, self._wall_us())
+            self._run(session)
+        elif session.is_parked or session.batch:  # A busy backend does not notice that its client has gone.
+            return False
+        elif session.collect_batch():
+            self._plan(session)
+        elif session.is_gone:
+            self._end(session)
+        else:
+            return False
+        return True
+
+    def _greet(self, session: SqlSession) -> bool:
+        is_garbage = len(session.inbox) >= 4 and int.from_bytes(session.inbox[:4]) not in wire.STARTUP_BYTES
+        if is_garbage or not (first := wire.take(session.inbox, has_kind=False)):
+            session.is_closing = is_garbage or session.is_gone
+            return False
+        reader = Reader(first.body)
+        if (code := reader.number()) in wire.ENCRYPTIONS:
+            session.outbox += wire.NO_ENCRYPTION
+        elif code == wire.CANCEL:
+            session.is_closing = True
+            self._cancel(reader.number())
+        else:
+            self._start(session, code, reader.parameters())
+        return True
+
+    def _start(self, session: SqlSession, version: int, parameters: dict[str, str]) -> None:
+        if parameters.get("user") == catalog.ADMIN:
+            raise session.refusal(f"connects as {catalog.ADMIN}, which belongs to the simulator: use another user")
+        backend = session.backend = Backend(self._server, wire.startup(timeouts.renamed(parameters), version))
+        session.has_started, self._by_pid[backend.pid] = True, session
+        if not backend.has_ended:
+            backend.run(f"SET seed = {self.process.draw.random():.15f}")
+            session.read_timeouts()
+        self._run(session)
+
+    def _cancel(self, number: int) -> None:
+        for session in (each for each in self.sessions if each.number == number and each.is_parked):
+            session.backend.signal(signal.SIGINT)
+            self._run(session)
+
+    def _end(self, session: SqlSession) -> None:
+        if not session.backend.is_idle:
+            self.tell(session, "loses its client, and rolls back")
+        session.is_closing = True
+        session.backend.close()
+        self._monitor.has_new_commit()
+
+    # ------------------------------------------------------------------ faults at steps
+
+    def _plan(self, session: SqlSession) -> None:
+        """Decide when a batch starts. A statement may take time, as a thread may pause."""
+        session.starts_at, draw = self._now, self.process.pauses
+        if session.backend.is_copying or not (calls := [*filter(lambda each: not is_of_driver(each), session.calls())]):
+            return
+        if self.has_delays and draw.random() < DELAY_CHANCE:
+            session.starts_at += DELAY_SECONDS_MIN * (DELAY_SECONDS_MAX / DELAY_SECONDS_MIN) ** draw.random()
+        commits = any(COMMIT.match(each.statement.sql) for each in calls) and self._monitor.has_written(session.backend)
+        self._reach(Step.BEFORE_COMMIT if commits else Step.BEFORE_STATEMENT, session)
+
+    def _reach(self, step: Step, session: SqlSession) -> None:
+        """Count a step for the client and for the server, and perform the fault that is due."""
+        for process in (session.client, self.process):
+            if (fault := process.fault_at(step)) is None:
+                continue
+            if fault.kind is FaultKind.HOLD:
+                session.starts_at += fault.for_ns / SECOND
+                return
+            session.drop_requests()
+            if fault.kind is not FaultKind.CONNECTION_RESET:
+                process.crash_for(fault)
+            session.connection.abort()
+            session.is_gone = True
+            return
+
+    # ------------------------------------------------------------------ running one backend
+
+    def _run(self, session: SqlSession, expired: Timeout | None = None) -> None:
+        """Let one backend run until it has answered or waits for a lock, and pass on its replies."""
+        backend = session.backend
+        try:
+            holders = self._settle(session)
+            if not backend.has_ended:
+                session.plan_timeout(self._now)
+        except QueryFailed as error:
+            raise session.refusal(f"runs a statement that cannot be simulated: {error}") from None
+        has_committed = self._monitor.has_new_commit() and not backend.has_ended
+        self._reply(session, expired, has_committed=has_committed)
+        if holders:
+            self._tell_wait(session, holders)
+        session.is_closing = backend.has_ended
+        if has_committed:
+            self._notify_listeners()
+            self._reach(Step.AFTER_COMMIT, session)
+
+    def _settle(self, session: SqlSession) -> list[int]:
+        """Return the process ids for which the backend waits in the end."""
+        backend, holders = session.backend, list[int]()
+        self._server.set_clock(Readings(session.transaction_us, session.statement_us, self._wall_us(), session.number))
+        if session.is_parked:
+            self._server.read_log()  # An old line must not announce the next wait before its deadlock check.
+            backend.signal(signal.SIGCONT)
+        while not holders and not backend.settle():
+            holders = self._monitor.park(backend)
+        session.is_parked = bool(holders)
+        return holders
+
+    def _continue_freed(self) -> None:
+        while parked := [each.backend.pid for each in self.sessions if each.is_parked]:
+            if not (freed := self._monitor.freed(parked)):
+                return
+            self._run(self._by_pid[self.process.pauses.choice(freed)])
+
+    def _notify_listeners(self) -> None:
+        """An idle backend sends its notifications in real time, but before it answers a SYNC."""
+        for session in (each for each in self._living() if each.listens and each.backend.is_idle):
+            session.backend.ask([Message(wire.SYNC)])
+            self._reply(session)
+
+    # ------------------------------------------------------------------ replies
+
+    def _reply(self, session: SqlSession, expired: Timeout | None = None, *, has_committed: bool = False) -> None:
+        replies = [(request, self._simulated(session, each, expired)) for request, each in session.backend.replies]
+        session.backend.replies.clear()
+        session.outbox += b"".join(reply.packed() for _, reply in replies)
+        self._tell_all(session, session.narrator.lines(replies, has_committed=has_committed))
+
+    def _simulated(self, session: SqlSession, reply: Message, expired: Timeout | None) -> Message:
+        """Take note of a reply, and return it with sessions' numbers instead of process ids."""
+        reader = Reader(reply.body)
+        match reply.kind:
+            case wire.BACKEND_KEY:
+                return Message(reply.kind, wire.number(session.number) + wire.number(0))
+            case wire.NOTIFICATION:
+                return Message(reply.kind, wire.number(self._number_of(reader.number())) + reader.rest())
+            case wire.ERROR:
+                return wire.with_fields(reply.kind, self._simulated_error(session, reader.fields(), expired))
+            case wire.SETTING:
+                if (name := reader.text()) in UNLEXABLE and (value := reader.text()) in UNLEXABLE[name]:
+                    raise session.refusal(f"sets {name} to {value}, which is not simulated: keep the default")
+            case wire.COMPLETE:
+                session.on_complete(reader.text())
+            case _:
+                pass
+        return reply
+
+    def _number_of(self, pid: int) -> int:
+        return self._by_pid[pid].number if pid in self._by_pid else 0
+
+    def _simulated_error(self, session: SqlSession, error: dict[str, str], expired: Timeout | None) -> dict[str, str]:
+        code, message = error[wire.CODE], explained(error)
+        if code == catalog.REFUSAL:
+            raise session.refusal(message)
+        for timeout in (each for each in TIMEOUTS.values() if (each.code, each.message) == (code, message)):
+            raise session.refusal(f"has set a {timeout.name} in real time: use SET or set_config, not EXECUTE")
+        if expired is not None and code in INTERRUPTED:
+            code, message = expired.code, expired.message
+        if code == DEADLOCK and wire.DETAIL in error:
+            error[wire.DETAIL] = PROCESS_ID.sub(lambda pid: str(self._number_of(int(pid[0]))), error[wire.DETAIL])
+        self.process.site.note(f"PostgreSQL reports {code}")
+        return {**error, wire.CODE: code, wire.MESSAGE: message}
+
+    def _tell_wait(self, session: SqlSession, pids: Sequence[int]) -> None:
+        self.process.site.note("PostgreSQL waits for a lock")
+        holders = (each for each in self._living() if each.has_started and each.backend.pid in pids)
+        names = " and ".join(f"{each}{' (whose program has died)' * each.client.is_dead}" for each in holders)
+        self._tell_all(session, session.narrator.waits(session.backend.owed, names))
+
+    def _tell_all(self, session: SqlSession, lines: Iterable[Line]) -> None:
+        """Most runs record no story, and so never produce the lines."""
+        for text, is_outlined in () if self.process.site.trace.story is None else lines:
+            self.tell(session, text, is_outlined=is_outlined)
+
+    # ------------------------------------------------------------------ queries of a workload
+
+    def query(self, sql: str, parameters: Sequence[object]) -> list[tuple[Any, ...]]:
+        """Return rows of the committed data, past the network and all faults."""
+        text = rewritten(sql)
+        for refusal in text.refusals:
+            raise InvalidInput(f"the query {sql!r:.200} {refusal}")
+        self.process.errors.evidence.suspicions.update({each: f"a query {each}" for each in text.doubts})
+        requests = [*wire.extended_query("", text.sql, [*map(encoded, parameters)]), Message(wire.SYNC)]
+        with _really():
+            wall_us = max(self.process.time_ns() // US, 0) + 999
+            self._server.set_clock(Readings(wall_us, wall_us, wall_us, 0))
+            try:
+                if self._reader is None:
+                    self._reader = connect(self._server, catalog.READER, self._database)
+                    self._reader.run("SET seed = 0")
+                self._reader.run("BEGIN READ ONLY")
+                rows = self._reader.ask(requests)
+                self._reader.run("ROLLBACK")
+            except QueryFailed as error:
+                self._close_reader()
+                raise InvalidInput(f"the query {sql!r:.200} fails: {error}") from None
+        return rows
+
+    def _close_reader(self) -> None:
+        if self._reader is not None:
+            self._reader.close()
+            self._reader = None

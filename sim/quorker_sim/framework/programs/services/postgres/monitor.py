@@ -1,0 +1,48 @@
+"""Asks the server who waits for a lock, and whether a transaction has committed."""
+
+from __future__ import annotations
+
+import signal
+import time
+from collections.abc import Iterable
+
+from quorker_sim.framework.programs.services.postgres.backend import Backend, QueryFailed
+from quorker_sim.framework.programs.services.postgres.server import PATIENCE_SECONDS
+
+
+class Monitor:
+    """Uses a superuser's connection, and only while no other backend runs."""
+
+    def __init__(self, own: Backend) -> None:
+        self._own, self._last_commit = own, object()
+        self.has_new_commit()
+
+    def has_new_commit(self) -> bool:
+        """Return whether a change was committed since the last call, even by a function."""
+        before, self._last_commit = self._last_commit, self._own.run("SELECT (pg_last_committed_xact()).xid")
+        return self._last_commit != before
+
+    def park(self, backend: Backend) -> list[int]:
+        """Stop a backend that waits for a lock, and return the ids of those that it waits for.
+
+        The backend must be asleep when it stops. While it writes its log, it holds a part of the
+        server's lock table, which all others need.
+        """
+        deadline = time.monotonic() + PATIENCE_SECONDS
+        while holders := self._own.run(f"SELECT unnest(pg_blocking_pids({backend.pid}))"):
+            if self._is_asleep(backend):
+                backend.signal(signal.SIGSTOP)
+                if self._is_asleep(backend):
+                    break
+                backend.signal(signal.SIGCONT)
+            if time.monotonic() > deadline:
+                raise QueryFailed("it waits for a lock without sleeping")
+        return [pid for (pid,) in holders]
+
+    def _is_asleep(self, backend: Backend) -> bool:
+        return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).wait_event_type") == [("Lock",)]
+
+    def freed(self, pids: Iterable[int]) -> list[int]:
+        """Return those of the parked backends that have got their lock, in the same order."""
+        sql = f"SELECT pid FROM unnest(ARRAY{[*pids]}) pid WHERE cardinality(pg_blocking_pids(pid)) = 0"  # noqa: S608
+        return [pid for (pid,) in self._own.run(sql)]

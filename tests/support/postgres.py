@@ -8,18 +8,31 @@ import sys
 import tempfile
 from pathlib import Path
 
+import pytest
+
+from quorker import InvalidInput
+from quorker_sim.framework.programs.services.postgres import installation
+
 INSTALLED = Path(sys.prefix) / "postgresql"
+
+
+def why_missing():
+    """Return the line with which a simulation refuses `Postgres` here, or ""."""
+    try:
+        installation.find_programs()
+    except InvalidInput as error:
+        return str(error)
+    return ""
+
+
+needs_postgres = pytest.mark.skipif(bool(why_missing()), reason=why_missing())
 
 
 def find_programs():
     """Return the directory of `initdb` and `pg_ctl`, or None."""
-    on_path = shutil.which("initdb")
-    candidates = [
-        *Path("/usr/lib/postgresql").glob("*/bin"),
-        *INSTALLED.glob("usr/lib/postgresql/*/bin"),
-        INSTALLED / "bin",
-        *([Path(on_path).resolve().parent] if on_path else []),
-    ]
+    if not why_missing():
+        return installation.find_programs()
+    candidates = [*INSTALLED.glob("usr/lib/postgresql/*/bin"), INSTALLED / "bin"]
     return next((each for each in candidates if (each / "initdb").exists()), None)
 
 

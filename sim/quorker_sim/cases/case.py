@@ -137,8 +137,9 @@ class Step(StrEnum):
     AFTER_WRITE = "after-write"  # of `Hosts`: a file has changed, and is not synced
     BEFORE_SYNC = "before-sync"  # a file or a directory is about to be synced
     AFTER_SYNC = "after-sync"  # a file or a directory has been synced
-    BEFORE_COMMIT = "before-commit"  # of `Programs`: SQLite is about to commit
-    AFTER_COMMIT = "after-commit"  # of `Programs`: SQLite has committed
+    BEFORE_COMMIT = "before-commit"  # of `Programs`: a database is about to commit
+    AFTER_COMMIT = "after-commit"  # of `Programs`: a database has committed, and not yet said so
+    BEFORE_STATEMENT = "before-statement"  # of `Programs`: PostgreSQL is about to run any other statement
 
 
 class Point(StrEnum):

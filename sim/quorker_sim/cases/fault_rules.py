@@ -21,8 +21,8 @@ STEPS: Final = tuple(step for step in Step if step not in (Step.NONE, Step.ANY))
 AT_STEPS: Final[dict[FaultKind, tuple[Step, ...]]] = {
     K.CRASH: STEPS,
     K.CLIENT_CRASH: STEPS,
-    K.HOLD: (Step.BEFORE_SEND, Step.MID_SEND),
-    K.CONNECTION_RESET: (Step.MID_SEND,),
+    K.HOLD: (Step.BEFORE_SEND, Step.MID_SEND, Step.BEFORE_STATEMENT, Step.BEFORE_COMMIT),
+    K.CONNECTION_RESET: (Step.MID_SEND, Step.BEFORE_STATEMENT, Step.BEFORE_COMMIT, Step.AFTER_COMMIT),
 }
 """Lists the kinds of faults that can wait for a step, with the steps at which they can strike."""
 

@@ -122,6 +122,7 @@ class SimulatedCluster(ABC):
         self.evidence = Evidence()
         self.resolve: Callable[[Fault], Fault]
         self.on_inject: Callable[[Fault, str], None]
+        self.on_query: Callable[[str, str, Sequence[object]], list[tuple[UserValue, ...]]] | None = None
         self.story = story
 
     @property
@@ -187,6 +188,18 @@ class SimulatedCluster(ABC):
             self.evidence.orders.expect(f"{injection.call}: {doubt}")
         self.on_inject(fault, f"line {sys._getframe(1).f_lineno}: {injection.call}")  # pyright: ignore[reportPrivateUsage]
         return self.env.timeout(fault.for_ns)
+
+    def query(self, host: str, sql: str, *parameters: object) -> list[tuple[UserValue, ...]]:
+        """Return rows of the committed data of a `Postgres`, at once and whatever the faults.
+
+        Args:
+            host: The name of the database's host in `Programs`.
+            sql: One statement that only reads.
+            parameters: The values for `$1`, `$2` and so on.
+        """
+        if self.on_query is None:
+            raise InvalidInput("`query` needs a simulation of Programs with a Postgres")
+        return self.on_query(host, sql, parameters)
 
     def sometimes(self, name: str, condition: object = True) -> None:
         """Demand that a situation occurs in at least one run of a search.

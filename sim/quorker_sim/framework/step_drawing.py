@@ -16,6 +16,7 @@ K = FaultKind
 GAPS: Final = (0, 2, 8)  # The requests of a burst are up to this many packets' times apart.
 STEPS_MAX: Final = (4, 8, 16, 32)  # Most requests cause a few steps, but some far more.
 SENDS_MAX: Final = (4, 8, 8, 16)
+COMMITS_MAX: Final = (1, 4, 8)  # A commit counts for its client, and then for the server.
 STRUCK_MAX: Final = 24  # the most requests that get faults of their own
 
 
@@ -60,6 +61,36 @@ def with_cuts(case: Case, kinds: Sequence[FaultKind]) -> Case:
     draw = Stream(case.seed, "cut messages")
     chosen = zip(_request_times(case, draw), draw.sample(kinds, 2), strict=False)
     return _with(case, (_cut(draw, at_ns, kind) for at_ns, kind in chosen))
+
+
+def with_lost_replies(case: Case, kinds: Sequence[FaultKind]) -> Case:
+    """Let a database commit without its client hearing of it, after up to a third of the requests.
+    Only two of these faults are crashes, because the restart of a program is slow."""
+    draw = Stream(case.seed, "lost replies")
+    times = _request_times(case, draw)
+    wanted = [K.CRASH, K.CLIENT_CRASH, *[K.CONNECTION_RESET] * draw.between(1, len(times) // 3 + 1)]
+    usable = draw.sample([kind for kind in wanted if kind in kinds], len(times))
+    faults = (
+        _at_commit(
+            draw, at_ns, kind, 0 if kind is K.CONNECTION_RESET else draw.log_uniform(1, 30), Step.AFTER_COMMIT
+        )
+        for at_ns, kind in zip(times, usable, strict=False)
+    )
+    return _with(case, faults)
+
+
+def with_late_commits(case: Case) -> Case:
+    """Hold a COMMIT after a third of the requests, so that others meet its open transaction."""
+    draw = Stream(case.seed, "late commits")
+    times = _request_times(case, draw)[::3]
+    return _with(
+        case,
+        (_at_commit(draw, at_ns, K.HOLD, draw.log_uniform(20, 800), Step.BEFORE_COMMIT) for at_ns in times),
+    )
+
+
+def _at_commit(draw: Stream, at_ns: int, kind: FaultKind, ms: int, step: Step) -> Fault:
+    return Fault(at_ns, kind, ms * MS, Target.ALL, step=step, nth=draw.between(1, draw.choice(COMMITS_MAX)))
 
 
 def at_steps(kinds: Sequence[FaultKind] | None) -> list[FaultKind]:

@@ -12,11 +12,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
-from typing import Any
+from typing import Any, Final
 
 from quorker_sim.cases.case import Case, Fault, FaultKind, Step, Target
 from quorker_sim.cases.fault_rules import steps_of
 from quorker_sim.cases.fault_words import step_words
+
+OF_LINKS: Final = (FaultKind.HOLD, FaultKind.CONNECTION_RESET)
 
 
 @dataclass(slots=True, eq=False)
@@ -52,13 +54,13 @@ class StepFaults:
         self._waiting.clear()
 
     def reach(
-        self, step: Step, who: str, now_ns: int, *, is_client: bool = False, can_hold: bool = True
+        self, step: Step, who: str, now_ns: int, *, is_client: bool = False, has_link: bool = True
     ) -> Due | None:
         """Count a step of the process `who`, and return the fault that the caller must perform. If
-        several are due, the others take their next step."""
+        several are due, the others take their next step. Without a link, only a crash can strike."""
         due = None
         for each in self._waiting:
-            is_possible = step in each.steps and (can_hold or each.fault.kind is not FaultKind.HOLD)
+            is_possible = step in each.steps and (has_link or each.fault.kind not in OF_LINKS)
             if is_possible and _aims_at(each.fault, who, is_client=is_client):
                 each.counted_ns.append(now_ns)
                 if len(each.counted_ns) >= each.fault.nth and due is None:

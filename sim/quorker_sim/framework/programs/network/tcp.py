@@ -87,6 +87,11 @@ class Connection(Socket):
         process.wake()
         self.other.process.wake()
 
+    def abort(self) -> None:
+        """Close this end with a reset."""
+        self._is_aborted = True
+        self.close()
+
     def start_tls(self) -> None:
         """Treat all further bytes as encrypted, also if plain text came first."""
         self._is_encrypted = self.other._is_encrypted = True
@@ -208,8 +213,7 @@ class Connection(Socket):
             self.other._delay_arrivals(fault.for_ns / SECOND)
             self._is_held = True
         elif fault.kind is FaultKind.CONNECTION_RESET:
-            self._is_aborted = True
-            self.close()
+            self.abort()
         else:
             self.process.crash_for(fault)
 

@@ -49,8 +49,15 @@ class Installation:
     def stateful_libraries(self) -> set[str]:
         """Return the libraries that each process imports anew. Beside an App there are none,
         because quorker's adapters for Celery and Dramatiq build on the shared copies."""
-        services = [each for each in self.mains.values() if isinstance(each, Service)]
-        return set() if self.has_cluster else {name for each in services for name in each.stateful_clients}
+        return (
+            set()
+            if self.has_cluster
+            else {name for each in self.services.values() for name in each.stateful_clients}
+        )
+
+    @property
+    def services(self) -> dict[str, Service]:
+        return {name: main for name, main in self.mains.items() if isinstance(main, Service)}
 
 
 class ProgramDeployment(Deployment):

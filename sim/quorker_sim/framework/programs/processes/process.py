@@ -205,11 +205,13 @@ class ProgramProcess(Process):
 
     # ------------------------------------------------------------------ faults at steps
 
-    def fault_at(self, step: Step) -> Fault | None:
+    def fault_at(self, step: Step, *, has_link: bool = True) -> Fault | None:
         """Count a step, and return the fault that the caller must perform there."""
         if self.is_dead or self.site.is_over:
             return None
-        due = self.steps.reach(step, self.name, self.site.now_ns(), is_client=self.is_client)
+        due = self.steps.reach(
+            step, self.name, self.site.now_ns(), is_client=self.is_client, has_link=has_link
+        )
         if due is None:
             return None
         self.site.struck.add(self.name)

@@ -9,15 +9,21 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.framework.programs.network.sockets import ANY, ProgramSocket
 from quorker_sim.framework.programs.network.tcp import WINDOW_BYTES, Connection
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here
+from quorker_sim.framework.summary import harmless
 from quorker_sim.stories.story import EventKind
+
+SETUP_LEAD_MS: Final = 60_000  # A setup begins this long before the runs, so its rows are in their past.
+RunSetup: TypeAlias = "Callable[[Service, Callable[[], object]], dict[str, str]]"
+"""Runs a program beside a service, and returns its warnings by kind. Raises `InvalidInput`."""
 
 
 class Service(ABC):
@@ -25,11 +31,15 @@ class Service(ABC):
 
     stateful_clients: tuple[str, ...] = ()
     """Names the libraries that keep their connections to such a server in global variables."""
+    has_transactions = False  # whether its statements and commits are steps for faults
 
     def __init__(self, port: int) -> None:
         if type(port) is not int or not 0 < port < 65_536:
             raise InvalidInput(f"port is {port!r}: it must be a number from 1 to 65535")
         self.port = port
+
+    def prepare(self, host: str, run_setup: RunSetup) -> None:  # noqa: B027
+        """Make what all runs share, unless it exists. This is called before each run."""
 
     @abstractmethod
     def open(self, host: str, undo: ExitStack) -> Engine[Any]:
@@ -101,10 +111,19 @@ class Engine(ABC, Generic[S]):
     def crash(self) -> None:
         """End all sessions, because the process of the host has ended."""
 
+    def query(self, sql: str, parameters: Sequence[object]) -> list[tuple[Any, ...]]:
+        raise InvalidInput(f"{self.process.name} has no SQL for `query`: use `client.call`")
+
     def tell(self, session: S, text: str, *, is_outlined: bool = True) -> None:
         """Add a line to the story. The outline shows these lines instead of the packets."""
         name, site = self.process.name, self.process.site
-        site.tell(name, EventKind.NOTE, f"{session} {text}", outlined=int(is_outlined))
+        site.tell(
+            name,
+            EventKind.NOTE,
+            f"{session} {harmless(text)}",
+            outlined=int(is_outlined),
+            session=str(session),
+        )
 
     async def serve(self) -> None:
         """Run the server in the current process, until that ends."""

@@ -54,7 +54,7 @@ def pause() -> None:
 
 def crash_point(process: ProgramProcess, step: Step) -> None:
     """Count a sync or a commit, and stop the caller if a crash waits for it."""
-    if not is_collecting() and (fault := process.fault_at(step)):
+    if not is_collecting() and (fault := process.fault_at(step, has_link=False)):
         process.crash_for(fault)
         die()
 

@@ -8,7 +8,7 @@ import signal
 import socket
 import time
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ from quorker_sim.framework.programs.services.postgres.server import PATIENCE_SEC
 from quorker_sim.framework.programs.services.postgres.values import decoded
 from quorker_sim.framework.programs.services.postgres.wire import Message, Reader
 
+SILENCE_MS: Final = 1_000
 OWN_SYNC: Final = Message(wire.SYNC)  # The client does not see the answer to this very object.
 UNASKED: Final = Message(wire.FLUSH)  # stands for the request of a reply that has none
 
@@ -49,6 +50,11 @@ class Backend:
         """Return whether the backend waits for its next transaction."""
         return self.is_ready and self.status == wire.IDLE and not self.has_ended
 
+    @property
+    def may_have_committed(self) -> bool:
+        """Return whether `replies` leave room for a commit, which only the monitor can confirm."""
+        return self.status == wire.IDLE or any(reply == wire.COMMITTED for _, reply in self.replies)
+
     def put(self, request: Message) -> None:
         kind = request.kind
         self._is_skipping &= kind != wire.SYNC
@@ -76,15 +82,19 @@ class Backend:
 
     # ------------------------------------------------------------------ waiting in real time
 
-    def settle(self) -> bool:
+    def settle(self, on_silence: Callable[[Backend], None] = lambda _: None) -> bool:
         """Let the backend run. Return True once it has answered everything, and False if it waits
         for a lock. Raises `QueryFailed` if it does neither."""
         poll, log, deadline = select.poll(), self._server.log, time.monotonic() + PATIENCE_SECONDS
         poll.register(log, select.POLLIN)
         while self._send():
             poll.register(self._socket, select.POLLIN | (select.POLLOUT if self._unsent else 0))
-            if not (ready := dict(poll.poll(max(0, deadline - time.monotonic()) * 1000))):
-                raise QueryFailed(f"it neither answers nor waits for a lock in {PATIENCE_SECONDS} s of real time")
+            if not (ready := dict(poll.poll(SILENCE_MS))):
+                on_silence(self)
+            if time.monotonic() > deadline:
+                raise QueryFailed(
+                    f"it neither answers nor waits for a lock in {PATIENCE_SECONDS} s of real time"
+                )
             waits = log in ready and b"process %d still waiting" % self.pid in self._server.read_log()
             self._receive()
             if waits:

@@ -43,6 +43,7 @@ from quorker_transport.machine import REAL, running_on
 DELAY_CHANCE, DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 1 / 4, 1e-4, 2e-2
 COMMIT: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
 DEADLOCK: Final = "40P01"
+INTERRUPTED: Final = ("57014", "57P01")  # the errors after SIGINT and SIGTERM
 PROCESS_ID: Final = re.compile(r"(?<=[Pp]rocess )\d+")
 UNLEXABLE: Final = {
     "standard_conforming_strings": ("off",),
@@ -61,7 +62,9 @@ def _really() -> Generator[None]:
 class Bridge(Engine[SqlSession]):
     """Connects the sessions of one run to a server. `doubts` are the warnings of its setup."""
 
-    def __init__(self, port: int, server: Server, database: str, doubts: dict[str, str], undo: ExitStack) -> None:
+    def __init__(
+        self, port: int, server: Server, database: str, doubts: dict[str, str], undo: ExitStack
+    ) -> None:
         super().__init__(port)
         self.has_delays = True
         self._server, self._database, self._doubts = server, database, doubts
@@ -70,7 +73,7 @@ class Bridge(Engine[SqlSession]):
         self._reader: Backend | None = None
         self._last_us = 0
         undo.callback(self._close_reader)
-        undo.callback(self.crash)
+        undo.callback(self._close_sessions)
 
     def accept(self, connection: Connection, number: int) -> SqlSession:
         connection.options[KEEPALIVE] = 1
@@ -85,11 +88,15 @@ class Bridge(Engine[SqlSession]):
 
     def crash(self) -> None:
         with _really():
-            for each in self._living():
-                each.is_closing, each.is_parked = True, False
-                if each.has_started:
-                    each.backend.close()  # A waiter that this frees is stopped, and ends before it runs.
+            self._close_sessions()
             self._monitor.has_new_commit()  # Dropping temporary tables is a commit too.
+
+    def _close_sessions(self) -> None:
+        """End all backends. A waiter that this frees is still stopped, and ends before it runs."""
+        for each in self._living():
+            each.is_closing, each.is_parked = True, False
+            if each.has_started:
+                each.backend.close()
 
     def _living(self) -> list[SqlSession]:
         return [each for each in self.sessions if not each.is_closing]
@@ -146,7 +153,9 @@ class Bridge(Engine[SqlSession]):
 
     def _start(self, session: SqlSession, version: int, parameters: dict[str, str]) -> None:
         if parameters.get("user") == catalog.ADMIN:
-            raise session.refusal(f"connects as {catalog.ADMIN}, which belongs to the simulator: use another user")
+            raise session.refusal(
+                f"connects as {catalog.ADMIN}, which belongs to the simulator: use another user"
+            )
         backend = session.backend = Backend(self._server, wire.startup(timeouts.renamed(parameters), version))
         session.has_started, self._by_pid[backend.pid] = True, session
         if not backend.has_ended:
@@ -171,11 +180,14 @@ class Bridge(Engine[SqlSession]):
     def _plan(self, session: SqlSession) -> None:
         """Decide when a batch starts. A statement may take time, as a thread may pause."""
         session.starts_at, draw = self._now, self.process.pauses
-        if session.backend.is_copying or not (calls := [*filter(lambda each: not is_of_driver(each), session.calls())]):
+        calls = [each for each in session.calls() if not is_of_driver(each)]
+        if not calls:
             return
         if self.has_delays and draw.random() < DELAY_CHANCE:
             session.starts_at += DELAY_SECONDS_MIN * (DELAY_SECONDS_MAX / DELAY_SECONDS_MIN) ** draw.random()
-        commits = any(COMMIT.match(each.statement.sql) for each in calls) and self._monitor.has_written(session.backend)
+        commits = any(COMMIT.match(each.statement.sql) for each in calls) and self._monitor.has_written(
+            session.backend
+        )
         self._reach(Step.BEFORE_COMMIT if commits else Step.BEFORE_STATEMENT, session)
 
     def _reach(self, step: Step, session: SqlSession) -> None:
@@ -196,7 +208,7 @@ class Bridge(Engine[SqlSession]):
     # ------------------------------------------------------------------ running one backend
 
     def _run(self, session: SqlSession, expired: Timeout | None = None) -> None:
-        """Let one backend run until it has answered or waits for a lock, and pass on its replies."""
+        """Let one backend run until it has answered or waits, and pass on its replies."""
         backend = session.backend
         try:
             holders = self._settle(session)
@@ -204,7 +216,9 @@ class Bridge(Engine[SqlSession]):
                 session.plan_timeout(self._now)
         except QueryFailed as error:
             raise session.refusal(f"runs a statement that cannot be simulated: {error}") from None
-        has_committed = self._monitor.has_new_commit() and not backend.has_ended
+        has_committed = (
+            backend.may_have_committed and self._monitor.has_new_commit() and not backend.has_ended
+        )
         self._reply(session, expired, has_committed=has_committed)
         if holders:
             self._tell_wait(session, holders)
@@ -216,11 +230,13 @@ class Bridge(Engine[SqlSession]):
     def _settle(self, session: SqlSession) -> list[int]:
         """Return the process ids for which the backend waits in the end."""
         backend, holders = session.backend, list[int]()
-        self._server.set_clock(Readings(session.transaction_us, session.statement_us, self._wall_us(), session.number))
+        self._server.set_clock(
+            Readings(session.transaction_us, session.statement_us, self._wall_us(), session.number)
+        )
         if session.is_parked:
             self._server.read_log()  # An old line must not announce the next wait before its deadlock check.
             backend.signal(signal.SIGCONT)
-        while not holders and not backend.settle():
+        while not holders and not backend.settle(self._monitor.refuse_other_waits):
             holders = self._monitor.park(backend)
         session.is_parked = bool(holders)
         return holders
@@ -239,8 +255,12 @@ class Bridge(Engine[SqlSession]):
 
     # ------------------------------------------------------------------ replies
 
-    def _reply(self, session: SqlSession, expired: Timeout | None = None, *, has_committed: bool = False) -> None:
-        replies = [(request, self._simulated(session, each, expired)) for request, each in session.backend.replies]
+    def _reply(
+        self, session: SqlSession, expired: Timeout | None = None, *, has_committed: bool = False
+    ) -> None:
+        replies = [
+            (request, self._simulated(session, each, expired)) for request, each in session.backend.replies
+        ]
         session.backend.replies.clear()
         session.outbox += b"".join(reply.packed() for _, reply in replies)
         self._tell_all(session, session.narrator.lines(replies, has_committed=has_committed))
@@ -267,16 +287,22 @@ class Bridge(Engine[SqlSession]):
     def _number_of(self, pid: int) -> int:
         return self._by_pid[pid].number if pid in self._by_pid else 0
 
-    def _simulated_error(self, session: SqlSession, error: dict[str, str], expired: Timeout | None) -> dict[str, str]:
+    def _simulated_error(
+        self, session: SqlSession, error: dict[str, str], expired: Timeout | None
+    ) -> dict[str, str]:
         code, message = error[wire.CODE], explained(error)
         if code == catalog.REFUSAL:
             raise session.refusal(message)
         for timeout in (each for each in TIMEOUTS.values() if (each.code, each.message) == (code, message)):
-            raise session.refusal(f"has set a {timeout.name} in real time: use SET or set_config, not EXECUTE")
+            raise session.refusal(
+                f"has set a {timeout.name} in real time: use SET or set_config, not EXECUTE"
+            )
         if expired is not None and code in INTERRUPTED:
             code, message = expired.code, expired.message
         if code == DEADLOCK and wire.DETAIL in error:
-            error[wire.DETAIL] = PROCESS_ID.sub(lambda pid: str(self._number_of(int(pid[0]))), error[wire.DETAIL])
+            error[wire.DETAIL] = PROCESS_ID.sub(
+                lambda pid: str(self._number_of(int(pid[0]))), error[wire.DETAIL]
+            )
         self.process.site.note(f"PostgreSQL reports {code}")
         return {**error, wire.CODE: code, wire.MESSAGE: message}
 
@@ -301,7 +327,7 @@ class Bridge(Engine[SqlSession]):
         self.process.errors.evidence.suspicions.update({each: f"a query {each}" for each in text.doubts})
         requests = [*wire.extended_query("", text.sql, [*map(encoded, parameters)]), Message(wire.SYNC)]
         with _really():
-            wall_us = max(self.process.time_ns() // US, 0) + 999
+            wall_us = self._wall_us()
             self._server.set_clock(Readings(wall_us, wall_us, wall_us, 0))
             try:
                 if self._reader is None:

@@ -165,7 +165,6 @@ def ownership(user: str, database: str) -> Iterator[str]:
     """Yield the statements that give the database its name and its owner."""
     yield f"CREATE ROLE {quoted(user)} LOGIN CREATEROLE"
     yield f"CREATE ROLE {READER} LOGIN BYPASSRLS IN ROLE {quoted(user)}, pg_read_all_data"
-    yield f"ALTER ROLE {READER} SET default_transaction_read_only = on"
     yield f"ALTER DATABASE postgres OWNER TO {quoted(user)}"
     if database != "postgres":
         yield f"ALTER DATABASE postgres RENAME TO {quoted(database)}"

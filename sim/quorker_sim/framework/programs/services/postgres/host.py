@@ -15,13 +15,21 @@ from quorker_sim.framework.programs.services.postgres import catalog
 from quorker_sim.framework.programs.services.postgres.backend import QueryFailed, connect
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
 from quorker_sim.framework.programs.services.postgres.installation import find_programs
-from quorker_sim.framework.programs.services.postgres.server import Image, Server, initialized, open_server, version_of
+from quorker_sim.framework.programs.services.postgres.server import (
+    Image,
+    Server,
+    initialized,
+    open_server,
+    version_of,
+)
 from quorker_sim.framework.programs.services.postgres.sql_text import rewritten
 from quorker_sim.framework.programs.services.service import SETUP_LEAD_MS, RunSetup, Service
 from quorker_sim.world.clock import EPOCH_MS
 
 NAME_BYTES_MAX: Final = 63
-REACHES_OUTSIDE: Final = re.compile(r"dblink|\w+_fdw|pl\w+u|plproxy|plsh|pglogical|adminpack|http|pg_net|pg_cron")
+REACHES_OUTSIDE: Final = re.compile(
+    r"dblink|\w+_fdw|pl\w+u|plproxy|plsh|pglogical|adminpack|http|pg_net|pg_cron"
+)
 
 
 class Postgres(Service):
@@ -109,7 +117,12 @@ class _InSetup(Service):
 @cache
 def _empty_image(programs: Path) -> Image:
     with open_server(programs, image := initialized(programs)) as server:
-        _run(server, catalog.ADMIN, "postgres", [*catalog.definitions(version_of(image)), *catalog.removal("template0")])
+        _run(
+            server,
+            catalog.ADMIN,
+            "postgres",
+            [*catalog.definitions(version_of(image)), *catalog.removal("template0")],
+        )
         return server.shut_down()
 
 

@@ -30,7 +30,9 @@ def find_programs(root: Path = Path("/")) -> Path:
     """Return the folder with `initdb` and `postgres`. Raises `InvalidInput`."""
     if chosen := os.environ.get(SETTING):
         if not _has_server(Path(chosen)):
-            raise InvalidInput(f"{SETTING} is {chosen!r}: name a folder with the programs initdb and postgres")
+            raise InvalidInput(
+                f"{SETTING} is {chosen!r}: name a folder with the programs initdb and postgres"
+            )
         return Path(chosen).absolute()
     for folder in filter(_has_server, _usual_folders(root)):
         return folder.absolute()

@@ -21,10 +21,10 @@ from unittest.mock import patch
 
 import trio
 
-from quorker_sim.framework.programs.processes.process import current, here, refuse
-from quorker_sim.framework.programs.services.service import Peer
 from quorker_sim.framework.programs.network.sockets import ProgramSocket, socket_of
 from quorker_sim.framework.programs.network.tcp import IDLE, INTERVAL, KEEPALIVE, PROBES
+from quorker_sim.framework.programs.processes.process import current, here, refuse
+from quorker_sim.framework.programs.services.service import Peer
 from quorker_transport.machine import REAL, running_on, this_machine
 
 OPTIONS = {"keepalives": KEEPALIVE, "keepalives_idle": IDLE, "keepalives_interval": INTERVAL, "keepalives_count": PROBES}

@@ -5,13 +5,20 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Iterable
+from typing import Final
 
 from quorker_sim.framework.programs.services.postgres.backend import Backend, QueryFailed
 from quorker_sim.framework.programs.services.postgres.server import PATIENCE_SECONDS
 
+OTHER_WAITS: Final = {
+    "SafeSnapshot": "a DEFERRABLE transaction waits for others; leave DEFERRABLE out",
+    "BufferPin": "VACUUM waits for a page that another session uses; leave VACUUM out",
+}
+"""These waits are no locks, so the log does not announce them."""
+
 
 class Monitor:
-    """Uses a superuser's connection, and only while no other backend runs."""
+    """Uses a superuser's connection."""
 
     def __init__(self, own: Backend) -> None:
         self._own, self._last_commit = own, object()
@@ -21,6 +28,10 @@ class Monitor:
         """Return whether a change was committed since the last call, even by a function."""
         before, self._last_commit = self._last_commit, self._own.run("SELECT (pg_last_committed_xact()).xid")
         return self._last_commit != before
+
+    def has_written(self, backend: Backend) -> bool:
+        """Return whether the open transaction has changed or locked a row."""
+        return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).backend_xid") != [(None,)]
 
     def park(self, backend: Backend) -> list[int]:
         """Stop a backend that waits for a lock, and return the ids of those that it waits for.
@@ -41,6 +52,11 @@ class Monitor:
 
     def _is_asleep(self, backend: Backend) -> bool:
         return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).wait_event_type") == [("Lock",)]
+
+    def refuse_other_waits(self, backend: Backend) -> None:
+        for (event,) in self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).wait_event"):
+            if event in OTHER_WAITS:
+                raise QueryFailed(OTHER_WAITS[event])
 
     def freed(self, pids: Iterable[int]) -> list[int]:
         """Return those of the parked backends that have got their lock, in the same order."""

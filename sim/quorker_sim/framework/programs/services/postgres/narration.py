@@ -24,7 +24,7 @@ OF_DRIVERS: Final = re.compile(
         | set\ (time\ zone|datestyle|client_encoding)
         | select\ (pg_catalog\.)?(version|current_schema|pg_advisory_unlock_all)\(
         | select\s+(set_config|current_setting)\('(timezone|jit)' | select\ cast\('test\ \w+\ returns'
-        | (select|with)\b.*\b(from|join)\s+(pg_catalog\.)?pg_(type|class|namespace|extension)\b
+        | (select|with)\b.*\b(from|join)\s+((pg_catalog\.)?pg_(type|class|namespace|extension)|"django_migrations)\b
     )""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
@@ -54,13 +54,14 @@ class Narrator:
 
     def lines(self, replies: Sequence[tuple[Message, Message]], *, has_committed: bool) -> Iterator[Line]:
         lines = [line for request, reply in replies for line in self._on_reply(request, reply, has_committed)]
-        is_told = any(reply[:2] == (wire.COMPLETE, wire.texts("COMMIT")) for _, reply in replies)
+        is_told = any(reply == wire.COMMITTED for _, reply in replies)
         if has_committed and not is_told:
             lines[-1:] = [Line(f"{lines[-1].text}, and commits" if lines else "commits")]
         yield from lines
 
-    def waits(self, request: Message, holders: str) -> Iterator[Line]:
-        yield from self._outlined(f"waits for a lock of {holders}" + _after(": ", request.call))
+    def waits(self, owed: Sequence[Message], holders: str) -> Iterator[Line]:
+        call = owed[0].call if owed else None
+        yield from self._outlined(f"waits for a lock of {holders}" + (f": {sql_words(call)}" if call else ""))
 
     def _outlined(self, text: str) -> Iterator[Line]:
         begin, self._begin = self._begin, ""
@@ -117,10 +118,6 @@ class Narrator:
             yield Line(text, is_outlined=False)
         else:
             yield from self._outlined(text)
-
-
-def _after(separator: str, call: Call | None) -> str:
-    return "" if call is None else separator + sql_words(call)
 
 
 def sql_words(call: Call) -> str:

@@ -62,7 +62,9 @@ class Folder:
 
     def read(self) -> Image:
         paths = sorted(each for each in Path(self.path).rglob("*") if not each.is_symlink())
-        return {str(each.relative_to(self.path)): None if each.is_dir() else each.read_bytes() for each in paths}
+        return {
+            str(each.relative_to(self.path)): None if each.is_dir() else each.read_bytes() for each in paths
+        }
 
     @contextmanager
     def running(self, *command: str | Path) -> Generator[subprocess.Popen[bytes]]:

@@ -10,14 +10,20 @@ from quorker_sim.framework.programs.processes.process import STAYING
 from quorker_sim.framework.programs.services.postgres import timeouts, wire
 from quorker_sim.framework.programs.services.postgres.backend import Backend
 from quorker_sim.framework.programs.services.postgres.narration import Narrator
-from quorker_sim.framework.programs.services.postgres.sql_text import RELATIVE_TIME, relative_time_words, rewritten
+from quorker_sim.framework.programs.services.postgres.sql_text import (
+    RELATIVE_TIME,
+    relative_time_words,
+    rewritten,
+)
 from quorker_sim.framework.programs.services.postgres.timeouts import PREFIX, TIMEOUTS, Timeout
 from quorker_sim.framework.programs.services.postgres.wire import Call, Message, Reader, Statement
 from quorker_sim.framework.programs.services.service import Session
 from quorker_sim.world.violation import Violation
 
 OWN_NAME: Final = "quorker's own"  # A client may still need its unnamed statement.
-SHOW_TIMEOUTS: Final = [each for name in TIMEOUTS for each in wire.extended_query(OWN_NAME, f"SHOW {PREFIX}{name}")]
+SHOW_TIMEOUTS: Final = [
+    each for name in TIMEOUTS for each in wire.extended_query(OWN_NAME, f"SHOW {PREFIX}{name}")
+]
 WORD_BYTES_MAX: Final = 40
 BATCH_ENDS: Final = (wire.QUERY, wire.SYNC, wire.FLUSH, wire.FUNCTION_CALL, wire.TERMINATE)
 COPY_ENDS: Final = (wire.COPY_DONE, wire.COPY_FAIL)
@@ -31,7 +37,7 @@ class SqlSession(Session):
 
     def __init__(self, connection: Connection, number: int) -> None:
         super().__init__(connection, number)
-        self.has_started = self.is_parked = self.listens = self.has_written = False
+        self.has_started = self.is_parked = self.listens = False
         self.narrator = Narrator()
         self.batch: list[Message] = []  # waits for `starts_at`
         self.starts_at = math.inf
@@ -58,7 +64,8 @@ class SqlSession(Session):
         ends = COPY_ENDS if self.backend.is_copying else BATCH_ENDS
         while request := wire.take(self.inbox):
             self._requests.append(self._translated(request))
-            if request.kind in ends:
+            is_needless = request.kind == wire.FLUSH and self.inbox.startswith(wire.SYNC.encode())
+            if request.kind in ends and not is_needless:
                 self.batch, self._requests = self._requests, []
                 return True
         return False
@@ -74,7 +81,7 @@ class SqlSession(Session):
         if not self.backend.is_copying:
             self._statement_at, self.statement_us = now, wall_us
         if self.backend.is_idle:
-            self.begin_transaction()
+            self._begin_transaction()
         self._sets_timeout |= any(map(_sets_timeout, self.calls()))
         self._has_set_timeout |= self._sets_timeout
         for request in self.batch:
@@ -83,9 +90,13 @@ class SqlSession(Session):
             self.backend.put(Message(wire.FLUSH))
         self.batch, self.starts_at = [], math.inf
 
-    def begin_transaction(self) -> None:
+    def on_complete(self, tag: str) -> None:
+        self.listens |= tag == "LISTEN"
+        if tag == "COMMIT":  # The same batch may begin the next transaction.
+            self._begin_transaction()
+
+    def _begin_transaction(self) -> None:
         self._transaction_at, self.transaction_us = self._statement_at, self.statement_us
-        self.has_written = False
 
     def _translated(self, request: Message) -> Message:
         """Return the request with its call, and with SQL that follows the simulation."""
@@ -138,7 +149,9 @@ class SqlSession(Session):
         starts = {timeouts.IDLE: now} if backend.is_idle else {timeouts.TRANSACTION: self._transaction_at}
         if self.is_parked:
             if self._sets_timeout:
-                raise self.refusal("sets a timeout and waits for a lock in one message: send the statements apart")
+                raise self.refusal(
+                    "sets a timeout and waits for a lock in one message: send the statements apart"
+                )
             starts |= {timeouts.STATEMENT: self._statement_at, timeouts.LOCK: now}
         elif backend.is_ready:
             if self._has_set_timeout and backend.status != wire.FAILED:
@@ -150,7 +163,9 @@ class SqlSession(Session):
 
 
 def _short_parameters(call: Call) -> list[str]:
-    return [each.decode("latin-1").lower() for each in call.parameters if each and len(each) <= WORD_BYTES_MAX]
+    return [
+        each.decode("latin-1").lower() for each in call.parameters if each and len(each) <= WORD_BYTES_MAX
+    ]
 
 
 def _sets_timeout(call: Call) -> bool:

@@ -48,7 +48,16 @@ UNSIMULATED: Final = {
     for word in words.split()
 }
 FORBIDDEN_ROLES: Final = ("pg_execute_server_program", "pg_write_server_files")
-WORDS: Final = (*CLOCK_KEYWORDS, *UNSIMULATED, *FORBIDDEN_ROLES, "timeout", "now", "day", "tomorrow", "listen")
+WORDS: Final = (
+    *CLOCK_KEYWORDS,
+    *UNSIMULATED,
+    *FORBIDDEN_ROLES,
+    "timeout",
+    "now",
+    "day",
+    "tomorrow",
+    "listen",
+)
 """SQL without any of these needs no lexer."""
 DEFINES_CODE: Final = re.compile(r"(do|create (or replace )?(function|procedure)) ")
 BEGINNINGS: Final = ("", "begin", "then", "else", "loop")  # A statement of PL/pgSQL can follow these.
@@ -159,7 +168,9 @@ class _Statement:
         verb = at - 2 if self._word(at - 1) in ("local", "session") else at - 1
         begins = verb == 0 or (self._is_body and self._word(verb - 1) in BEGINNINGS)
         is_whole_name = self._word(at + 1) != "."
-        return self._word(verb) in ("set", "reset", "show") and (begins or self._is_definition) and is_whole_name
+        return (
+            self._word(verb) in ("set", "reset", "show") and (begins or self._is_definition) and is_whole_name
+        )
 
     def _is_code(self, at: int) -> bool:
         return self._defines_code and (self._word(0) == "do" or self._word(at - 1) == "as")
@@ -167,7 +178,9 @@ class _Statement:
     def _note_timeout(self, name: str) -> None:
         self._result.sets_timeout = True
         if self._is_body or self._defines_code or self._word(1) in ("function", "procedure"):
-            self._result.doubts.append(f"sets {name} in a function, where it is not enforced: set it before the call")
+            self._result.doubts.append(
+                f"sets {name} in a function, where it is not enforced: set it before the call"
+            )
 
     def _note_string(self, at: int) -> None:
         value, caller = self._words[at].removeprefix("e").strip("'$"), self._word(at - 2)
@@ -191,7 +204,9 @@ class _Statement:
         elif name in FORBIDDEN_ROLES:
             self._result.refusals.append(f"uses the role {name}, which can change real files: leave it out")
         elif name == "listen" and self._is_body and self._word(at - 1) in BEGINNINGS:
-            self._result.doubts.append("runs LISTEN in a function, so its notifications come late: send it directly")
+            self._result.doubts.append(
+                "runs LISTEN in a function, so its notifications come late: send it directly"
+            )
 
 
 def _rewrite_body(rest: str, tag: str, result: Rewritten) -> str:

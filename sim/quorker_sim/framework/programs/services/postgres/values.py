@@ -28,7 +28,9 @@ def _numeric(data: bytes) -> Decimal:
     count, weight, sign, scale, *digits = struct.unpack(f"!{len(data) // 2}h", data)
     if sign not in (0, NEGATIVE):
         raise ValueError("the number is not finite")
-    value = Decimal(f"{'-' if sign else ''}0{''.join(f'{each:04}' for each in digits)}e{4 * (weight + 1 - count)}")
+    value = Decimal(
+        f"{'-' if sign else ''}0{''.join(f'{each:04}' for each in digits)}e{4 * (weight + 1 - count)}"
+    )
     return Decimal(f"{value:.{scale}f}")
 
 
@@ -90,4 +92,6 @@ def encoded(value: object) -> bytes | None:
         return str(value).encode()
     if value is None:
         return None
-    raise InvalidInput(f"a parameter is {value!r:.80}: pass a string, bytes, a number, a UUID, a date or None")
+    raise InvalidInput(
+        f"a parameter is {value!r:.80}: pass a string, bytes, a number, a UUID, a date or None"
+    )

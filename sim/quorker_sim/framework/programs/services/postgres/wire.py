@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 # What a client sends. Its first message has no kind.
 STARTUP, QUERY, FUNCTION_CALL, TERMINATE = "", "Q", "F", "X"
 PARSE, BIND, DESCRIBE, EXECUTE, CLOSE, FLUSH, SYNC = "P", "B", "D", "E", "C", "H", "S"
-COPY_DATA, COPY_DONE, COPY_FAIL = "d", "c", "f"
+COPY_DONE, COPY_FAIL = "c", "f"
 
 # What the server sends.
-READY, ERROR, NOTICE, NOTIFICATION, BACKEND_KEY, SETTING = "Z", "E", "N", "A", "K", "S"
+READY, ERROR, NOTIFICATION, BACKEND_KEY, SETTING = "Z", "E", "A", "K", "S"
 PARSED, BOUND, CLOSED, PARAMETER_TYPES, COLUMNS, NO_COLUMNS = "1", "2", "3", "t", "T", "n"
 ROW, COMPLETE, EMPTY, SUSPENDED, COPY_BEGINS = "D", "C", "I", "s", "G"
 
@@ -25,8 +25,8 @@ LAST_REPLIES: Final = {
     CLOSE: (CLOSED,),
 }
 """Holds, for each request that has an answer, the replies that complete it."""
-IDLE, IN_TRANSACTION, FAILED = b"I", b"T", b"E"  # the bodies of READY
-CODE, MESSAGE, DETAIL, SOURCE_FILE, SOURCE_LINE = "C", "M", "D", "F", "L"  # the fields of ERROR
+IDLE, FAILED = b"I", b"E"  # two bodies of READY
+CODE, MESSAGE, DETAIL = "C", "M", "D"  # the fields of ERROR
 VERSION_3, CANCEL, ENCRYPTIONS = 3 << 16, 80_877_102, (80_877_103, 80_877_104)  # how STARTUP begins
 STARTUP_BYTES: Final = range(8, 10_001)
 NO_ENCRYPTION: Final = b"N"
@@ -58,6 +58,9 @@ class Message(NamedTuple):
 
     def packed(self) -> bytes:
         return self.kind.encode("latin-1") + number(len(self.body) + 4) + self.body
+
+
+COMMITTED: Final = Message(COMPLETE, b"COMMIT\0")
 
 
 def take(buffer: bytearray, *, has_kind: bool = True) -> Message | None:
@@ -121,7 +124,9 @@ def texts(*values: str) -> bytes:
 
 
 def startup(parameters: Mapping[str, str], version: int = VERSION_3) -> Message:
-    return Message(STARTUP, number(version) + texts(*(each for pair in parameters.items() for each in pair), ""))
+    return Message(
+        STARTUP, number(version) + texts(*(each for pair in parameters.items() for each in pair), "")
+    )
 
 
 def with_fields(kind: str, fields: Mapping[str, str]) -> Message:

@@ -1,0 +1,37 @@
+"""Describes the setup of a service, such as its migrations, as a run without faults. Like every
+simulated program, a setup can therefore reach no real database and change no real file."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from quorker_sim.cases.case import Case, JobsKnobs, NetworkKnobs
+from quorker_sim.framework.programs.processes.hosts import Installation
+from quorker_sim.framework.programs.services.service import SETUP_LEAD_MS, Service
+from quorker_sim.world.kernel import MS, US
+
+SEED: Final = (1 << 62) + 1  # A run with the same seed could draw the same UUIDs again.
+
+
+def setup_installation(
+    usual: Installation, host: str, service: Service, main: Callable[[], object]
+) -> Installation:
+    """Return the hosts of a setup, with its program last. Caches are among them. Other databases
+    are not, because what the setup wrote there would be lost."""
+    caches = {name: each for name, each in usual.services.items() if not each.has_transactions}
+    mains = {**caches, host: service, f"{host}-setup": main}
+    return replace(usual, mains=mains, has_cluster=False, expected_errors=())
+
+
+def setup_case(installation: Installation) -> Case:
+    return Case(
+        SEED,
+        len(installation.mains),
+        chaos_ns=MS,
+        calm_ns=SETUP_LEAD_MS * MS,
+        network=NetworkKnobs(median_ns=20 * US),
+        jobs=JobsKnobs(clients=1, colocated=0),
+        real=True,
+    )

@@ -148,6 +148,7 @@ nav:
       - search.md
       - simulate-programs.md
       - simulate-applications.md
+      - simulate-postgres.md
       - simulate-redis.md
       - program-limits.md
       - simulate-protocols.md

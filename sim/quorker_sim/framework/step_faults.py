@@ -57,7 +57,7 @@ class StepFaults:
         self, step: Step, who: str, now_ns: int, *, is_client: bool = False, has_link: bool = True
     ) -> Due | None:
         """Count a step of the process `who`, and return the fault that the caller must perform. If
-        several are due, the others take their next step. Without a link, only a crash can strike."""
+        several are due, the others take their next step. Without a link, only a crash strikes."""
         due = None
         for each in self._waiting:
             is_possible = step in each.steps and (has_link or each.fault.kind not in OF_LINKS)

@@ -53,7 +53,8 @@ class Backend:
     @property
     def may_have_committed(self) -> bool:
         """Return whether `replies` leave room for a commit, which only the monitor can confirm."""
-        return self.status == wire.IDLE or any(reply == wire.COMMITTED for _, reply in self.replies)
+        is_in_transaction = self.status != wire.IDLE and not self.owed
+        return not is_in_transaction or any(reply == wire.COMMITTED for _, reply in self.replies)
 
     def put(self, request: Message) -> None:
         kind = request.kind

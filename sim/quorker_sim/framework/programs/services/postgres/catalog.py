@@ -138,7 +138,7 @@ CREATE FUNCTION pg_catalog.quorker_seed_uuids() RETURNS event_trigger SECURITY D
     END $$ SET search_path = pg_catalog;
 CREATE EVENT TRIGGER quorker_seed_uuids ON ddl_command_end WHEN TAG IN ('CREATE EXTENSION')
     EXECUTE FUNCTION quorker_seed_uuids()
-"""  # noqa: S608
+"""
 
 
 def settings(version: int) -> str:

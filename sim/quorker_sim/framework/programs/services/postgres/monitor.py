@@ -60,5 +60,5 @@ class Monitor:
 
     def freed(self, pids: Iterable[int]) -> list[int]:
         """Return those of the parked backends that have got their lock, in the same order."""
-        sql = f"SELECT pid FROM unnest(ARRAY{[*pids]}) pid WHERE cardinality(pg_blocking_pids(pid)) = 0"  # noqa: S608
+        sql = f"SELECT pid FROM unnest(ARRAY{[*pids]}) pid WHERE cardinality(pg_blocking_pids(pid)) = 0"
         return [pid for (pid,) in self._own.run(sql)]

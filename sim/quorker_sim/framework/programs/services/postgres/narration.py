@@ -60,7 +60,9 @@ class Narrator:
         yield from lines
 
     def waits(self, owed: Sequence[Message], holders: str) -> Iterator[Line]:
-        call = owed[0].call if owed else None
+        """The server holds back its first replies, so PARSE may be owed although EXECUTE waits."""
+        calls = (call for kind, _, call in owed if kind == wire.EXECUTE)
+        call = next(calls, owed[0].call if owed else None)
         yield from self._outlined(f"waits for a lock of {holders}" + (f": {sql_words(call)}" if call else ""))
 
     def _outlined(self, text: str) -> Iterator[Line]:

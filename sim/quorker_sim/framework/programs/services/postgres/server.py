@@ -26,7 +26,7 @@ Image: TypeAlias = Mapping[str, bytes | None]
 """Holds a data directory by relative paths. A folder is None, and comes before its files."""
 VERSION_MIN: Final = 15
 PATIENCE_SECONDS: Final = 120
-MEMORY_FOLDER, ROOM_BYTES_MIN = "/dev/shm", 1 << 30  # noqa: S108  # Docker gives it only 64 MB.
+MEMORY_FOLDER, ROOM_BYTES_MIN = "/dev/shm", 1 << 30  # Docker gives it only 64 MB.
 GUARD: Final = """
 trap '' HUP INT TERM
 while read -r line && [ "$line" != end ]; do pid=$line; done
@@ -69,7 +69,7 @@ class Folder:
     @contextmanager
     def running(self, *command: str | Path) -> Generator[subprocess.Popen[bytes]]:
         """Run a program as the owner, at most until the block ends."""
-        with subprocess.Popen(  # noqa: S603
+        with subprocess.Popen(
             ["/bin/sh", "-c", ANNOUNCED, *command],
             stdin=subprocess.DEVNULL,
             stdout=self._guard,
@@ -92,7 +92,7 @@ class Folder:
 def _new_folder(image: Image, owner: int | None) -> Generator[Folder]:
     path = tempfile.mkdtemp(prefix="quorker-postgres-", dir=_parent_folder())
     pipes: dict[str, Any] = dict.fromkeys(("stdout", "stderr"), subprocess.DEVNULL)
-    with subprocess.Popen(["/bin/sh", "-c", GUARD, path], stdin=subprocess.PIPE, **pipes, **APART) as guard:  # noqa: S603
+    with subprocess.Popen(["/bin/sh", "-c", GUARD, path], stdin=subprocess.PIPE, **pipes, **APART) as guard:
         assert guard.stdin is not None
         try:
             folder = Folder(path, owner, guard.stdin.fileno())
@@ -106,7 +106,7 @@ def _parent_folder() -> str | None:
     """Avoid `TMPDIR`, which may be too long for a socket's path, or closed to the server."""
     if os.access(MEMORY_FOLDER, os.W_OK) and shutil.disk_usage(MEMORY_FOLDER).free >= ROOM_BYTES_MIN:
         return MEMORY_FOLDER
-    return "/tmp" if os.access("/tmp", os.W_OK) else None  # noqa: S108
+    return "/tmp" if os.access("/tmp", os.W_OK) else None
 
 
 def version_of(image: Image) -> int:
@@ -122,7 +122,9 @@ def initialized(programs: Path) -> Image:
             said = " ".join(initdb.communicate()[1].decode(errors="replace").split())
         if initdb.returncode:
             remedy = f"set {SETTING} to another installation"
-            if owner is not None and "Permission denied" in said:
+            if "effective user ID" in said:
+                remedy = "run as a user who has a name, for example with an entry in /etc/passwd"
+            elif owner is not None and "Permission denied" in said:
                 remedy = "PostgreSQL does not run as root, so install it where all users can read it"
             raise InvalidInput(f"{programs / 'initdb'} fails with `{said}`: {remedy}")
         image = folder.read()

@@ -84,10 +84,11 @@ class SqlSession(Session):
             self._begin_transaction()
         self._sets_timeout |= any(map(_sets_timeout, self.calls()))
         self._has_set_timeout |= self._sets_timeout
+        is_pipeline = len(self.calls()) > 1  # Early answers show which of its statements waits.
         for request in self.batch:
             self.backend.put(request)
-        if self.batch[-1].kind in COPY_ENDS:
-            self.backend.put(Message(wire.FLUSH))
+            if request.kind in COPY_ENDS or (is_pipeline and request.kind == wire.EXECUTE):
+                self.backend.put(Message(wire.FLUSH))
         self.batch, self.starts_at = [], math.inf
 
     def on_complete(self, tag: str) -> None:

@@ -149,7 +149,7 @@ class _Statement:
         if word.strip('"') in TIMEOUTS and self._is_setting(at):
             self._note_timeout(word)
             return PREFIX + text if kind == "word" else f" {PREFIX}{text}"
-        if kind == "dollars" and self._is_code(at) and self._is_sql:
+        if kind == "dollars" and self._is_code(at):
             tag = text[: text.index("$", 1) + 1]
             return tag + _rewrite_body(text.removeprefix(tag), tag, self._result)
         if kind in ("string", "dollars"):
@@ -173,7 +173,7 @@ class _Statement:
         )
 
     def _is_code(self, at: int) -> bool:
-        return self._defines_code and (self._word(0) == "do" or self._word(at - 1) == "as")
+        return self._defines_code and self._is_sql and (self._word(0) == "do" or self._word(at - 1) == "as")
 
     def _note_timeout(self, name: str) -> None:
         self._result.sets_timeout = True

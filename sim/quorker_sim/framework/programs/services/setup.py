@@ -9,6 +9,7 @@ from typing import Final
 
 from quorker_sim.cases.case import Case, JobsKnobs, NetworkKnobs
 from quorker_sim.framework.programs.processes.hosts import Installation
+from quorker_sim.framework.programs.processes.named import Main
 from quorker_sim.framework.programs.services.service import SETUP_LEAD_MS, Service
 from quorker_sim.world.kernel import MS, US
 
@@ -21,7 +22,7 @@ def setup_installation(
     """Return the hosts of a setup, with its program last. Caches are among them. Other databases
     are not, because what the setup wrote there would be lost."""
     caches = {name: each for name, each in usual.services.items() if not each.has_transactions}
-    mains = {**caches, host: service, f"{host}-setup": main}
+    mains: dict[str, Main] = {**caches, host: service, f"{host}-setup": main}
     return replace(usual, mains=mains, has_cluster=False, expected_errors=())
 
 

@@ -32,7 +32,7 @@ full_page_writes = off
 shared_buffers = 16MB
 dynamic_shared_memory_type = mmap
 wal_level = minimal
-min_wal_size = 2MB
+wal_recycle = off
 max_wal_senders = 0
 jit = off
 

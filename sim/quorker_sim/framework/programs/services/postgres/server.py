@@ -67,7 +67,7 @@ class Folder:
         }
 
     @contextmanager
-    def running(self, *command: str | Path) -> Generator[subprocess.Popen[bytes]]:
+    def running(self, *command: str | Path) -> Generator[subprocess.Popen[Any]]:
         """Run a program as the owner, at most until the block ends."""
         with subprocess.Popen(
             ["/bin/sh", "-c", ANNOUNCED, *command],

@@ -101,7 +101,7 @@ class SqlSession(Session):
 
     def _translated(self, request: Message) -> Message:
         """Return the request with its call, and with SQL that follows the simulation."""
-        kind, body, call, reader = *request, Reader(request.body)
+        (kind, body, call), reader = request, Reader(request.body)
         if kind == wire.QUERY:
             call, sql = self._rewritten(reader.text())
             body = wire.texts(sql) + reader.rest()

@@ -150,6 +150,7 @@ nav:
       - simulate-applications.md
       - simulate-postgres.md
       - simulate-redis.md
+      - simulated-drivers.md
       - program-limits.md
       - simulate-protocols.md
       - bug-gallery.md

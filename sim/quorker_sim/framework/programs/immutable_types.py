@@ -3,6 +3,9 @@
 Libraries hold these classes and their instances since before the run, so a stand-in class would not
 reach them. Python refuses `setattr` on such a class. But its methods are in an ordinary dictionary,
 which the garbage collector reveals, and `PyType_Modified` makes the interpreter read it again.
+
+The interpreter calls special methods such as `__init__` through *slots*, which only `setattr`
+updates. For those, `set_attribute` clears the flag that makes the class immutable for a moment.
 """
 
 from __future__ import annotations
@@ -12,8 +15,12 @@ import gc
 from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from datetime import date
+from typing import Final
 
 from quorker_transport.assumptions import assumption
+
+IMMUTABLE: Final = 1 << 8  # Py_TPFLAGS_IMMUTABLETYPE
+FLAGS_OFFSET: Final = object.__basicsize__ + 19 * ctypes.sizeof(ctypes.c_void_p)  # of `tp_flags`
 
 
 @contextmanager
@@ -31,6 +38,29 @@ def _update(kind: type, methods: Mapping[str, object]) -> None:
     (attributes,) = gc.get_referents(vars(kind))
     attributes.update(methods)
     ctypes.pythonapi.PyType_Modified(ctypes.py_object(kind))
+
+
+def set_attribute(owner: object, name: str, value: object) -> None:
+    """Like `setattr`, but also for a class of a C extension."""
+    if not (isinstance(owner, type) and owner.__flags__ & IMMUTABLE):
+        setattr(owner, name, value)
+    elif name.startswith("__") and slots_can_be_replaced():
+        _flags_of(owner).value &= ~IMMUTABLE
+        try:
+            setattr(owner, name, value)
+        finally:
+            _flags_of(owner).value |= IMMUTABLE
+    else:
+        _update(owner, {name: value})
+
+
+def _flags_of(kind: type) -> ctypes.c_ulong:
+    return ctypes.c_ulong.from_address(id(kind) + FLAGS_OFFSET)
+
+
+@assumption("the flags of a class that is written in C", otherwise="simulated programs cannot use psycopg2")
+def slots_can_be_replaced() -> bool:
+    return all(_flags_of(kind).value == kind.__flags__ for kind in (date, int, dict, Exception))
 
 
 @assumption(

@@ -62,7 +62,7 @@ ATTEMPTS = {
     "calls dup": lambda real: os.dup(os.open("/data", os.O_RDONLY)),
     "ATTACH": lambda real: sqlite3.connect(":memory:").execute("attach ? as other", [str(real.path)]),
     "reads the SQLite database": lambda real: (sqlite3.connect("/data/db"), Path("/data/db").read_bytes()),
-    "written in C": lambda real: psycopg.connect(
+    "PostgreSQL on localhost": lambda real: psycopg.connect(
         host=real.address[0], port=real.address[1], connect_timeout=2
     ),
     "blocks its event loop in time.sleep": lambda real: time.sleep(1),
@@ -110,7 +110,7 @@ def call():
 print(run_call(call).violation)
 """
     printed = subprocess.check_output([sys.executable, "-c", code], cwd=Path(__file__).parents[4], text=True)
-    assert "driver that is written in C" in printed
+    assert "PostgreSQL on localhost" in printed
 
 
 def test_loopback_is_the_simulated_host_and_not_this_machine(real):

@@ -20,6 +20,7 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 from quorker_sim.framework.programs.disk.files import CHANGING, STREAMS
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
+from quorker_transport.machine import running_on
 
 T = TypeVar("T")
 OF_ONE_PATH: Final = "chflags chmod chown mkdir remove removexattr rmdir setxattr truncate utime"
@@ -37,6 +38,7 @@ REMEDY: Final = (
 WRITER_OF_BYTECODE: Final = "<frozen importlib._bootstrap_external>"
 
 _on_change: Final = ContextVar[Callable[[str], None] | None]("on a change of a real file", default=None)
+_importer: Final = ContextVar[ProgramProcess | None]("the importer of a shared module", default=None)
 
 
 class ChangeRefused(BaseException):
@@ -98,6 +100,22 @@ def _stop_program(process: ProgramProcess, path: str) -> None:
     raise PermissionError(text)
 
 
+def stop_unsimulated_code(target: str) -> None:
+    """Keep the caller from reaching `target` if it works for a program outside the simulation: in
+    the import of a shared module, in an empty context, or in a finalizer at the end of the run."""
+    if (process := _importer.get()) is not None and not process.site.is_over:
+        place = "while it imports a shared module"
+        remedy = "name the program by its file, and an installed package in `own_packages`"
+    elif (process := TURNS.process_of_thread()) is not None:
+        place, remedy = "in an empty contextvars.Context", "use contextvars.copy_context instead"
+    elif _on_change.get() is not None:
+        raise ChangeRefused(target)
+    else:
+        return
+    with running_on(process.machine):
+        refuse(f"would reach {target} {place}", remedy)
+
+
 # ---------------------------------------------------------------------- shared modules
 
 
@@ -111,6 +129,7 @@ def outside(call: Callable[..., T], /, *args: Any, **named: Any) -> T:
 
     def run() -> T:
         _on_change.set(note)
+        _importer.set(process)
         try:
             return call(*args, **named)
         finally:

@@ -227,6 +227,7 @@ class ProgramSocket(socket.socket):
 
     def connect(self, address: Any, /) -> None:
         dial = partial(self._dial, resolve(address[0]), address[1])
+        self._refuse_local_service(*dial.args)
         if not self._address[1]:
             self.bind(self._address)
         self._is_connecting = True
@@ -241,6 +242,14 @@ class ProgramSocket(socket.socket):
             raise
         if self._error:
             raise error_of(self._error)
+
+    def _refuse_local_service(self, host: str, port: int) -> None:
+        if host == LOOPBACK and port not in self.process.ports:
+            for peer in (
+                each for each in self.process.peers.values() if each.is_service and port in each.ports
+            ):
+                act = f"connects to port {port} of localhost, which is its own simulated host,"
+                refuse(act, f"connect to the host {peer.name!r}")
 
     def connect_ex(self, address: Any, /) -> int:
         try:
@@ -374,8 +383,6 @@ def socket_of(process: ProgramProcess, file: Any) -> ProgramSocket:
     number = file if isinstance(file, int) else file.fileno()
     if number < 0:
         raise ValueError(f"file descriptor cannot be a negative integer ({number})")
-    if process.new_relay is not None and number < FIRST_DESCRIPTOR:
-        process.new_relay.attach(number)
     found = process.descriptors.get(number)
     if found is None and number >= FIRST_DESCRIPTOR:
         raise error_of(errno.EBADF)

@@ -16,7 +16,14 @@ from quorker_sim.framework.programs.standard_library import REPLACEMENTS
 from quorker_sim.framework.programs.verdict.lines import own_places
 
 OF_SIMULATOR: Final = frozenset(
-    {"outcome", "simpy", "sniffio", *(place.partition(":")[0].partition(".")[0] for place in REPLACEMENTS)}
+    {
+        "outcome",
+        "simpy",
+        "sniffio",
+        "psycopg",
+        "psycopg2",
+        *(place.partition(":")[0].partition(".")[0] for place in REPLACEMENTS),
+    }
 )
 """The simulator runs on these packages, or replaces their functions. A copy would bypass it."""
 

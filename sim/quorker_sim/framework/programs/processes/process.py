@@ -72,8 +72,6 @@ class ProgramProcess(Process):
         self.temporary = ""  # the real temporary folder, in which it may make new files
         self.main: object = None  # what the host runs
         self.is_service = False
-        self.relays: list[Any] = []
-        self.new_relay: Any = None
         self.host = self  # the first process of this computer, which faults strike
         self.children: list[ProgramProcess] = []
         self.last_command_begins = trio.Event()

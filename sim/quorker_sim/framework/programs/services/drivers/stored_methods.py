@@ -1,0 +1,50 @@
+"""Finds methods of real connections that were stored before a run, as in `run = cursor.execute`.
+
+Such an object calls libpq without looking at its class again, so no patch can stop it. The search
+visits all objects of the process, and is therefore made only for runs that have a service.
+"""
+
+from __future__ import annotations
+
+import gc
+import sys
+from types import BuiltinMethodType, MethodType
+from typing import Any, Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.services.drivers.for_psycopg import BLOCKING
+from quorker_sim.framework.programs.services.drivers.for_psycopg2 import COPYING
+
+OF_PSYCOPG: Final = frozenset(f"{BLOCKING} connect_start send_query".split())
+OF_PSYCOPG2: Final = frozenset(f"{COPYING} execute executemany callproc commit tpc_commit".split())
+
+
+def refuse_stored_methods() -> None:
+    pq, extensions = sys.modules.get("psycopg.pq"), sys.modules.get("psycopg2.extensions")
+    if pq is None and extensions is None:
+        return
+    found = [
+        each
+        for each in gc.get_objects()
+        if (type(each) is MethodType and pq and _is_of_psycopg(each, pq))
+        or (type(each) is BuiltinMethodType and extensions and _is_of_psycopg2(each, extensions))
+    ]
+    for method in found:
+        if len(gc.get_referrers(method)) > 1:  # Otherwise a thread is only calling it.
+            raise InvalidInput(
+                f"the method {method.__qualname__} was stored before the run, so a program could reach a "
+                "real PostgreSQL server through it: store its object instead, or wrap the call in a function"
+            )
+
+
+def _is_of_psycopg(method: Any, pq: Any) -> bool:
+    owner = method.__self__
+    is_usable = owner is pq.PGconn or (type(owner) is pq.PGconn and owner.pgconn_ptr is not None)
+    return is_usable and method.__name__ in OF_PSYCOPG and not hasattr(method, "__wrapped__")
+
+
+def _is_of_psycopg2(method: Any, extensions: Any) -> bool:
+    kinds: Any = extensions.connection, extensions.cursor
+    return (
+        method.__name__ in OF_PSYCOPG2 and isinstance(method.__self__, kinds) and not method.__self__.closed
+    )

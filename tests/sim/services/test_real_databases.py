@@ -255,12 +255,13 @@ def test_low_level_calls_of_old_connections_are_refused(real):
         assert (rows(three), rows(two), [*named]) == (0, 0, [(1,)])
 
 
-def test_old_pool_is_refused_and_works_afterwards(real):
+@pytest.mark.parametrize("size", [0, 1])
+def test_old_pool_is_refused_and_works_afterwards(size, real):
     def write():
         with pool.connection() as connection:
             connection.execute(WRITE)
 
-    with psycopg_pool.ConnectionPool(real.url, min_size=1) as pool:
+    with psycopg_pool.ConnectionPool(real.url, min_size=size, max_size=2) as pool:
         pool.wait()
         assert "opened before the run" in real.refusal_of(write)
         with pool.connection() as connection:

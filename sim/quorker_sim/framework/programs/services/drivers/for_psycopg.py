@@ -15,7 +15,7 @@ from functools import cache, partial
 from types import SimpleNamespace
 from typing import Any, Final
 
-from quorker_sim.framework.programs.processes.process import current, refuse
+from quorker_sim.framework.programs.processes.process import current, here, refuse
 from quorker_sim.framework.programs.services.drivers.patches import Patches, refuse_old_connection, unchanged
 from quorker_sim.framework.programs.services.drivers.relay import Relays, is_real
 from quorker_sim.framework.programs.services.drivers.settings import Settings
@@ -129,8 +129,16 @@ def patch_psycopg(psycopg: Any, patches: Patches, _: Relays) -> None:
 
 
 def patch_pool(module: Any, patches: Patches, _: Relays) -> None:
-    """Keep a shared module from opening a pool at its import, whose threads would be real."""
+    """Keep programs from pools with real threads, which would connect for them."""
     patches.switch(module.ConnectionPool, "_start_workers", unchanged)
+    patches.switch(module.ConnectionPool, "getconn putconn check resize drain close", _use_pool)
+
+
+def _use_pool(real: Any, pool: Any, /, *args: Any, **named: Any) -> Any:
+    workers, process = getattr(pool, "_workers", ()), here()
+    if workers and not process.is_dead and process.threads.keys().isdisjoint(workers):
+        refuse_old_connection()
+    return real(pool, *args, **named)
 
 
 def _wait(waiting: Any, name: str, _: object, /, *args: Any, **named: Any) -> Any:

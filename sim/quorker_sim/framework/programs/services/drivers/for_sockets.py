@@ -42,15 +42,16 @@ def _protocol_of(real: Any, connection: Any) -> Any:
 def patch_pg8000(core: Any, patches: Patches, _: object) -> None:
     kind = core.CoreConnection
     patches.switch(kind, "__init__", unchanged)
-    kind._sock = property(_stream_of, _set_stream)
-    patches.callback(delattr, kind, "_sock")
+    for name in ("_sock", "_usock"):  # the buffered stream, and its socket
+        setattr(kind, name, property(partial(_get_checked, name), partial(_set, name)))
+        patches.callback(delattr, kind, name)
 
 
-def _stream_of(connection: Any) -> Any:
-    get = partial(connection.__dict__.get, "_sock")
-    is_simulated = isinstance(connection.__dict__.get("_usock"), ProgramSocket | None)
-    return get() if is_simulated else switched(refuse_old_connection, get)
+def _get_checked(name: str, connection: Any) -> Any:
+    get = connection.__dict__.get
+    is_simulated = isinstance(get("_usock"), ProgramSocket | None)
+    return get(name) if is_simulated else switched(refuse_old_connection, get, name)
 
 
-def _set_stream(connection: Any, stream: object) -> None:
-    connection.__dict__["_sock"] = stream
+def _set(name: str, connection: Any, value: object) -> None:
+    connection.__dict__[name] = value

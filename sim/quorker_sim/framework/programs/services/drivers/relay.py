@@ -37,12 +37,12 @@ from quorker_sim.framework.programs.network.tcp import WINDOW_BYTES
 from quorker_sim.framework.programs.processes.process import ProgramProcess, block, current, here
 from quorker_sim.framework.programs.services.drivers.patches import refuse_old_connection
 from quorker_sim.framework.programs.services.drivers.settings import Settings
+from quorker_sim.framework.programs.services.postgres.wire import CANCEL
 from quorker_sim.framework.programs.services.service import Peer
 from quorker_sim.framework.programs.threading.switching import die
 from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_transport.machine import REAL, running_on
 
-CANCEL_REQUEST: Final = 80877102
 FOLDER_NAME: Final = "quorker-relay-"
 USABLE_PATH: Final = re.compile(r"[\w/.-]{1,64}", re.ASCII)
 """The whole path of a Unix socket has at most 103 bytes, and libpq splits a host at commas."""
@@ -185,7 +185,7 @@ class Relay(ProgramSocket):
 
     def cancel_steps(self, backend: int) -> Generator[tuple[ProgramSocket, int]]:
         """Ask the server to cancel a statement, and yield each event that this must wait for."""
-        request = struct.pack("!4I", 16, CANCEL_REQUEST, backend, 0)
+        request = struct.pack("!4I", 16, CANCEL, backend, 0)
         with self._new_line() as line, suppress(OSError):
             while request:
                 yield line, EVENT_WRITE

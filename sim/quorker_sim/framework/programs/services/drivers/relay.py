@@ -170,6 +170,8 @@ class Relay(ProgramSocket):
     # ------------------------------------------------------------------ waiting
 
     def events(self) -> int:
+        if self.process.is_dead:  # Its `finally` blocks must wait, so that they can be cancelled.
+            return 0
         if not self.is_active:
             return EVENT_READ | EVENT_WRITE
         if self._peer is None:

@@ -33,8 +33,11 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.selftest.score.functions import function_probe
 from quorker_sim.world.violation import plain_name
 
-CHUNKS: Final = {"short": 50, "churn": 50, "long": 2, "real": 5}
+CHUNKS: Final = {"short": 50, "churn": 50, "long": 2, "real": 3, "leases": 15}
 CHUNK_OF_OTHERS: Final = 10
+DEFAULT_PERCENT: Final = {"short": 100, "leases": 30, "real": 6}
+"""The profiles of a plain campaign, with their share of its seeds. Their chunks are in the same
+proportion, so the shares also hold for a campaign with a time limit."""
 AHEAD: Final = 2  # how many chunks of seeds are queued for each process
 STATE_VERSION: Final = 1
 
@@ -90,7 +93,8 @@ class Totals:
 @dataclass(frozen=True, slots=True)
 class FuzzPlan:
     """Describes what a campaign runs: `seeds` seeds of each profile, beginning at `start`, for at
-    most `seconds`. None means no limit. The profile `aside` gets only a tenth of the seeds."""
+    most `seconds`. None means no limit. With `has_shares`, each profile gets only its
+    `DEFAULT_PERCENT` of the seeds."""
 
     profiles: tuple[str, ...]
     seeds: int | None
@@ -99,10 +103,10 @@ class FuzzPlan:
     jobs: int = 1
     keep_going: bool = False
     watches_functions: bool = False
-    aside: str = ""
+    has_shares: bool = False
 
     def seeds_of(self, profile: str) -> int | None:
-        return self.seeds // 10 if self.seeds and profile == self.aside else self.seeds
+        return self.seeds * DEFAULT_PERCENT[profile] // 100 if self.seeds and self.has_shares else self.seeds
 
 
 OnChunk: TypeAlias = Callable[[Totals, Totals], None]

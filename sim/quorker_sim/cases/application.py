@@ -33,8 +33,9 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 F, K = FaultKind, OpKind
+OF_TRIALS: Final = ("lock", "work", "prefetch", "lend", "fetch", "revoke")
 EVERYTHING: Final = (
-    *(action for action in ACTIONS if action not in ("fill", "lock")),
+    *(action for action in ACTIONS if action not in ("fill", *OF_TRIALS)),
     *3 * ("enqueue", "workflow"),
     *2 * ("revise", "change"),
     "chain",
@@ -120,6 +121,13 @@ def drawn(case: Case, actions: Sequence[str], faults_max: int, ops_max: int) -> 
         plan.append(draw_fault(draw, case, (F.WIPE,)))
     case = replace(case, plan=by_time(plan), ops=by_time(ops))
     return without_idle_faults(with_changes_of_members(draw, case) if changes_members else case)
+
+
+def with_two_actions(draw: Stream, case: Case) -> Case:
+    """Return the case, in which the App performs only two of its kinds of actions."""
+    kinds = [op.action for op in draw.sample([op for op in case.ops if op.kind is K.USE], 2)]
+    ops = (replace(op, action=draw.choice(kinds)) if op.kind is K.USE else op for op in case.ops)
+    return replace(case, ops=tuple(ops))
 
 
 def _filled(draw: Stream, case: Case, ops: list[Op]) -> Case:

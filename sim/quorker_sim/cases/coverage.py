@@ -12,6 +12,7 @@ from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.expansion import PROFILES, Profile
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
+from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.world.naming import NAMES
 from quorker_sim.world.randomness import MILLION
 
@@ -148,7 +149,7 @@ SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]
 )
 """Pairs each group of situations with a function that says whether a profile can reach the
 group."""
-SITUATIONS: Final = {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()}
+SITUATIONS: Final = {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()} | OF_LEASES
 OTHER_TURNS: Final = (
     "began anew", "disk broke", "disk damaged", "disk has space again", "disk nearly full",
     "found no room", "full leader handed over",
@@ -170,8 +171,9 @@ NOTED: Final = frozenset(
 def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
     """Return the rare situations that a campaign over these profiles must reach, each with its
     description."""
-    chosen = [PROFILES[name] for name in profiles if not (PROFILES[name].real or PROFILES[name].store_alone)]
-    wanted: dict[str, str] = {}
+    named = [PROFILES[name] for name in profiles]
+    chosen = [each for each in named if not (each.real or each.store_alone)]
+    wanted = dict(OF_LEASES) if any(each.trials for each in named) else {}
     for group, is_possible in SITUATION_GROUPS:
         if any(map(is_possible, chosen)):
             wanted |= group

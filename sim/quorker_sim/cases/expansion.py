@@ -89,7 +89,7 @@ class Profile:
     drawn_ops_max: int = 0  # about the most operations with random job options or random commands
     durable_ppm: int = 0  # Among the runs with `drawn_ops_max`, this share may have durable jobs.
     real: bool = False  # the real members and clients run
-    trials_ppm: int = 0  # the share of its runs that only put leases at risk
+    trials: bool = False  # each run puts one kind of lease at risk
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
     store_alone: bool = False  # one job store runs without a cluster, and makes up to `ops_max` moves
     # A renamed profile seeds its random draws with this former name, so that its cases stay the
@@ -177,9 +177,8 @@ UPGRADES: Final = Profile(
     upgrades=True,
     drawn_ops_max=9,
 )
-REAL: Final = Profile(
-    "real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 400_000, jobs=True, real=True, trials_ppm=500_000
-)
+REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 400_000, jobs=True, real=True)
+LEASES: Final = replace(REAL, name="leases", sizes=(1,), churn_ppm=0, trials=True)
 PRODUCT: Final = replace(
     REAL,
     name="product",
@@ -187,15 +186,14 @@ PRODUCT: Final = replace(
     chaos_ms=(2_400, 3_600),
     ops_max=36,
     churn_ppm=0,  # `application.drawn` decides this itself
-    trials_ppm=250_000,
     actions=application.EVERYTHING,
 )
 WORKFLOWS: Final = replace(
-    PRODUCT, name="workflows", sizes=(1, 1, 3), ops_max=24, trials_ppm=0, actions=application.WORKFLOWS
+    PRODUCT, name="workflows", sizes=(1, 1, 3), ops_max=24, actions=application.WORKFLOWS
 )
 STEPS: Final = replace(WORKFLOWS, name="steps", sizes=(1,), actions=application.STEPS)
 """These runs have one member, so that their time is spent on running the code of durable tasks."""
-HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), trials_ppm=0, actions=application.HISTORY)
+HISTORY: Final = replace(PRODUCT, name="history", sizes=(3,), actions=application.HISTORY)
 API: Final = replace(
     PRODUCT, name="api", sizes=(1, 1, 1, 3), faults_max=4, ops_max=20, actions=application.API
 )
@@ -220,6 +218,7 @@ PROFILES: Final = {
         FILES,
         UPGRADES,
         REAL,
+        LEASES,
         PRODUCT,
         WORKFLOWS,
         HISTORY,
@@ -228,7 +227,7 @@ PROFILES: Final = {
     )
 }
 
-SMALL_OF: Final = 5  # Of this many runs of an App that are no trials, one is large.
+SMALL_OF: Final = 5  # Of this many runs of an App, one is large.
 K = FaultKind
 OF_CLIENTS: Final = (K.CLIENT_CRASH, K.CLIENT_PAUSE, K.LINE_RESET, K.LINE_STALL)
 OF_MEMBERS: Final = (
@@ -247,6 +246,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
     if profile.store_alone:
         return store_case(seed, profile.ops_max)
+    if profile.trials:
+        return lease_trials.trial(expand_plain(seed, profile))
     if profile.real:
         return _focused(seed, profile)
     case = expand_plain(seed, profile)
@@ -257,17 +258,15 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
 
 
 def _focused(seed: int, profile: Profile) -> Case:
-    """Return a case of the real stack. Most are small, and have a focus."""
+    """Return a case of the real stack. With an App, most are small and have a focus."""
     draw, case = Stream(seed, "focus", profile.name), expand_plain(seed, profile)
     if any(op.action == "fill" for op in case.ops):
         return case
-    if draw.chance(profile.trials_ppm):
-        return lease_trials.trial(draw, case)
     if profile.actions and draw.below(SMALL_OF):
         sizes = profile.sizes if profile.actions == application.HISTORY else (1, 1, *profile.sizes[-2:])
         small = replace(profile, sizes=sizes, chaos_ms=(1_600, 2_200), faults_max=2, ops_max=8)
-        case = lease_trials.with_two_actions(draw, expand_plain(seed, small))
-    return lease_trials.with_troubled_clients(draw, case)
+        case = application.with_two_actions(draw, expand_plain(seed, small))
+    return real_stack.with_troubled_clients(draw, case)
 
 
 def expand_plain(seed: int, profile: Profile = SHORT) -> Case:

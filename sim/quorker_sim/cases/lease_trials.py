@@ -1,22 +1,38 @@
-"""Turns most seeds of the real stack into small runs with one focus.
+"""Plans the runs of the profile `leases`, which are called trials.
 
-A large run draws few faults for its CPU time, and they seldom hit a short path of the code. A
-*trial* has one situation in which leases are at risk, and nothing else. With an App, many other
-seeds keep only a few actions of two kinds.
+A fault at a random time seldom meets a busy holder. So each trial arranges one situation of
+`lease_situations.py`, and draws only its details:
+
+1. Client 1 takes something, and works until it is stopped. Client 2 is its rival.
+2. The trouble begins. While it lasts, the rival causes news that client 1 can miss, such as a grant.
+3. In some trials, a second event falls inside the first one.
+4. The run continues, so that a holder which should have stopped is seen.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
-from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.application import DISTURBING
-from quorker_sim.cases.case import DRAW_MAX, Case, Fault, FaultKind, Op, OpKind, Target, by_time, with_jobs
+from quorker_sim.cases.case import (
+    DRAW_MAX,
+    Case,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    MachineKnobs,
+    Op,
+    OpKind,
+    Target,
+    by_time,
+    with_jobs,
+    with_ops,
+)
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.real_stack import AROUND_CLIENTS, OF_MEMBERSHIP, draw_fault, moment
+from quorker_sim.cases.lease_situations import Held, Trouble, situation_of
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP, draw_fault
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, Stream
 
@@ -24,17 +40,16 @@ F, K = FaultKind, OpKind
 OF_ONE_MEMBER: Final = (
     *3 * (F.SILENT_CRASH, F.PAUSE), F.CRASH, F.STOP, F.ISOLATE, F.DEAF, F.MUTE, F.LINE_STALL, F.DISK_STALL,
 )  # fmt: skip
-OF_HOLDERS: Final = (
-    *4 * (F.CLIENT_ISOLATE,),
-    F.CLIENT_PAUSE,
-    F.LINE_STALL,
-    F.SILENT_CRASH,
-    F.CLIENT_CLOCK_RATE,
-)
+SECOND_FAULTS: Final = (
+    *2 * (F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.LINE_RESET), F.LINE_STALL, F.CLIENT_CRASH, F.CLIENT_CLOCK_RATE,
+    F.CLIENT_WALL_JUMP, F.CRASH, F.SILENT_CRASH, F.PAUSE, F.DISK_STALL, F.WALL_JUMP,
+)  # fmt: skip
 SLOW_NS: Final = 10 * MS  # On slower networks and disks, an election can outlast a lease.
 TIMINGS: Final = (*3 * (("default", 10_000),), ("fast", 5_000))  # each with its usual lease
 SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have moved to the leader.
 MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
+LEASE_MS: Final = 1_000  # the shortest lease that a client can have
+HOLDER, RIVAL = 1, 2
 
 
 def has_one_failure_at_most(case: Case) -> bool:
@@ -46,95 +61,216 @@ def has_one_failure_at_most(case: Case) -> bool:
     return case.voters >= 3 and is_single and not is_disturbed and not is_slow
 
 
-def trial(draw: Stream, like: Case) -> Case:
-    """Return a trial with the network, the disks and the clocks of the case `like`."""
-    case = replace(like, spares=0, plan=(), ops=(), restores=False)
-    case = replace(case, machine=replace(case.machine, snapshot_failure_ppm=0))
-    case = with_jobs(case, slots=2, work_ms=20, supports=NEWEST)
-    kinds = (_failing_member, _failing_member, _cut_off, _cut_off, _cancelling, _cancelling, _fetching)
-    case = draw.choice(kinds[:-1] if case.application else kinds)(draw, case)
-    clocks = like.clocks and (*like.clocks, *like.clocks, *like.clocks)
-    return without_idle_faults(replace(case, clocks=clocks, plan=by_time(case.plan), ops=by_time(case.ops)))
+def trial(like: Case) -> Case:
+    """Return the trial for the seed of the case `like`, with the clocks of that case."""
+    return _Trial(like).planned()
 
 
-def _failing_member(draw: Stream, case: Case) -> Case:
-    """One member of three fails for longer than a lease, while all workers are busy."""
-    at_ns = draw.between(SETTLED_NS // MS, 9_000) * MS
-    target = draw.choice((Target.LEADER, Target.LEADER, Target.FOLLOWER))
-    timing, ttl_ms = draw.choice(TIMINGS)
-    fault = Fault(at_ns, draw.choice(OF_ONE_MEMBER), ttl_ms * MS, target, draw.between(1, 3))
-    case = replace(case, voters=3, chaos_ns=at_ns + fault.for_ns, plan=(fault,))
-    case = with_jobs(case, timing=timing, ttl_ms=ttl_ms, endless_ppm=MILLION)
-    case = with_jobs(case, clients=4, colocated=draw.below(2), slots=1)
-    return replace(case, ops=tuple(_job(draw, case, draw.below(SECOND) + 3 * SECOND) for _ in range(4)))
+class _Trial:
+    """Builds one trial. Times are milliseconds from the start of the trouble, which lasts for
+    `_length`. The methods that are named after a `Held` or a `Trouble` plan that part."""
 
+    def __init__(self, like: Case) -> None:
+        self._held, self._trouble = situation_of(like.seed)
+        self._draw = draw = Stream(like.seed, "trial")
+        self._length, self._may_add_event = LEASE_MS, True
+        self._case = replace(
+            like,
+            plan=(),
+            ops=(),
+            restores=False,
+            application=self._held in (Held.PREFETCHED, Held.LENDING) or not draw.below(2),
+            network=replace(like.network, median_ns=min(like.network.median_ns, 2 * MS)),
+            disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
+            machine=MachineKnobs(),
+            clocks=(*like.clocks, *like.clocks),
+            jobs=JobsKnobs(clients=2, colocated=0, work_ms=20, grace_ms=draw.choice((100, 3_000, 3_000))),
+        )
 
-def _cut_off(draw: Stream, case: Case) -> Case:
-    """Holders that never end by themselves lose their leases, some of them during a shutdown."""
-    case = replace(case, voters=draw.choice((1, 1, 3)), chaos_ns=4 * SECOND)
-    case = with_jobs(case, clients=2, colocated=0, endless_ppm=700_000, grace_ms=draw.choice((100, 3_000)))
-    early = replace(case, chaos_ns=2 * SECOND)
-    plan = [
-        replace(draw_fault(draw, early, OF_HOLDERS), for_ns=draw.between(700, 2_000) * MS)
-        for _ in range(draw.between(1, 3))
-    ]
-    plan = [replace(each, client=draw.between(1, 2)) if each.kind in OF_CLIENTS else each for each in plan]
-    ops = [_job(draw, case, moment(draw, early) // 2) for _ in range(3)]
-    ops += [_lock(draw, case, moment(draw, early), (100, 2_000)) for _ in range(4)]
-    ops += [
-        Op(each.at_ns + draw.below(SECOND) // 2, K.CLOSE, each.client or 1) for each in plan[: draw.below(2)]
-    ]
-    return replace(case, plan=tuple(plan), ops=tuple(ops))
+    def planned(self) -> Case:
+        getattr(self, f"_{self._trouble.name.lower()}")()
+        getattr(self, f"_{self._held.name.lower()}")()
+        if self._may_add_event and self._draw.below(2):
+            self._second_event()
+        case = self._case
+        start_ns = self._ready_ns() - min(case.ops[0].at_ns, *(each.at_ns for each in case.plan), 0)
+        plan = by_time(replace(each, at_ns=start_ns + each.at_ns) for each in case.plan)
+        ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.ops)
+        chaos_ns = start_ns + (self._length + 2 * LEASE_MS) * MS
+        return without_idle_faults(replace(case, plan=plan, ops=ops, chaos_ns=chaos_ns))
 
+    def _ready_ns(self) -> int:
+        """Return a time at which the cluster works, anywhere between two renewals of a lease."""
+        jobs = self._case.jobs
+        assert jobs is not None
+        elected_ns = SECOND if self._case.voters > 1 else 400 * MS
+        return (SETTLED_NS if jobs.timing == "default" else elected_ns) + self._draw.below(
+            jobs.ttl_ms // 3
+        ) * MS
 
-def _cancelling(draw: Stream, case: Case) -> Case:
-    """Callers compete for locks, and are cancelled at one moment after another."""
-    case = with_jobs(replace(case, voters=1, chaos_ns=1_900 * MS), clients=2, colocated=draw.below(2))
-    starts = range(700 * MS, case.chaos_ns, 200 * MS)
-    plan = [
-        Fault(at_ns, F.CLIENT_CANCEL, 200 * MS, client=draw.between(1, 2), amount=draw.log_uniform(*MOMENTS))
-        for at_ns in starts
-    ]
-    plan += [draw_fault(draw, case, (F.LINE_STALL, F.LINE_RESET, F.PAUSE)) for _ in range(draw.below(2))]
-    ops = [_lock(draw, case, moment(draw, case), (1, 20, 100)) for _ in range(16)]
-    ops += [_job(draw, case, moment(draw, case)) for _ in range(3)]
-    return replace(case, plan=tuple(plan), ops=tuple(ops))
+    # ------------------------------------------------------------------ what happens
 
+    def _cut_off(self) -> None:
+        if not self._draw.below(6):  # The holder is a member, and so has the lease of its profile.
+            self._three_members(colocated=1, ttl_ms=dict(TIMINGS)["fast"])
+        self._outlast_lease(F.CLIENT_ISOLATE)
 
-def _fetching(draw: Stream, case: Case) -> Case:
-    """Callers of the storage API fetch jobs, and renew or forget them."""
-    case = replace(case, voters=draw.choice((1, 1, 3)), chaos_ns=3 * SECOND)
-    case = with_jobs(case, clients=2, colocated=0, invisibility_ms=draw.choice((150, 400)))
-    kinds = (*4 * (K.OFFER,), *10 * (K.FETCH,), K.OWNED_LOCK, K.LEASED_LOCK)
-    ops = [Op(moment(draw, case), kind, draw.between(1, 2)) for kind in kinds]
-    ops = [op if op.kind is K.LEASED_LOCK else replace(op, draw=draw.below(1 << 16)) for op in ops]
-    return replace(case, plan=(draw_fault(draw, case, (*OF_HOLDERS, F.PAUSE)),), ops=tuple(ops))
+    def _frozen(self) -> None:
+        self._outlast_lease(F.CLIENT_PAUSE)
 
+    def _outlast_lease(self, kind: FaultKind) -> None:
+        """The session expires, or the fault ends so near the local deadline that it may survive."""
+        assert self._case.jobs is not None
+        percent = self._draw.between(*self._draw.choice(((55, 90), (110, 160), (110, 160))))
+        self._length = self._case.jobs.ttl_ms * percent // 100
+        self._fault(0, kind, self._length)
 
-def _job(draw: Stream, case: Case, at_ns: int) -> Op:
-    if case.application:
-        return Op(at_ns, K.USE, 1, action="enqueue", draw=draw.below(DRAW_MAX))
-    return Op(at_ns, K.ENQUEUE, 1)
+    def _reconnected(self) -> None:
+        """The connection breaks with messages in it, or its member fails."""
+        if not self._draw.below(6):
+            self._one_member_fails(Target.FOLLOWER)
+            return
+        self._length = self._draw.log_uniform(40, 700)
+        self._fault(0, self._draw.choice((F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.CRASH)), self._length)
+        self._fault(self._length - 1, F.LINE_RESET, 1)
 
+    def _shut_down(self) -> None:
+        """The process shuts down, and may lose its lease while it waits for its jobs."""
+        self._op(0, K.CLOSE)
+        if self._draw.below(3):
+            kind = self._draw.choice((F.CLIENT_ISOLATE, F.CLIENT_ISOLATE, F.CLIENT_PAUSE))
+            self._fault(self._draw.choice((-1, 30, 90)), kind, 3 * LEASE_MS // 2)
 
-def _lock(draw: Stream, case: Case, at_ns: int, holds_ms: Sequence[int]) -> Op:
-    client = draw.between(1, 2)
-    if case.application:
-        return Op(at_ns, K.USE, client, action="lock", draw=draw.below(DRAW_MAX))
-    return Op(at_ns, K.LOCK, client, wait=bool(draw.below(4)), hold_ms=draw.choice(holds_ms))
+    def _cancelled(self) -> None:
+        """Jobs are deleted, or calls are cancelled at one moment after another."""
+        self._set(colocated=self._draw.choice((0, 0, 1)))
+        if self._held not in (Held.LOCK, Held.FETCH):
+            self._case = replace(self._case, application=True)
+            self._use(0, "revoke", RIVAL)
+            self._use(self._inside(), self._draw.choice(("revoke", "restart-worker")))
+            return
+        self._case = replace(self._case, application=self._case.application or self._held is Held.FETCH)
+        for moment in range(MOMENTS[0], MOMENTS[1] + 1):
+            at = 60 * (moment - 1)
+            self._fault(at, F.CLIENT_CANCEL, 50, amount=moment)
+            if self._held is Held.FETCH:
+                self._use(at + 10, "fetch")
+                continue
+            if not self._draw.below(3):
+                self._take_lock(at + 1, RIVAL, 2, 20)
+            self._take_lock(at + 10, HOLDER, 2, 30)
 
+    def _new_leader(self) -> None:
+        if self._draw.below(2):
+            self._one_member_fails(Target.LEADER)
+        else:
+            self._three_members()
+            self._fault(0, self._draw.choice(OF_ONE_MEMBER), self._length, target=Target.LEADER)
 
-def with_two_actions(draw: Stream, case: Case) -> Case:
-    """Return the case, in which the App performs only two of its kinds of actions."""
-    kinds = [op.action for op in draw.sample([op for op in case.ops if op.kind is K.USE], 2)]
-    ops = (replace(op, action=draw.choice(kinds)) if op.kind is K.USE else op for op in case.ops)
-    return replace(case, ops=tuple(ops))
+    def _one_member_fails(self, target: Target) -> None:
+        """One member fails for as long as the usual lease, which must cost no other lease."""
+        timing, self._length = self._draw.choice(TIMINGS)
+        self._three_members(timing=timing, ttl_ms=self._length, colocated=self._draw.below(2))
+        self._fault(
+            0, self._draw.choice(OF_ONE_MEMBER), self._length, target=target, node=self._draw.between(1, 3)
+        )
+        self._may_add_event = False
 
+    def _snapshot(self) -> None:
+        """The holder's member follows another one, and misses entries that the leader discards."""
+        self._three_members(colocated=1)
+        self._length = self._draw.between(300, 700)
+        self._fault(-300, F.TRANSFER, 1, node=2)
+        self._fault(0, self._draw.choice((F.DEAF, F.ISOLATE)), self._length + 100)
+        self._fault(self._length, F.CONNECTION_RESET, 1)
+        self._fault(self._length + 30, F.SNAPSHOT, 1, target=Target.LEADER)
 
-def with_troubled_clients(draw: Stream, case: Case) -> Case:
-    """Return the case, if it has faults, with some that cut clients off or cancel their calls."""
-    if not case.plan or draw.below(2):
-        return case
-    more = [draw_fault(draw, case, AROUND_CLIENTS) for _ in range(draw.between(1, 2))]
-    case = replace(case, plan=by_time((*case.plan, *more)))
-    return with_jobs(case, endless_ppm=draw.choice((0, 100_000)), grace_ms=draw.choice((100, 2_000)))
+    def _second_event(self) -> None:
+        at, draw = self._inside(), self._draw
+        if draw.below(3):
+            fault = draw_fault(draw, self._case, SECOND_FAULTS)
+            self._fault(at, fault.kind, draw.between(100, 1_500), target=fault.target, amount=fault.amount)
+        elif self._case.application and draw.below(3):
+            self._use(at, *draw.choice((("restart-worker", HOLDER), ("revoke", RIVAL))))
+        else:
+            self._op(at, K.CLOSE)
+
+    # ------------------------------------------------------------------ who holds or waits
+
+    def _running(self) -> None:
+        """Both workers are busy, and have slots for the jobs that come during the trouble."""
+        self._set(slots=4, endless_ppm=0 if self._case.application else 800_000)
+        for at in (-100, -100, -100, -self._draw.below(8), 20, self._inside(), self._length + 200):
+            if self._case.application:
+                self._use(at, "work", RIVAL)
+            else:
+                self._op(at, K.ENQUEUE, RIVAL if at > 0 else HOLDER)
+
+    def _prefetched(self) -> None:
+        self._set(slots=1)
+        self._use(-self._draw.between(70, 130) - 30 * (self._case.voters - 1), "prefetch", RIVAL)
+
+    def _lending(self) -> None:
+        """The trouble meets a job that waits, or whose wait has timed out and needs its place."""
+        self._set(endless_ppm=MILLION)
+        self._use(-self._draw.choice((200, 1_000, 1_400)), "lend", RIVAL)
+
+    def _lock(self) -> None:
+        """Each client waits for a lock of the other. The rival's is released during the trouble."""
+        is_brief = self._case.application and self._trouble is Trouble.CANCELLED
+        self._set(endless_ppm=0 if is_brief else 700_000)
+        endless = self._length + 2 * LEASE_MS
+        self._take_lock(-150, HOLDER, 0, endless)
+        self._take_lock(-120, RIVAL, 1, 120 + self._inside())
+        self._take_lock(-80, RIVAL, 0, endless)
+        self._take_lock(-60, HOLDER, 1, endless)
+        self._take_lock(-self._draw.between(1, 8), HOLDER, 3, endless)
+        self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
+
+    def _fetch(self) -> None:
+        """Callers of the storage API fetch jobs, and renew or forget them."""
+        times = (-120, -90, -40, -self._draw.between(1, 8), self._inside())
+        if self._case.application:
+            self._set(endless_ppm=500_000)
+            for at in times:
+                self._use(at, "fetch")
+            self._use(self._inside(), "fetch", RIVAL)
+            return
+        self._set(invisibility_ms=self._draw.choice((150, 400, 900)))
+        for at in times:
+            self._drawn_op(-200, K.OFFER, RIVAL)
+            self._drawn_op(at, K.FETCH, HOLDER)
+            self._drawn_op(2 * self._inside() % (self._length + LEASE_MS), K.FETCH, RIVAL)
+        self._drawn_op(-50, K.OWNED_LOCK, HOLDER)
+        self._op(-50, K.LEASED_LOCK)
+
+    # ------------------------------------------------------------------ parts of the case
+
+    def _inside(self) -> int:
+        return self._draw.between(1, self._length)
+
+    def _set(self, **knobs: Any) -> None:
+        self._case = with_jobs(self._case, **knobs)
+
+    def _three_members(self, **knobs: Any) -> None:
+        self._case = with_jobs(replace(self._case, voters=3), **knobs)
+
+    def _fault(self, at: int, kind: FaultKind, length: int, **fields: Any) -> None:
+        fault = Fault(at * MS, kind, length * MS, client=HOLDER if kind in OF_CLIENTS else 0, **fields)
+        self._case = replace(self._case, plan=(*self._case.plan, fault))
+
+    def _op(self, at: int, kind: OpKind, client: int = HOLDER, **fields: Any) -> None:
+        self._case = with_ops(self._case, [Op(at * MS, kind, client, **fields)])
+
+    def _drawn_op(self, at: int, kind: OpKind, client: int) -> None:
+        self._op(at, kind, client, draw=self._draw.below(1 << 16))
+
+    def _use(self, at: int, action: str, client: int = HOLDER) -> None:
+        self._op(at, K.USE, client, action=action, draw=self._draw.below(DRAW_MAX))
+
+    def _take_lock(self, at: int, client: int, resource: int, hold_ms: int) -> None:
+        """Plan a call that takes a lock. An App draws the lock and its options itself."""
+        if self._case.application:
+            self._use(at, "lock", client)
+        else:
+            self._op(at, K.LOCK, client, resource=resource, wait=True, hold_ms=hold_ms)

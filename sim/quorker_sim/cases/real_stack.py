@@ -18,6 +18,7 @@ from quorker_sim.cases.case import (
     OpKind,
     Target,
     by_time,
+    with_jobs,
 )
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import DAMAGE, without_idle_faults
@@ -222,6 +223,15 @@ def with_changes_of_members(draw: Stream, case: Case) -> Case:
         if kind is K.ADD_LEARNER and draw.below(2):
             ops.append(Op(draw.between(at_ns, case.chaos_ns), K.ADD_VOTER, spare))
     return replace(case, ops=by_time(ops))
+
+
+def with_troubled_clients(draw: Stream, case: Case) -> Case:
+    """Return the case, if it has faults, with some that cut clients off or cancel their calls."""
+    if not case.plan or draw.below(2):
+        return case
+    more = [draw_fault(draw, case, AROUND_CLIENTS) for _ in range(draw.between(1, 2))]
+    case = replace(case, plan=by_time((*case.plan, *more)))
+    return with_jobs(case, endless_ppm=draw.choice((0, 100_000)), grace_ms=draw.choice((100, 2_000)))
 
 
 def disturbs_clients(case: Case) -> bool:

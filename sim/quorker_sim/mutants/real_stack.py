@@ -1,4 +1,4 @@
-"""Plants bugs in the real driver, client, worker and backup, for the profile `real` to find."""
+"""Plants bugs in the real driver, client, worker and backup, for `real` and `leases` to find."""
 
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
@@ -12,7 +12,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_sim.cases.case import Case
-from quorker_sim.cases.expansion import REAL, expand, expand_plain
+from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.mutants.mutant import Argument, Original, always, around, before, bug, instead
 
 if TYPE_CHECKING:
@@ -50,8 +50,8 @@ def real(seed: int) -> Case:
     return expand_plain(seed, REAL)
 
 
-def focused(seed: int) -> Case:
-    return expand(seed, REAL)
+def trial(seed: int) -> Case:
+    return expand(seed, LEASES)
 
 
 def _dial_again(route: Argument) -> None:
@@ -106,13 +106,13 @@ REAL_STACK: Final = (
         instead(CLIENT, "_forget_former_cluster", always(None)), instead(CLIENT, "_on_identity", always(None)),
         instead(CONNECTED_CLIENT, "_index_to_wait_for", _trust_the_index), oracles=("liveness",), case=real),
     bug("real-worker-outlives-its-lease", "A worker keeps running its jobs when its lease ends.",
-        instead(WORKER, "on_cancel", always(None)), oracles=("no overlap [T3]",), case=focused),
+        instead(WORKER, "on_cancel", always(None)), oracles=("no overlap [T3]",), case=trial),
     bug("real-client-redials-a-silent-member", "A client that gives up a member dials it again, and waits for it.",
         before(f"{ROUTE}.Route", "_warn_if_cut_off", _dial_again),
-        instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=focused, known="quorker 0.5.0"),
+        instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=trial, known="quorker 0.5.0"),
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
         instead("quorker.client.lock_requests._Joining", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
-        oracles=("calls leave nothing behind",), budget=60, case=focused, known="quorker 0.5.0"),
+        oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
     bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",

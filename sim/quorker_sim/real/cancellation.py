@@ -23,6 +23,7 @@ import trio
 
 from quorker.client.gateway import async_library
 from quorker_core.errors import Unknown
+from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.real.devices import Process
 from quorker_sim.world.kernel import ignore
 
@@ -42,6 +43,7 @@ def cancellable(
         return start
 
     def on_cancel(moment: int) -> None:
+        process.on_trouble(Trouble.CANCELLED)
         before()
         process.site.note("fault client-cancel")
         process.tell(

@@ -19,6 +19,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.changes import table_in
 from quorker_core.raft.messages import CONFIG_KINDS, Entry
 from quorker_sim.cases.case import ClockKnobs, JobsKnobs
+from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import SECRET, Computer, Process, Site
 from quorker_sim.real.leases import LeaseChecks
@@ -105,6 +106,8 @@ class Deployment:
 
     def _on_entry(self, node: int, entry: Entry, outcome: ApplyResult | None) -> None:
         self.committed += 1
+        if any(before.term < entry.term for before in self.log.entries[-2:-1]) and len(self.members) > 1:
+            self.leases.situations.on_trouble(Trouble.NEW_LEADER)
         if entry.kind in CONFIG_KINDS:
             table = table_in(self.log.store)
             ids = {int(name[1:]) for name in self.members}.union(table.places) - table.removed
@@ -247,6 +250,7 @@ class Deployment:
     def _on_io(self, process: Process, node: Node, log: CommittedLog) -> None:
         if self._stores.get(process.name) is not (store := node.replica.store):  # from a snapshot
             self._stores[process.name], process.history.made_after = store, store.history.last
+            process.on_trouble(Trouble.SNAPSHOT)
         log.observe(node.replica)
 
     def _check_history_was_synced(self, process: Process, node: Node) -> None:

@@ -24,6 +24,7 @@ from quorker_core.history.ranges import Ranges
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.wire.instance import INSTANCE_BYTES
 from quorker_sim.cases.case import Case, DiskKnobs, NetworkKnobs
+from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.disks.crash_states import UNLIMITED, ForgetfulFileSystem, Image
 from quorker_sim.faults.overlaps import Overlaps
 from quorker_sim.oracles.checks import Violation
@@ -182,6 +183,7 @@ class Process:
         self.history = HistoryDisk(site.scratch / self.name)
         self._is_in_thread = False
         self.on_io: Callable[[], None] = lambda: None
+        self.on_trouble: Callable[[Trouble], None] = lambda _: None
         self.before_call: dict[str, Callable[[], None]] = {}  # runs once before the named file operation
         self._last_disk_call = trio.Event()
         self._last_disk_call.set()
@@ -244,6 +246,7 @@ class Process:
     def stop(self, restart_seconds: float) -> None:
         """Ask the process to shut down, as SIGTERM does."""
         self.restart_seconds, self.stopped_at = restart_seconds, min(self.stopped_at, self.site.seconds())
+        self.on_trouble(Trouble.SHUT_DOWN)
         self.stopping.set()
 
     def freeze(self) -> None:
@@ -335,6 +338,7 @@ class Process:
         near, far = Socket(self), Socket(listener.process)
         near.other, far.other = far, near
         listener.backlog.send_nowait(far)
+        self.on_trouble(Trouble.RECONNECTED)
         return near
 
     def lock_directory(self, root: str) -> Directory:

@@ -10,15 +10,18 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Generator
 from contextlib import contextmanager
+from functools import partial
 from typing import Final
 
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cases.lease_trials import has_one_failure_at_most
 from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Process, Site
+from quorker_sim.real.situations import Situations
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import MILLION
 from quorker_transport.connection import Connection
@@ -37,6 +40,7 @@ class LeaseChecks:
     def __init__(self, site: Site) -> None:
         self.beliefs, self.spares_leases = Beliefs(site), _spares_leases(site.case)
         self.holders: dict[int, Holder] = {}
+        self.situations = Situations(site, self.holders)
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
         self._site = site
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
@@ -55,6 +59,8 @@ class LeaseChecks:
         for token, (session, end_lt) in before.items():
             if token not in self._held and (session in expired or 0 < end_lt <= store.lt):
                 self.beliefs.expire(token)
+                self.situations.on_expired(token)
+        self.situations.on_applied(store, outcome)
         self.beliefs.check()
         late = [what for what, end_lt in _deadlines(store) if end_lt + OVERDUE_MS < store.lt]
         self._overdue = Counter({what: self._overdue[what] + 1 for what in late})
@@ -108,42 +114,60 @@ class Holder:
 
     def __init__(self, number: int, process: Process, connection: Connection, leases: LeaseChecks) -> None:
         self.id, self.slots = number, 0  # With `slots`, the worker must end up with that many.
-        self._process, self._site, self._connection, self._leases = process, process.site, connection, leases
+        self.process, self._site, self._connection, self._leases = process, process.site, connection, leases
         self._asking = Counter[str]()  # the open calls for each lock that was ever asked for
-        self._tokens: set[int] = set()
+        self.tokens: set[int] = set()
         leases.holders[number] = self
         process.at_end.append(lambda: leases.beliefs.forget(self))
+        process.on_trouble = partial(leases.situations.on_trouble, process=process)
+
+    @property
+    def session_id(self) -> int:
+        return self._connection.session_id
+
+    @property
+    def wants_lock(self) -> bool:
+        return self._asking.total() > 0
+
+    @property
+    def is_spared(self) -> bool:
+        """Return whether this process must keep its lease."""
+        leases = self._leases
+        return leases.spares_leases and self.process.name not in self._site.struck and not leases.first_token
 
     @property
     def paused(self) -> bool:
-        return self._process in self._site.frozen
+        return self.process in self._site.frozen
 
     @property
     def waking(self) -> bool:
         """Return whether the process has resumed at this instant. Its code takes no time."""
-        return self._site.seconds() <= self._process.resumed_at
+        return self._site.seconds() <= self.process.resumed_at
 
     def hold(self, what: str, token: int) -> None:
-        if not self._process.is_dead and token >= self._leases.first_token:
-            self._tokens.add(token)
-            with self._process.judging():
+        if not self.process.is_dead and token >= self._leases.first_token:
+            self.tokens.add(token)
+            self._leases.situations.prefetched.discard(token)
+            with self.process.judging():
                 self._leases.beliefs.hold(what, token, self)
 
     def let_go(self, what: str, token: int) -> None:
-        if token not in self._tokens or self._process.is_dead:
+        if token not in self.tokens or self.process.is_dead:
             return
-        self._tokens.remove(token)
+        self.tokens.remove(token)
         self._leases.beliefs.let_go(what, token)
-        is_spared = self._leases.spares_leases and self._process.name not in self._site.struck
-        if is_spared and not self._leases.first_token and self._connection.lease_seconds <= 0:
+        if self._connection.lease_seconds > 0:
+            return
+        self._site.note(Stake.T3.value)
+        if self.is_spared:
             problem = f"c{self.id} is healthy and has a majority, but loses {what} with its lease"
             self._site.fail(Violation("one failure costs no lease", problem))
 
-    def work_seconds(self, usual: float) -> float:
+    def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""
         case = self._site.case
         share = case.jobs.endless_ppm / MILLION if case.jobs else 0
-        is_endless = share and self._process.draw.random() < share
+        is_endless = is_endless or (share > 0 and self.process.draw.random() < share)
         return max(usual, case.chaos_ns / SECOND - self._site.seconds()) if is_endless else usual
 
     @contextmanager
@@ -157,11 +181,11 @@ class Holder:
 
     def leftovers(self, store: JobStore) -> Generator[str]:
         """Yield the locks, tickets and slots of this process's session that no call of it uses."""
-        if self._process.is_dead or (session := store.sessions.get(self._connection.session_id)) is None:
+        if self.process.is_dead or (session := store.sessions.get(self._connection.session_id)) is None:
             return
         for kind, numbers in (("token", session.locks), ("ticket", session.waits)):
             for number, resource in numbers.items():
                 if self._asking.get(resource) == 0:
                     yield f"c{self.id} keeps {kind} {number} of the lock {resource}"
-        if session.asked > self.slots > 0 and not self._tokens:
+        if session.asked > self.slots > 0 and not self.tokens:
             yield f"c{self.id} keeps slot {session.asked} of {self.slots}"

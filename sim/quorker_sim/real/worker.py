@@ -72,7 +72,7 @@ class TaskRunner(Holder):
         """Do nothing, because these tasks have no filters."""
 
     async def run(self, task: RegisteredTask, job: GrantedJob, _: PrefetchRun | None, /) -> Done | Failure:
-        process, grant, is_calm = self._process, job.grant, self._process.site.is_calm
+        process, grant, is_calm = self.process, job.grant, self.process.site.is_calm
         if grant.task == POISON and self.id > self._knobs.colocated and not is_calm:
             process.restart_seconds = RESTART_SECONDS
             process.kill("is killed by a job")
@@ -129,7 +129,7 @@ class TaskRunner(Holder):
         async with trio.open_nursery() as tasks:
             try:
                 with self.asking(resource):
-                    await cancellable(self._process, partial(hold_lock, self._connection, hold), let_go)()
+                    await cancellable(self.process, partial(hold_lock, self._connection, hold), let_go)()
             except QuorkerError as error:
                 if not hold.granted.done():
                     record(None, error)

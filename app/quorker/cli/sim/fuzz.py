@@ -17,6 +17,7 @@ from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
+    DEFAULT_PERCENT,
     FuzzCampaign,
     FuzzPlan,
     Totals,
@@ -26,7 +27,8 @@ from quorker_sim.campaign.fuzz import (
     write_failure,
 )
 from quorker_sim.cases.coverage import never_seen
-from quorker_sim.cases.expansion import PROFILES, REAL, SHORT, expand
+from quorker_sim.cases.expansion import LEASES, PROFILES, expand
+from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
@@ -51,7 +53,7 @@ class FuzzOptions:
     profile: Annotated[
         str | None,
         option(
-            f"Profiles, separated by commas: {','.join(PROFILES)}. Default: short, and a tenth as many seeds of real."
+            f"Profiles, separated by commas: {','.join(PROFILES)}. Default: short, with fewer seeds of leases and real."
         ),
     ] = None
     start: Annotated[int, option("First seed.")] = 0
@@ -68,7 +70,7 @@ class FuzzOptions:
 
     def plan(self) -> FuzzPlan:
         """Return the plan of the fuzzing campaign. Raises `InvalidInput`."""
-        names = (SHORT.name, REAL.name) if self.profile is None else self.profile.split(",")
+        names = [*DEFAULT_PERCENT] if self.profile is None else self.profile.split(",")
         profiles = tuple(dict.fromkeys(names))
         for name in profiles:
             if name not in PROFILES:
@@ -84,7 +86,7 @@ class FuzzOptions:
             jobs=process_count(self.jobs),
             keep_going=self.keep_going,
             watches_functions=self.require_functions,
-            aside=REAL.name if self.profile is None else "",
+            has_shares=self.profile is None,
         )
 
     def begin(self) -> Totals:
@@ -123,7 +125,7 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     if output != "table":
         print_json(_document(plan, totals, missing) | {"never_ran": unused}, output)
     else:
-        _print(totals, missing, keeper.files)
+        _print(plan, totals, missing, keeper.files)
         if unused is not None:
             _print_functions(totals, unused)
     for path, error in keeper.unwritten.items():
@@ -189,6 +191,11 @@ class ProgressLine:
             sys.stderr.write("\r\x1b[K")
 
 
+def _at_stake(plan: FuzzPlan, totals: Totals) -> dict[Stake, int]:
+    """Return in how many runs each guarantee on leases could have been broken."""
+    return {stake: totals.sometimes[stake] for stake in Stake if LEASES.name in plan.profiles}
+
+
 def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:
     return {
         "profiles": plan.profiles,
@@ -197,6 +204,7 @@ def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[s
         "time_ns": totals.true_ns,
         "cpu_s": round(totals.cpu_s, 3),
         "sometimes": dict(sorted(totals.sometimes.items())),
+        "at_stake": {stake.name: count for stake, count in _at_stake(plan, totals).items()},
         "never": missing,
         "failures": [
             {**asdict(each), "replay": replay_line(expand(each.seed, PROFILES[each.profile]))}
@@ -205,16 +213,19 @@ def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[s
     }
 
 
-def _print(totals: Totals, missing: dict[str, str], files: Sequence[Path]) -> None:
+def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Sequence[Path]) -> None:
     spent = max(totals.cpu_s, 1e-9)
     print(
         f"{totals.runs} runs, {totals.events} events, {duration_text(totals.true_ns // 10**9 * 10**9)} simulated: "
         f"{totals.runs / spent:.1f} runs/s, {totals.events / spent:,.0f} events/s per core"
     )
-    if totals.sometimes:
-        print_fields({what: f"in {count} runs" for what, count in sorted(totals.sometimes.items())})
+    at_stake = _at_stake(plan, totals)
+    if reached := sorted(what for what in totals.sometimes if what not in at_stake):
+        print_fields({what: f"in {totals.sometimes[what]} runs" for what in reached})
     for what, description in missing.items():
         print(f"never came up: {what}: {description}")
+    for stake, count in at_stake.items():
+        print(f"guarantee {stake.name} was at stake in {count} runs: {stake}")
     for failure in totals.failures:
         print(
             f"\n{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}"

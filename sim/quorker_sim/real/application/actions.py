@@ -38,7 +38,7 @@ from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.locks import LockUser
 from quorker_sim.real.application.program import Program, Work
-from quorker_sim.real.application.storage_api import HOUR_MS, use_storage_api
+from quorker_sim.real.application.storage_api import HOUR_MS, hold_fetched_job, use_storage_api
 from quorker_sim.real.application.timeline import ENDED
 from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.real.threads import run_in_thread
@@ -215,9 +215,6 @@ class Actions:
     async def fill(self) -> None:
         await fill(self._program, self._user, self._name, self._draw)
 
-    async def lock(self) -> None:
-        await LockUser(self._program, self._draw).hold()
-
     async def api(self) -> None:
         """Call any operations of the public API, and meanwhile hold locks. Workers empty most lists
         quickly, so some jobs are first put into a queue that they do not serve."""
@@ -231,6 +228,50 @@ class Actions:
                 user = LockUser(self._program, Stream(self._draw.below(1 << 32), "lock"))
                 nursery.start_soon(_ignoring_errors, user.hold)
             await _ignoring_errors(partial(self._user.use_some, API_CALLS, ""))
+
+    # ------------------------------------------------------------------ holding
+
+    def _simple_call(self, options: Collection[str] = (), **fields: Any) -> TaskCall:
+        """Return a call that has only these options, so that its job starts at once."""
+        call = self._call(("plain",), OPTIONS, **{name: OPTIONS[name](self._draw) for name in options})
+        return TaskCall(call.name, call.task, using=call.using, options=call.options, **fields)
+
+    async def lock(self) -> None:
+        await LockUser(self._program, self._draw).hold()
+
+    async def fetch(self) -> None:
+        await hold_fetched_job(self._program, self._draw)
+
+    async def work(self) -> None:
+        """Enqueue a job that works until it is stopped, or one with any task and options."""
+        if self._draw.below(3):
+            await self._enqueue(self._simple_call(is_endless=True))
+        else:
+            call = self._call((*PLAIN_TASKS, "fancy", "workflow"))
+            await self._enqueue(replace(call, is_endless=bool(self._draw.below(2))))
+
+    async def prefetch(self) -> None:
+        """Enqueue short jobs that make workers prefetch, and long ones that then fill the slots."""
+        short = [self._simple_call(work_ms=0) for _ in range(12)]
+        long = [
+            self._simple_call(work_ms=self._draw.choice((20, 120)), is_endless=bool(self._draw.below(3)))
+            for _ in range(8)
+        ]
+        await self._enqueue(*short, *long)
+
+    async def lend(self) -> None:
+        """Enqueue jobs that use up a limit, and then wait for children with the same limit."""
+        lengths = (0, self._draw.choice((0, 20)))
+        await self._enqueue(
+            *(self._simple_call(["concurrency"], waits_for_child=True, work_ms=ms) for ms in lengths)
+        )
+
+    async def revoke(self) -> None:
+        """Delete or requeue some of the jobs that workers hold."""
+        held = [job.id for job in self._program.timeline.jobs.values() if job.token]
+        for job_id in self._draw.sample(held, 3):
+            change = self._draw.choice(("JobHandle.delete", "JobHandle.delete", "JobHandle.requeue"))
+            await self._user.use(change, self._app.job(job_id), expected=())
 
     # ------------------------------------------------------------------ changing
 

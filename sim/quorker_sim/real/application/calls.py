@@ -141,6 +141,7 @@ class TaskCall:
     inherited_tenant: str | None = None
     failures: int = 0
     work_ms: int = 1
+    is_endless: bool = False  # It works until it is stopped, or all faults end.
     is_large: bool = False
     is_vetoed: bool = False
     waits_for_child: bool = False

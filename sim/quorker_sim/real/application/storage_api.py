@@ -1,6 +1,7 @@
 """Makes the same random calls of the storage API on the cluster and on a store in memory.
 
 The calls use keys of their own, so both must give the same answers, whatever else happens.
+`hold_fetched_job` instead competes with other callers for the jobs of one queue.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from quorker_transport.hangfire_api.transaction import WriteTransaction
 from quorker_transport.member.memory import MemoryStore
 
 HOUR_MS: Final = 3_600_000
+FETCH_QUEUE: Final = "fetches"  # No worker serves this queue.
 _WRITES: Final[tuple[Callable[[WriteTransaction, str, str], None], ...]] = (
     lambda write, key, _: write.increment_counter(key),
     lambda write, key, _: write.decrement_counter(key, HOUR_MS),
@@ -157,3 +159,18 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
         answers = await _answers(connection, name, Stream(number, "storage API"))
         if before == (ledger.era, connection.session_id):
             require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")
+
+
+async def hold_fetched_job(program: Program, draw: Stream) -> None:
+    """Offer a job, fetch any job, and work on it. Each caller offers a job before it waits for one,
+    so every wait must end."""
+    storage = StorageConnection(program.connection)
+    job_id = await storage.create_expired_job(Invocation("foreign", b"", FETCH_QUEUE), {}, HOUR_MS)
+    async with storage.create_write_transaction() as write:
+        write.persist_job(job_id)
+        write.add_to_queue(FETCH_QUEUE, job_id)
+        await write.commit()
+    async with await storage.fetch_next_job([FETCH_QUEUE]) as fetched:
+        await trio.sleep(program.holder.work_seconds(draw.log_uniform(5, 400) / 1000))
+        if await fetched.renew() and draw.below(3):
+            await fetched.remove_from_queue()

@@ -61,7 +61,8 @@ async def plain(name: str, key: str, parcel: Parcel) -> Parcel:
             await _check_parent(attempt, current_job.parent_id)
         if call.waits_for_child:
             await _wait_for_child(attempt)
-        await attempt.work(round(1000 * attempt.program.holder.work_seconds(call.work_ms / 1000)))
+        seconds = attempt.program.holder.work_seconds(call.work_ms / 1000, is_endless=call.is_endless)
+        await attempt.work(round(1000 * seconds))
         if current_job.attempt <= call.failures:
             raise Planned(name)
         if call.work_ms > 2:

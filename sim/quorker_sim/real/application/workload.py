@@ -41,6 +41,7 @@ from quorker_sim.real.application.locks import LOCKS
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.sizes import small_sizes
+from quorker_sim.real.application.storage_api import FETCH_QUEUE
 from quorker_sim.real.application.tasks import FOLDER, open_program, run_worker
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.real.cancellation import cancellable
@@ -346,6 +347,8 @@ class AppWorkload(RealWorkload):
             return f"{chores[0]} has no effect"
         if held := [name for name in LOCKS if name in store.locks]:
             return f"the locks {held} are not released"
+        if any(store.leases[token].queue == FETCH_QUEUE for token in store.leases.fetched):
+            return "a fetched job stays with a call that has ended"
         if any(client.program.running for client in self._clients.values()):
             return "a task is not stopped"
         if any(client.driver.session.unanswered for client in self._clients.values()):

@@ -1,0 +1,62 @@
+"""Names the situations that put a lease at risk, and the guarantees that they put at stake.
+
+`lease_trials.py` plans these situations, and `real/situations.py` notes those that really happen.
+"""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final
+
+
+class Held(StrEnum):
+    """Says what a process holds or waits for."""
+
+    LOCK = "lock"
+    RUNNING = "running job"
+    PREFETCHED = "prefetched job"
+    FETCH = "fetch"
+    LENDING = "lending job"
+
+
+class Trouble(StrEnum):
+    """Says what happens to that process."""
+
+    CUT_OFF = "cut off"
+    CANCELLED = "cancelled"
+    NEW_LEADER = "new leader"
+    FROZEN = "frozen"
+    RECONNECTED = "reconnected"
+    SHUT_DOWN = "shut down"
+    SNAPSHOT = "snapshot"
+
+
+class Stake(StrEnum):
+    """Says what must happen in a run before it can break a guarantee on leases."""
+
+    T2 = "a lease was held through a fault"
+    T3 = "a busy holder met its local deadline"
+    T4 = "a lease expired while its holder was frozen"
+    T5 = "the leader took back a job or lock"
+    T7 = "a place under a limit was lent during a trouble"
+    A1 = "one member failed beside a healthy holder"
+
+
+def name_of(held: Held, trouble: Trouble) -> str:
+    return f"{held}: {trouble}"
+
+
+def situation_of(seed: int) -> tuple[Held, Trouble]:
+    """Return the situation whose turn it is. The lengths of the two lists have no common divisor,
+    so each seed moves on in both, and no pair returns before all others have had their turn."""
+    return [*Held][seed % len(Held)], [*Trouble][seed % len(Trouble)]
+
+
+OF_LEASES: Final = {
+    **{
+        name_of(held, trouble): f"a process meets this trouble while it has a {held}"
+        for held in Held
+        for trouble in Trouble
+    },
+    **{stake.value: f"guarantee {stake.name} is at stake" for stake in Stake},
+}

@@ -1,0 +1,87 @@
+"""Notes which holders really meet which trouble, whatever the case has planned."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
+
+from quorker_core.jobs.commands.new_job import JobGrant
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
+from quorker_core.jobs.store import JobStore
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.lease_situations import Held, Stake, Trouble, name_of
+from quorker_sim.oracles.beliefs import TIMED_OUT
+
+if TYPE_CHECKING:
+    from quorker_sim.real.devices import Process, Site
+    from quorker_sim.real.leases import Holder
+
+TROUBLES: Final = {FaultKind.CLIENT_ISOLATE: Trouble.CUT_OFF, FaultKind.CLIENT_PAUSE: Trouble.FROZEN}
+AFTER_FAULTS: Final = (Trouble.RECONNECTED, Trouble.NEW_LEADER, Trouble.SNAPSHOT)
+"""These troubles count for what was held when an earlier fault began, because a worker keeps a
+prefetched job for less time than an election takes."""
+
+
+class Situations:
+    """Follows what each holder has, by its own reports and by the committed log."""
+
+    def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
+        self.prefetched: set[int] = set()  # the tokens of prefetched jobs that have not started
+        self._site, self._holders, self._store = site, holders, JobStore()
+        self._at_fault: dict[Holder, set[Held]] = {}
+        self._at_entry: dict[int, Held] = {}
+
+    def on_trouble(self, trouble: Trouble, process: Process | None = None) -> None:
+        """Note a trouble of this process, or of all processes."""
+        for holder in self._living(process):
+            held = self._at_fault.get(holder, set()) if trouble in AFTER_FAULTS else self._held_by(holder)
+            self._note(held, trouble)
+
+    def on_fault(self, kind: FaultKind, process: Process) -> None:
+        if kind in TROUBLES:
+            self.on_trouble(TROUBLES[kind], process)
+        for holder in self._living():
+            if held := self._held_by(holder):
+                self._at_fault.setdefault(holder, set()).update(held)
+                self._site.note(Stake.T2.value)
+                if holder.is_spared:
+                    self._site.note(Stake.A1.value)
+
+    def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
+        self._store = store
+        for _, _, news in outcome.notices:
+            if isinstance(news, JobGrant) and news.is_prefetched:
+                self.prefetched.add(news.token)
+            elif isinstance(news, Cancellation) and news.reason != TIMED_OUT and news.token in self._at_entry:
+                self._note({self._at_entry[news.token]}, Trouble.CANCELLED)
+        self._at_entry = {token: held for each in self._living() for token, held in self._jobs_of(each)}
+
+    def on_expired(self, token: int) -> None:
+        if self._holders:
+            self._site.note(Stake.T5.value)
+        if any(holder.paused and token in holder.tokens for holder in self._living()):
+            self._site.note(Stake.T4.value)
+
+    def _living(self, process: Process | None = None) -> list[Holder]:
+        holders = self._holders.values()
+        return [each for each in holders if not each.process.is_dead and process in (None, each.process)]
+
+    def _held_by(self, holder: Holder) -> set[Held]:
+        held = {held for _, held in self._jobs_of(holder)}
+        return held | {Held.LOCK} if holder.wants_lock else held
+
+    def _jobs_of(self, holder: Holder) -> Iterator[tuple[int, Held]]:
+        leases = self._store.leases
+        for token, lease in leases.items():
+            if token in holder.tokens:
+                yield token, Held.LENDING if lease.lent_to in leases else Held.RUNNING
+            elif lease.session == holder.session_id and token in leases.fetched:
+                yield token, Held.FETCH
+            elif lease.session == holder.session_id and token in self.prefetched:
+                yield token, Held.PREFETCHED
+
+    def _note(self, held: set[Held], trouble: Trouble) -> None:
+        for each in sorted(held):
+            self._site.note(name_of(each, trouble))
+        if Held.LENDING in held:
+            self._site.note(Stake.T7.value)

@@ -47,6 +47,8 @@ from quorker_transport.machine import this_machine
 class StopState(Protocol):
     """Tells a job whether it must stop. Safe to call from any thread."""
 
+    on_lost_lease: tuple[Callable[[], None], ...]  # The worker calls these in its own thread.
+
     @property
     def is_cancelled(self) -> bool: ...
     @property

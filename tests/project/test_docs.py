@@ -13,6 +13,7 @@ import pytest
 import quorker
 import quorker_sim
 from quorker_core.version import VERSION
+from quorker_sim.cases.expansion import PROFILES
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -82,6 +83,13 @@ def test_each_guarantee_has_tests() -> None:
     assert promises == list(lists["promises"])
     assert len(promises) > 15
     assert all([*lists["promises"].values(), *lists["mistakes"].values()])
+
+
+def test_each_guarantee_has_a_command_that_tests_it() -> None:
+    page = (ROOT / "docs/guarantees.md").read_text()
+    named = " ".join(re.findall(r"^\| ([^|]+) \| `", page, re.MULTILINE))
+    assert sorted(re.findall(r"[A-Z]\d+", named)) == sorted(PROMISE.findall(page))
+    assert {*",".join(re.findall(r"--profile ([\w,-]+)", page)).split(",")} <= {*PROFILES}
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
 
@@ -26,6 +27,7 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.selftest.model import dispatch
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 
@@ -43,8 +45,17 @@ MISTAKES = {
     ],
     "removed-member-unseats-leaders": [instead(ClientCluster, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
-    "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
+    "grant-that-a-snapshot-skipped": [
+        instead(Member, "on_state_replaced", lambda member: member.waits.on_state_replaced())
+    ],
     "grant-to-a-replaced-connection": [instead(Member, "_repeat_notices", always(None))],
+    "member-that-waits-for-its-batch": [instead(OwedJobs, "_waits_for_good", OwedJobs._waits_for_another)],
+    "fetch-before-a-turn": [
+        before(dispatch, "are_turns_taken", lambda state, _: setattr(state, "fetched_by_store", ""))
+    ],
+    "lender-outlives-a-pause": [
+        instead("quorker.client.lending._Wait", "watching_lease", always(nullcontext()))
+    ],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
@@ -152,7 +163,10 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
     scenario = load(path)
     assert scenario.name == path.stem
     assert len(scenario.description.split()) >= 5
-    assert [run_case(case).violation for case in scenario.cases()] == [None]
+    (report,) = map(run_case, scenario.cases())
+    assert report.violation is None
+    assert {*scenario.sometimes} <= {*report.sometimes}, "the run has drifted: try another `seed` in the file"
+    assert scenario.sometimes or scenario.name in MISTAKES, "name the situation in `sometimes`"
 
 
 @pytest.mark.sim_self_test

@@ -20,8 +20,8 @@ from __future__ import annotations
 import logging
 import threading
 import time
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Generator
+from contextlib import contextmanager, suppress
 from contextvars import copy_context
 from functools import partial
 from typing import Final
@@ -41,7 +41,7 @@ from quorker.client.job_threads import why_threads_are_busy
 from quorker.context import current_job
 from quorker.errors import NotConnected
 from quorker.runtime.late_imports import asyncio, trio
-from quorker.runtime.shielding import POLL_SECONDS, finish_despite_cancellation
+from quorker.runtime.shielding import finish_despite_cancellation
 from quorker.values.aliases import CoroutineOf
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.commands.catalogue import LendPlace, SetJobParameter
@@ -75,6 +75,7 @@ class _Place:
 
 
 _places: Final[dict[object, _Place]] = {}
+_watchers_lock: Final = threading.Lock()
 
 
 class _Wait:
@@ -174,6 +175,19 @@ class _Wait:
 
     def has_lost_lease(self) -> bool:
         return self._job is None or self._job.stopping.has_lost_lease
+
+    @contextmanager
+    def watching_lease(self, on_lost: Callable[[], None]) -> Generator[None]:
+        """Let the worker call `on_lost` if the job loses its lease during the block."""
+        assert self._job is not None
+        stopping = self._job.stopping
+        with _watchers_lock:
+            stopping.on_lost_lease += (on_lost,)
+        try:
+            yield
+        finally:
+            with _watchers_lock:
+                stopping.on_lost_lease = tuple(each for each in stopping.on_lost_lease if each is not on_lost)
 
     async def end(self) -> None:
         """Return when the job has its place again, or has lost its lease."""
@@ -294,18 +308,15 @@ def _start_on_trio(wait: _Wait) -> Callable[[], object]:
 
 async def _finish_on_trio(wait: _Wait) -> None:
     """End the wait, and hold a cancellation back meanwhile, unless the lease is lost."""
+    scope, loop = trio.CancelScope(), trio.lowlevel.current_trio_token()
 
-    async def shield_while_leased() -> None:
-        while scope.shield and not wait.has_lost_lease():
-            await trio.sleep(POLL_SECONDS)
-        scope.shield = False
+    def drop_shield() -> None:
+        with suppress(trio.RunFinishedError):  # The job may have a loop of its own.
+            loop.run_sync_soon(setattr, scope, "shield", False)
 
-    with trio.CancelScope(shield=True) as scope:
-        trio.lowlevel.spawn_system_task(shield_while_leased)
-        try:
-            await wait.end()
-        finally:
-            scope.shield = False
+    with wait.watching_lease(drop_shield), scope:
+        scope.shield = not wait.has_lost_lease()
+        await wait.end()
 
 
 async def _finish_on_asyncio(wait: _Wait) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from contextvars import Context
 from itertools import cycle
@@ -141,6 +141,7 @@ def unpack_jobs(data: bytes) -> list[SavedJob]:
 
 class _NeverStopped:
     is_cancelled = has_lost_lease = is_shutting_down = False
+    on_lost_lease: tuple[Callable[[], None], ...] = ()
 
     def on_time_up(self) -> None:
         """Do nothing, because a job that is only being checked has no timeout."""

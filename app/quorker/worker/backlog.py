@@ -51,6 +51,7 @@ class GrantedJob:
     interrupt: trio.CancelScope | None = None  # Set while a task runs that can get a grace period.
     stop_reason: str = ""
     has_lost_lease: bool = False
+    on_lost_lease: tuple[Callable[[], None], ...] = ()
     postpone_ms: int = 0
     knows_time_is_up: bool = False
     arguments: bytes | None = None  # These two are set if they were loaded before the hooks of filters.

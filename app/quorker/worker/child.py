@@ -285,6 +285,7 @@ class WorkerShutdown:
     """
 
     has_lost_lease = False
+    on_lost_lease: tuple[Callable[[], None], ...] = ()
 
     def __init__(self, gateway: PipeGateway, interrupts: Interrupts) -> None:
         self._interrupts = interrupts

@@ -240,6 +240,8 @@ class Worker:
         if job is None:
             return
         job.has_lost_lease = True
+        for notify in job.on_lost_lease:
+            notify()
         if job in self._backlog.held:
             job.stop(reason or "no longer ours")
             self._release_held()

@@ -4,7 +4,7 @@ A fault at a random time seldom meets a busy holder. So each trial arranges one 
 `lease_situations.py`, and draws only its details:
 
 1. Client 1 takes something, and works until it is stopped. Client 2 is its rival.
-2. The trouble begins. While it lasts, the rival causes news that client 1 can miss, such as a grant.
+2. The trouble begins. Meanwhile, the rival causes news that client 1 can miss, such as a grant.
 3. In some trials, a second event falls inside the first one.
 4. The run continues, so that a holder which should have stopped is seen.
 """
@@ -17,7 +17,9 @@ from typing import Any, Final
 from quorker_sim.cases.application import DISTURBING
 from quorker_sim.cases.case import (
     DRAW_MAX,
+    FASTEST_PPM,
     Case,
+    ClockKnobs,
     Fault,
     FaultKind,
     JobsKnobs,
@@ -62,7 +64,7 @@ def has_one_failure_at_most(case: Case) -> bool:
 
 
 def trial(like: Case) -> Case:
-    """Return the trial for the seed of the case `like`, with the clocks of that case."""
+    """Return the trial for the seed of the case `like`, whose latencies and clocks it may use."""
     return _Trial(like).planned()
 
 
@@ -93,6 +95,9 @@ class _Trial:
         if self._may_add_event and self._draw.below(2):
             self._second_event()
         case = self._case
+        if self._draw.below(2):  # These clocks leave a holder the least time to stop.
+            fast, slow = ClockKnobs(FASTEST_PPM), ClockKnobs(-FASTEST_PPM)
+            case = replace(case, clocks=(*case.voters * (fast,), slow, slow))
         start_ns = self._ready_ns() - min(case.ops[0].at_ns, *(each.at_ns for each in case.plan), 0)
         plan = by_time(replace(each, at_ns=start_ns + each.at_ns) for each in case.plan)
         ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.ops)
@@ -135,7 +140,13 @@ class _Trial:
         self._fault(self._length - 1, F.LINE_RESET, 1)
 
     def _shut_down(self) -> None:
-        """The process shuts down, and may lose its lease while it waits for its jobs."""
+        """The process shuts down, and may lose its lease while it waits for its jobs. If only its
+        worker does, the session stays, and with it every job that the worker forgets."""
+        if self._case.application and self._held not in (Held.LOCK, Held.FETCH) and self._draw.below(2):
+            self._set(grace_ms=100)
+            self._use(0, "restart-worker")
+            self._fault(self._draw.between(-5, 110), F.CLIENT_ISOLATE, self._draw.between(20, 400))
+            return
         self._op(0, K.CLOSE)
         if self._draw.below(3):
             kind = self._draw.choice((F.CLIENT_ISOLATE, F.CLIENT_ISOLATE, F.CLIENT_PAUSE))

@@ -1,7 +1,7 @@
 """Users set the length of a lease, and a job whose lease keeps lapsing does not repeat for ever."""
 
 from functools import partial
-from unittest.mock import AsyncMock, Mock
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import anyio
 import pytest
@@ -11,6 +11,8 @@ from quorker import NO_RETRY, JobFailed, Limit
 from quorker.client import gateway, lending
 from quorker.errors import NotConnected
 from quorker.worker.attempts import LAPSES_MAX
+from quorker.worker.backlog import GrantedJob
+from quorker.worker.worker import Worker
 from quorker_core.errors import InvalidInput, NotApplied
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_transport.client.session_driver import NOT_RENEWED
@@ -90,11 +92,21 @@ async def test_job_that_has_lent_its_place_stops_with_its_lease(
                 await trio.sleep(0.01)
 
 
-async def test_lender_is_cancelled_within_50_ms_of_the_loss_of_its_lease(autojump_clock):
-    wait = Mock(end=partial(trio.sleep, 60), has_lost_lease=lambda: trio.current_time() >= 1.01)
+async def test_lender_is_cancelled_at_the_moment_when_it_loses_its_lease(
+    autojump_clock, monkeypatch, nursery
+):
+    job = GrantedJob(Mock(), 0, Mock(), Mock())
+    monkeypatch.setattr(lending, "current_job", Mock(get=lambda: Mock(stopping=job)))
+    monkeypatch.setattr(lending._Wait, "_take_back", staticmethod(partial(trio.sleep, 60)))
+
+    async def lose_lease():
+        await trio.sleep(1.01)
+        Worker.on_cancel(MagicMock(_jobs={1: job}), 1, NOT_RENEWED)
+
+    nursery.start_soon(lose_lease)
     with trio.move_on_after(0):
-        await lending._finish_on_trio(wait)
-    assert 1.01 <= trio.current_time() <= 1.06
+        await lending._finish_on_trio(lending._Wait(Mock(), None, Mock(), trio.sleep))
+    assert (trio.current_time(), job.on_lost_lease) == (1.01, ())
 
 
 @pytest.mark.parametrize(("error", "is_cancelled"), [(NotApplied, True), (NotConnected, False)])

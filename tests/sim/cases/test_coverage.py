@@ -16,6 +16,7 @@ from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, NetworkKnobs, Op, OpKind, Target
 from quorker_sim.cases.coverage import IN_BURSTS, NOTED, SITUATIONS, never_seen, wanted_of
 from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.file_disk import MachineDied, Trouble
 from quorker_sim.oracles.elections import Elections
@@ -43,7 +44,9 @@ def test_every_coverage_situation_is_recorded_somewhere_in_the_simulator_source(
         path.read_text() for path in (ROOT / "sim/quorker_sim").rglob("*.py") if path.stem != "coverage"
     )
     missing = [
-        name for name in SITUATIONS if f'"{name}"' not in texts and not name.startswith("duplicate of ")
+        name
+        for name in SITUATIONS.keys() - OF_LEASES  # `test_leases.py` reaches each of those.
+        if f'"{name}"' not in texts and not name.startswith("duplicate of ")
     ]
     assert missing == []
     assert 'note(f"duplicate of {kind_of(name)}")' in texts

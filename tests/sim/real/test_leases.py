@@ -11,7 +11,9 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.session import ClientSession
 from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, with_jobs
-from quorker_sim.cases.expansion import API, PRODUCT, REAL, expand
+from quorker_sim.cases.coverage import never_seen
+from quorker_sim.cases.expansion import API, LEASES, PRODUCT, REAL, expand
+from quorker_sim.cases.lease_situations import OF_LEASES, Held, Stake, Trouble, name_of, situation_of
 from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
@@ -24,6 +26,7 @@ from quorker_transport.member.config import TIMINGS
 
 pytestmark = pytest.mark.slow
 
+ROUND = len(Held) * len(Trouble)
 ALONE = Case(
     voters=1,
     chaos_ns=3 * SECOND,
@@ -50,12 +53,36 @@ def verdict(case, *changes):
 
 def test_seeds_have_each_fault_around_clients_and_the_leases_of_real_timing_profiles():
     assert {*DRAWN_TIMINGS} == {(name, each.session_ttl_ms) for name, each in TIMINGS.items()}
-    for profile in (REAL, PRODUCT, API):
+    for profile in (REAL, PRODUCT, API, LEASES):
         cases = [expand(seed, profile) for seed in range(60)]
         for case in cases:
             check_case(case, f"seed {case.seed}")
         assert {fault.kind for case in cases for fault in case.plan} >= {*AROUND_CLIENTS}
-        assert {case.jobs.timing for case in cases} == {*TIMINGS}
+    assert {expand(seed, LEASES).jobs.timing for seed in range(4 * ROUND)} == {*TIMINGS}
+
+
+def test_any_round_of_seeds_plans_each_situation_once():
+    for first in (0, 17, 10**9):
+        assert len({*map(situation_of, range(first, first + ROUND))}) == ROUND
+
+
+def test_profile_leases_reaches_each_situation_and_breaks_no_guarantee():
+    """One whole round runs. A situation that it has missed gets its next turns."""
+    seen = set()
+    for seed in range(5 * ROUND):
+        if seed < ROUND or name_of(*situation_of(seed)) not in seen:
+            report = run_case(expand(seed, LEASES))
+            assert report.violation is None, f"seed {seed}"
+            seen.update(report.sometimes)
+    assert never_seen([LEASES.name], seen) == {}
+
+
+def test_trouble_counts_only_for_what_is_held_when_it_comes():
+    def noted(*ops):
+        return {*run_case(replace(ALONE, plan=(CUT_OFF,), ops=ops)).sometimes} & {*OF_LEASES}
+
+    assert noted(replace(LOCK, hold_ms=20)) == set()
+    assert noted(JOB) - {"running job: reconnected"} == {"running job: cut off", Stake.T2, Stake.T3, Stake.T5}
 
 
 @pytest.mark.parametrize("case", [replace(ALONE, ops=(JOB,)), of_app(ALONE, "enqueue")], ids=["plain", "app"])
@@ -122,7 +149,7 @@ def test_slot_that_a_waiting_job_never_returns_is_noticed():
 
 
 def test_fetch_that_nobody_takes_back_is_noticed():
-    cases = (expand(seed, REAL) for seed in count())
+    cases = (expand(seed, LEASES) for seed in count())
     fetches = islice((case for case in cases if case.jobs.invisibility_ms < 1_000), 5)
     with planted(bug("planted", "", instead(JobStore, "reclaim_lt", always(None)))):
         found = next(filter(None, (run_case(case).violation for case in fetches)))

@@ -18,6 +18,7 @@ from quorker.admin.search_language import search_of
 from quorker.jobs import AnyHandle
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, QUARANTINED, SUCCEEDED
 from quorker_sim.cases.case import QUEUES
+from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.real.application import audit
 from quorker_sim.real.application.api_user import UNDONE_BY, ApiUser
 from quorker_sim.real.application.arguments import NOT_FOR_FOLLOWERS
@@ -302,6 +303,7 @@ class Actions:
     async def restart_worker(self) -> None:
         """Shut the worker down or cancel it, while its process and its session live on."""
         self._program.tell("restarts its worker")
+        self._program.process.on_trouble(Trouble.SHUT_DOWN)
         self._draw.choice(self._program.worker_scopes).cancel()
 
     async def bulk(self) -> None:

@@ -17,6 +17,7 @@ from quorker.cli.sim.fuzz import FuzzOptions, ProgressLine
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.fuzz import Chunk, FuzzCampaign, FuzzPlan, Totals, chunks_of, run_chunk, save_state
+from quorker_sim.cases.lease_situations import Stake
 
 pytestmark = pytest.mark.slow
 
@@ -35,11 +36,16 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
+@pytest.mark.slow
 def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Capture, elsewhere: Path) -> None:
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--start", "7"]) == EXIT_OK
     told = capsys.readouterr().out
-    assert re.match(r"5 runs, \d+ events, \d+s simulated: [\d.]+ runs/s, [\d,]+ events/s per core\n", told)
+    assert re.match(r"6 runs, \d+ events, \d+s simulated: [\d.]+ runs/s, [\d,]+ events/s per core\n", told)
     assert re.search(r"^duplicate of AppendEntries +in \d runs$", told, re.MULTILINE)
+    assert re.findall(r"^guarantee (..) was at stake in [01] runs: ", told, re.MULTILINE) == [
+        *Stake.__members__
+    ]
+    assert "guarantee T2 was at stake in 1 runs" in told
     assert list(elsewhere.iterdir()) == []
 
 
@@ -63,16 +69,18 @@ def test_failing_campaign_prints_commands_that_replay_the_failure(
 
 def test_campaign_without_a_profile_also_runs_the_real_stack() -> None:
     chunks = [*chunks_of(FuzzOptions(seeds=100).plan(), ())]
-    assert chunks == [Chunk("short", 0, 50), Chunk("real", 0, 5), Chunk("short", 50, 50), Chunk("real", 5, 5)]
-    assert [*chunks_of(FuzzOptions(seeds=5, profile="real").plan(), ())] == [Chunk("real", 0, 5)]
+    sizes = {"short": 50, "leases": 15, "real": 3}
+    assert chunks == [Chunk(name, turn * size, size) for turn in (0, 1) for name, size in sizes.items()]
+    assert [*chunks_of(FuzzOptions(seeds=3, profile="real").plan(), ())] == [Chunk("real", 0, 3)]
 
 
 def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     del hasty
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--keep-going", "-o", "json"]) == EXIT_REFUSED
     document = json.loads(capsys.readouterr().out)
-    assert document["runs"] == 5
-    assert document["profiles"] == ["short", "real"]
+    assert document["runs"] == 6
+    assert document["profiles"] == ["short", "leases", "real"]
+    assert [*document["at_stake"]] == [*Stake.__members__]
     assert len(document["failures"]) > 1
     assert document["failures"][0]["replay"].startswith("quorker sim replay 'rs1:")
 

@@ -82,7 +82,7 @@ class _Trial:
             ops=(),
             restores=False,
             application=self._held in (Held.PREFETCHED, Held.LENDING) or not draw.below(2),
-            network=replace(like.network, median_ns=min(like.network.median_ns, 2 * MS)),
+            network=replace(like.network, median_ns=MS),
             disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
             machine=MachineKnobs(),
             clocks=(*like.clocks, *like.clocks),
@@ -124,20 +124,27 @@ class _Trial:
         self._outlast_lease(F.CLIENT_PAUSE)
 
     def _outlast_lease(self, kind: FaultKind) -> None:
-        """The session expires, or the fault ends so near the local deadline that it may survive."""
+        """The session expires, or survives its local deadline: because the fault ends just in time,
+        or because the only member is down, so that log time stands still."""
         assert self._case.jobs is not None
-        percent = self._draw.between(*self._draw.choice(((55, 90), (110, 160), (110, 160))))
+        percent = self._draw.between(*self._draw.choice(((55, 90), *3 * ((110, 160),))))
         self._length = self._case.jobs.ttl_ms * percent // 100
         self._fault(0, kind, self._length)
+        if self._case.voters == 1 and not self._draw.below(4):
+            self._fault(40, F.CRASH, self._length - 100)
 
     def _reconnected(self) -> None:
         """The connection breaks with messages in it, or its member fails."""
         if not self._draw.below(6):
             self._one_member_fails(Target.FOLLOWER)
             return
-        self._length = self._draw.log_uniform(40, 700)
-        self._fault(0, self._draw.choice((F.CLIENT_ISOLATE, F.CLIENT_PAUSE, F.CRASH)), self._length)
-        self._fault(self._length - 1, F.LINE_RESET, 1)
+        stall = self._draw.log_uniform(40, 600)
+        self._fault(0, self._draw.choice((F.CLIENT_ISOLATE, F.CLIENT_PAUSE)), stall)
+        if self._draw.below(2):
+            self._length = stall
+            self._fault(stall - 1, F.LINE_RESET, 1)
+        else:  # The session outlasts its local deadline, and its member repeats the grants.
+            self._fault(30, F.CRASH, self._length - 30)
 
     def _shut_down(self) -> None:
         """The process shuts down, and may lose its lease while it waits for its jobs. If only its
@@ -211,7 +218,7 @@ class _Trial:
     def _running(self) -> None:
         """Both workers are busy, and have slots for the jobs that come during the trouble."""
         self._set(slots=4, endless_ppm=0 if self._case.application else 800_000)
-        for at in (-100, -100, -100, -self._draw.below(8), 20, self._inside(), self._length + 200):
+        for at in (-100, -100, -100, self._in_flight(), 20, self._inside(), self._length + 200):
             if self._case.application:
                 self._use(at, "work", RIVAL)
             else:
@@ -235,12 +242,16 @@ class _Trial:
         self._take_lock(-120, RIVAL, 1, 120 + self._inside())
         self._take_lock(-80, RIVAL, 0, endless)
         self._take_lock(-60, HOLDER, 1, endless)
-        self._take_lock(-self._draw.between(1, 8), HOLDER, 3, endless)
+        if self._case.application:
+            for at in (-100, *3 * (self._in_flight(),)):
+                self._use(at, "free-lock")
+        else:
+            self._take_lock(self._in_flight(), HOLDER, 3, endless)
         self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
 
     def _fetch(self) -> None:
         """Callers of the storage API fetch jobs, and renew or forget them."""
-        times = (-120, -90, -40, -self._draw.between(1, 8), self._inside())
+        times = (-120, -90, -40, self._in_flight(), self._inside())
         if self._case.application:
             self._set(endless_ppm=500_000)
             for at in times:
@@ -256,6 +267,11 @@ class _Trial:
         self._op(-50, K.LEASED_LOCK)
 
     # ------------------------------------------------------------------ parts of the case
+
+    def _in_flight(self) -> int:
+        """Return the time for a call whose answer meets the trouble. With an App, a fault waits for
+        the command of an action that has its time."""
+        return 0 if self._case.application and self._trouble is not Trouble.SHUT_DOWN else -1
 
     def _inside(self) -> int:
         return self._draw.between(1, self._length)

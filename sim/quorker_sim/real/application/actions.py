@@ -240,6 +240,10 @@ class Actions:
     async def lock(self) -> None:
         await LockUser(self._program, self._draw).hold()
 
+    async def free_lock(self) -> None:
+        """Hold a lock that nobody else asks for."""
+        await LockUser(self._program, self._draw, self._name).hold()
+
     async def fetch(self) -> None:
         await hold_fetched_job(self._program, self._draw)
 

@@ -20,9 +20,9 @@ NOTICE_SECONDS: Final = 0.3  # Without faults, `on_lost` is called within this t
 class LockUser:
     """Takes one lock with drawn options, and holds it for a while."""
 
-    def __init__(self, program: Program, draw: Stream) -> None:
+    def __init__(self, program: Program, draw: Stream, name: str = "") -> None:
         self._program, self._ledger, self._draw = program, program.ledger, draw
-        self._name = draw.choice((*LOCKS, LOCKS[0]))
+        self._name = name or draw.choice((*LOCKS, LOCKS[0]))
         self._ttl_ms, self._timeout_ms = draw.choice((0, 0, 200, 900)), draw.choice((None, 0, 300, 1_200))
         self._era, self._began = self._ledger.era, trio.current_time()
         self._losses: list[str] = []

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from quorker_core.jobs.levels import NEWEST
+from quorker_core.jobs.queries import search
 from quorker_core.member.member import Member
 from quorker_core.raft import election
 from quorker_core.wire.roster import Roster
@@ -27,7 +28,6 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.selftest.model import dispatch
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 
@@ -45,13 +45,18 @@ MISTAKES = {
     ],
     "removed-member-unseats-leaders": [instead(ClientCluster, "_stop_removed", always(None))],
     "voter-that-never-heard-of-its-leader": [instead(election, "_would_request_vote", always(True))],
-    "grant-that-a-snapshot-skipped": [
+    "grant-that-a-snapshot-skipped": [instead(Member, "_repeat_missed", always(None))],
+    "grant-only-in-a-snapshot": [
         instead(Member, "on_state_replaced", lambda member: member.waits.on_state_replaced())
     ],
     "grant-to-a-replaced-connection": [instead(Member, "_repeat_notices", always(None))],
     "member-that-waits-for-its-batch": [instead(OwedJobs, "_waits_for_good", OwedJobs._waits_for_another)],
-    "fetch-before-a-turn": [
-        before(dispatch, "are_turns_taken", lambda state, _: setattr(state, "fetched_by_store", ""))
+    "search-misses-a-job-without-a-state": [
+        around(
+            search,
+            "_leading",
+            lambda choose, tables, wanted, by: choose(tables, wanted, by or search.CHANGED),
+        )
     ],
     "lender-outlives-a-pause": [
         instead("quorker.client.lending._Wait", "watching_lease", always(nullcontext()))
@@ -63,6 +68,14 @@ MISTAKES = {
     ],
 }
 """What was wrong, by the file that showed it, where a line or two bring it back."""
+UNWATCHED = (
+    "debounced-deadline-at-level-5",
+    "fetch-before-a-turn",
+    "late-job-queued-again",
+    "paused-worker-fetches-nothing",
+)
+"""These files showed mistakes of the simulator itself, in situations that no run notes. Each other
+file needs `sometimes` or an entry in `MISTAKES`, so that it cannot drift unnoticed."""
 
 
 def test_first_new_member_can_join_through_a_snapshot_that_does_not_name_it() -> None:
@@ -166,7 +179,7 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
     (report,) = map(run_case, scenario.cases())
     assert report.violation is None
     assert {*scenario.sometimes} <= {*report.sometimes}, "the run has drifted: try another `seed` in the file"
-    assert scenario.sometimes or scenario.name in MISTAKES, "name the situation in `sometimes`"
+    assert scenario.sometimes or scenario.name in (*MISTAKES, *UNWATCHED), "name the situation in `sometimes`"
 
 
 @pytest.mark.sim_self_test

@@ -156,7 +156,7 @@ OTHER_TURNS: Final = (
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
     "stopped leader handed over", "truncated", "wall clock set back",
     "enqueue reported an existing job", "slot of a schedule with dates", "no leader to strike", "write failed",
-    "member added", "member removed", "snapshot skipped a grant",
+    "member added", "member removed",
 )  # fmt: skip
 """Runs also record these situations, but a campaign is not required to reach them."""
 NOTED: Final = frozenset(

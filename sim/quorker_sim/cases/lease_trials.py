@@ -52,6 +52,14 @@ SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have 
 MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
 HOLDER, RIVAL = 1, 2
+APP_PERCENT: Final = {
+    Held.RUNNING: 50,
+    Held.FETCH: 50,
+    Held.LOCK: 80,
+    Held.PREFETCHED: 100,
+    Held.LENDING: 100,
+}
+"""The share of trials with an App. The others send plain commands, and the model judges them."""
 
 
 def has_one_failure_at_most(case: Case) -> bool:
@@ -81,7 +89,7 @@ class _Trial:
             plan=(),
             ops=(),
             restores=False,
-            application=self._held in (Held.PREFETCHED, Held.LENDING) or not draw.below(2),
+            application=draw.below(100) < APP_PERCENT[self._held],
             network=replace(like.network, median_ns=MS),
             disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
             machine=MachineKnobs(),

@@ -543,10 +543,5 @@ class MemberNode(MemberHost):
         self._do(lambda: self._on_loaded(meta, store))
 
     def _on_loaded(self, meta: SnapshotMeta, store: JobStore) -> None:
-        skipped = {
-            each.session for token, each in store.leases.items() if token not in self.replica.store.leases
-        }
-        if self.replica.loading == meta and not skipped.isdisjoint(self.member._by_session):  # pyright: ignore[reportPrivateUsage]
-            self.world.note("snapshot skipped a grant")
         self.replica.snapshot_loaded(meta, store)
         self.member.on_state_replaced()

@@ -65,7 +65,7 @@ class Failing:
 
 
 def run_relay(app, outbox, failing):
-    """Run the loop of a worker's relay until it finds the table empty. Restart it if it is killed."""
+    """Run the loop of a relay until it finds the table empty. Restart it if it is killed."""
 
     def read(table, most, except_tenants):
         if not (rows := failing.call("read", table.read, most, except_tenants)) and not except_tenants:

@@ -78,9 +78,7 @@ def search(tmp_path, monkeypatch):
         monkeypatch.chdir(tmp_path)
         programs = Programs({"db": Postgres("shipping:migrate"), **hosts}, app=App("shop"), **options)
         with warnings.catch_warnings(action="ignore", category=SimulationWarning):  # It makes no calls.
-            found = Simulation(programs, Idle, faults=[]).search(1)
-        assert found.failure is None, found.failure.violation
-        return found
+            return Simulation(programs, Idle, faults=[]).search(1)
 
     return search
 
@@ -88,10 +86,18 @@ def search(tmp_path, monkeypatch):
 @pytest.mark.parametrize("source", [WITH_SQLALCHEMY, WITH_DJANGO], ids=["sqlalchemy", "django"])
 def test_the_run_waits_for_the_relay_of_another_host(search, source):
     found = search(source + TASK, {"web": "shipping:add_later", "worker": "quorker worker shipping:app"})
-    assert found.jobs == {"succeeded": 1}
+    assert (found.failure, found.jobs) == (None, {"succeeded": 1})
     assert "relay" not in str(found.warnings)
 
 
 def test_a_search_warns_if_no_host_has_a_relay(search):
     found = search(WITH_SQLALCHEMY + TASK, {"web": "shipping:add_later"}, workers_on=["web"])
+    assert found.failure is None
     assert "runs no relay" in str(found.warnings)
+
+
+def test_the_sync_orm_in_an_async_job_is_refused_before_quorker_reads_the_real_sessions(search):
+    """`django_lock_waits` asks `pg_stat_activity` only about queries that block an event loop."""
+    source = f"{WITH_DJANGO}\n@app.task(runs_in='asyncio')\nasync def ship(): add()"
+    found = search(source, {"web": "shipping:add", "worker": "quorker worker shipping:app"})
+    assert "worker blocks its event loop" in str(found.failure.violation)

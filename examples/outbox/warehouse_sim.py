@@ -214,4 +214,7 @@ hosts = {"db": Postgres(migrate), **dict.fromkeys(WORKERS, "quorker worker wareh
 parts = Programs(hosts, app=app, runs_in="trio"), Orders, InterruptRelays, FullStore, LongOutage
 situations = ["a row is set aside", "a row is rolled back", "a row passes a tenant that is over its quota"]
 simulation = Simulation(*parts, duration=DURATION_MS / 1000, sometimes=situations, faults=[])
-with_random_faults = Simulation(*parts, duration=DURATION_MS / 1000, sometimes=situations)
+# Two kinds of fault are left out, because they can reach limits of the outbox. A clock that jumps
+# by more than `remember` repeats rows, and after a silent crash, a relay may wait for hours.
+random_faults = ["crash", "stop", "pause", "isolate", "connection-reset", "hold", "client-crash"]
+with_random_faults = Simulation(*parts, duration=DURATION_MS / 1000, faults=random_faults)

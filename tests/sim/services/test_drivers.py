@@ -76,9 +76,9 @@ def test_psycopg3_pool_pipeline_and_copy():
             with connection.cursor().copy("COPY numbers FROM STDIN") as copy:
                 copy.write_row([3])
             with connection.cursor().copy("COPY numbers TO STDOUT") as copy:
-                return b"".join(copy), connection.info.host
+                return b"".join(copy), connection.info.host, pool.name
 
-    assert value_of(call) == (b"1\n2\n3\n", "db")
+    assert value_of(call) == (b"1\n2\n3\n", "db", "pool-1")
 
 
 def test_psycopg3_async_pool_pipeline_copy_and_timeout():

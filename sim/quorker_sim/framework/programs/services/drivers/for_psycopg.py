@@ -132,6 +132,7 @@ def patch_pool(module: Any, patches: Patches, _: Relays) -> None:
     """Keep programs from pools with real threads, which would connect for them."""
     patches.switch(module.ConnectionPool, "_start_workers", unchanged)
     patches.switch(module.ConnectionPool, "getconn putconn check resize drain close", _use_pool)
+    patches.set(module.BasePool, "_num_pool", 0)  # It names pools, also in the story.
 
 
 def _use_pool(real: Any, pool: Any, /, *args: Any, **named: Any) -> Any:

@@ -65,18 +65,13 @@ def with_cuts(case: Case, kinds: Sequence[FaultKind]) -> Case:
 
 def with_lost_replies(case: Case, kinds: Sequence[FaultKind]) -> Case:
     """Let a database commit without its client hearing of it, after up to a third of the requests.
-    Only two of these faults are crashes, because the restart of a program is slow."""
+    Only one request gets crashes, because the restart of a program is slow."""
     draw = Stream(case.seed, "lost replies")
     times = _request_times(case, draw)
-    wanted = [K.CRASH, K.CLIENT_CRASH, *[K.CONNECTION_RESET] * draw.between(1, len(times) // 3 + 1)]
-    usable = draw.sample([kind for kind in wanted if kind in kinds], len(times))
-    faults = (
-        _at_commit(
-            draw, at_ns, kind, 0 if kind is K.CONNECTION_RESET else draw.log_uniform(1, 30), Step.AFTER_COMMIT
-        )
-        for at_ns, kind in zip(times, usable, strict=False)
-    )
-    return _with(case, faults)
+    crashes = [(times[-1], kind, draw.log_uniform(1, 30)) for kind in (K.CRASH, K.CLIENT_CRASH)]
+    resets = [(at_ns, K.CONNECTION_RESET, 0) for at_ns in times[: draw.between(1, len(times) // 3 + 1)]]
+    faults = (_at_commit(draw, *each, Step.AFTER_COMMIT) for each in (*crashes, *resets))
+    return _with(case, (each for each in faults if each.kind in kinds))
 
 
 def with_late_commits(case: Case) -> Case:

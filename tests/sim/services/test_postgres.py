@@ -133,6 +133,17 @@ def test_the_story_of_a_deadlock_reads_like_the_race():
     ]
 
 
+def test_the_story_folds_a_poll_until_it_finds_something():
+    def poll():
+        with connect() as db, connect() as other:
+            threading.Timer(1, other.execute, ["INSERT INTO t VALUES (3)"]).start()
+            while not one(db, "SELECT id FROM t WHERE id > 2"):
+                time.sleep(0.1)
+
+    results = [line.partition(" -> ")[2] for line in statements_of(run_on_db(poll).check())]
+    assert results == ["no rows", "no rows", "1 row, and commits", "(3)"]
+
+
 def test_the_story_shows_binary_values_and_keeps_text_harmless():
     async def ask():
         db = await asyncpg.connect(URL)

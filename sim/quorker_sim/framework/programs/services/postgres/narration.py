@@ -1,13 +1,15 @@
 """Turns the messages of a session into one line for each statement, with its values and result.
 
-The outline of a story leaves out what drivers ask by themselves, and transactions that contain
-nothing else. That is a guess, so it never hides an error, a wait or a committed change.
+The outline of a story leaves out what drivers ask by themselves, polls that find nothing again and
+again, and transactions that contain nothing else. That is a guess, so it never hides an error, a
+wait or a committed change.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Final, NamedTuple
@@ -28,6 +30,7 @@ OF_DRIVERS: Final = re.compile(
     )""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
+NO_ROWS, POLLS_MAX = "no rows", 2
 BEGINS, ENDS = ("BEGIN", "START TRANSACTION"), ("COMMIT", "ROLLBACK")
 COUNTED: Final = re.compile(r"[A-Z]+ (?:0 )?(\d+)")  # a tag such as "UPDATE 2" or "INSERT 0 1"
 PLAIN_NAME: Final = re.compile(r'"[a-z_][a-z0-9_]*"')
@@ -50,11 +53,14 @@ class Narrator:
         self._count = 0  # of all rows of the current result
         self._results: list[str] = []  # A QUERY can have several statements.
         self._tags: list[str] = []
+        self._in_vain = Counter[str]()
         self._begin = ""  # It is told only before a statement that is outlined.
 
     def lines(self, replies: Sequence[tuple[Message, Message]], *, has_committed: bool) -> Iterator[Line]:
         lines = [line for request, reply in replies for line in self._on_reply(request, reply, has_committed)]
         is_told = any(reply == wire.COMMITTED for _, reply in replies)
+        if has_committed:
+            self._in_vain.clear()
         if has_committed and not is_told:
             lines[-1:] = [Line(f"{lines[-1].text}, and commits" if lines else "commits")]
         yield from lines
@@ -82,7 +88,7 @@ class Narrator:
         elif call is not None:
             self._collect(call, reply)
             if self._tags and reply.kind in wire.LAST_REPLIES[request.kind]:
-                yield from self._finished(call, is_folded=is_of_driver(call) and not has_committed)
+                yield from self._finished(call, has_committed=has_committed)
 
     def _collect(self, call: Call, reply: Message) -> None:
         statement, reader = call.statement, Reader(reply.body)
@@ -104,10 +110,10 @@ class Narrator:
         if self._rows:
             return ", ".join(self._rows) + (f" of {self._count} rows" if self._count > ROWS_MAX else "")
         if counted := COUNTED.fullmatch(tag):
-            return {"0": "no rows", "1": "1 row"}.get(counted[1], f"{counted[1]} rows")
+            return {"0": NO_ROWS, "1": "1 row"}.get(counted[1], f"{counted[1]} rows")
         return "rolled back" if tag == "ROLLBACK" and tag not in call.statement.sql.upper() else ""
 
-    def _finished(self, call: Call, *, is_folded: bool) -> Iterator[Line]:
+    def _finished(self, call: Call, *, has_committed: bool) -> Iterator[Line]:
         results, tags = _cut("; ".join(filter(None, self._results)), SQL_CHARS_MAX), ";".join(self._tags)
         self._results, self._tags = [], []
         text = sql_words(call) + (f" -> {results}" if results else "")
@@ -116,10 +122,18 @@ class Narrator:
         elif tags in ENDS and self._begin:
             yield Line(f"{self._begin}; {text}", is_outlined=False)
             self._begin = ""
-        elif is_folded:
+        elif not has_committed and tags not in ENDS and (is_of_driver(call) or self._is_poll(call, results)):
             yield Line(text, is_outlined=False)
         else:
             yield from self._outlined(text)
+
+    def _is_poll(self, call: Call, results: str) -> bool:
+        """Count how often the session has found nothing with this call since its last success."""
+        if results != NO_ROWS:
+            self._in_vain.clear()
+            return False
+        self._in_vain[text := sql_words(call)] += 1
+        return self._in_vain[text] > POLLS_MAX
 
 
 def sql_words(call: Call) -> str:

@@ -1,0 +1,23 @@
+import time
+
+import dramatiq
+from dramatiq.brokers.redis import RedisBroker
+from dramatiq.middleware import Retries
+from effects import finished
+
+broker = RedisBroker(host="cache", middleware=[Retries()], heartbeat_timeout=5000, maintenance_chance=500_000)
+
+
+@dramatiq.actor(broker=broker)
+def work(key):
+    time.sleep(0.1)
+    finished.add(key)
+
+
+def worker():
+    dramatiq.Worker(broker, worker_threads=2).start()
+    time.sleep(1e6)
+
+
+def enqueue(key):
+    work.send(key)

@@ -1,0 +1,31 @@
+import asyncio
+
+import asyncpg
+from effects import finished
+from pgqueuer import AsyncpgDriver, PgQueuer, Queries
+
+
+def setup():
+    async def install():
+        await Queries(AsyncpgDriver(await asyncpg.connect("postgresql://postgres@db/postgres"))).install()
+
+    asyncio.run(install())
+
+
+async def worker():
+    queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect("postgresql://postgres@db/postgres")))
+
+    @queuer.entrypoint("work")
+    async def work(job):
+        await asyncio.sleep(0.1)
+        finished.add(int(job.payload))
+
+    await queuer.run()
+
+
+async def enqueue(key):
+    connection = await asyncpg.connect("postgresql://postgres@db/postgres")
+    try:
+        await Queries(AsyncpgDriver(connection)).enqueue("work", b"%d" % key)
+    finally:
+        connection.terminate()

@@ -20,7 +20,9 @@ QUEUES = {
 def passes(name, seeds):
     print(f"\n{QUEUES[name]}", flush=True)
     variables = os.environ | {"PYTHONPATH": installed(QUEUES[name])}
-    return not subprocess.call([sys.executable, "queues_sim.py", name, str(seeds)], cwd=PROJECT, env=variables)
+    return not subprocess.call(
+        [sys.executable, "queues_sim.py", name, str(seeds)], cwd=PROJECT, env=variables
+    )
 
 
 def main():

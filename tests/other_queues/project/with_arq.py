@@ -11,7 +11,9 @@ async def work(context, key):
 
 
 async def worker():
-    await arq.Worker([work], redis_settings=RedisSettings("cache"), job_timeout=5, handle_signals=False).main()
+    await arq.Worker(
+        [work], redis_settings=RedisSettings("cache"), job_timeout=5, handle_signals=False
+    ).main()
 
 
 async def enqueue(key):

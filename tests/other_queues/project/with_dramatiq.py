@@ -5,6 +5,7 @@ from dramatiq.brokers.redis import RedisBroker
 from dramatiq.middleware import Retries
 from effects import finished
 
+# By default, only one command in 1,000 looks for the messages of dead workers.
 broker = RedisBroker(host="cache", middleware=[Retries()], heartbeat_timeout=5000, maintenance_chance=500_000)
 
 

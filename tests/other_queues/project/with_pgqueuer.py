@@ -4,16 +4,18 @@ import asyncpg
 from effects import finished
 from pgqueuer import AsyncpgDriver, PgQueuer, Queries
 
+URL = "postgresql://postgres@db/postgres"
+
 
 def setup():
     async def install():
-        await Queries(AsyncpgDriver(await asyncpg.connect("postgresql://postgres@db/postgres"))).install()
+        await Queries(AsyncpgDriver(await asyncpg.connect(URL))).install()
 
     asyncio.run(install())
 
 
 async def worker():
-    queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect("postgresql://postgres@db/postgres")))
+    queuer = PgQueuer(AsyncpgDriver(await asyncpg.connect(URL)))
 
     @queuer.entrypoint("work")
     async def work(job):
@@ -24,7 +26,7 @@ async def worker():
 
 
 async def enqueue(key):
-    connection = await asyncpg.connect("postgresql://postgres@db/postgres")
+    connection = await asyncpg.connect(URL)
     try:
         await Queries(AsyncpgDriver(connection)).enqueue("work", b"%d" % key)
     finally:

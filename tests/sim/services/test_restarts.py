@@ -23,6 +23,7 @@ from quorker_sim.cases.case import CustomStep
 from quorker_sim.framework.programs.verdict.outages import is_of_outage
 from quorker_sim.world.kernel import MS
 from tests.sim.framework.programs.running import idle
+from tests.support.postgres import needs_postgres
 
 URL = "postgresql://postgres@db/postgres"
 
@@ -158,6 +159,7 @@ async def with_asyncpg():
         await asyncio.sleep(0.2)
 
 
+@needs_postgres
 @pytest.mark.slow
 def test_programs_restart_with_each_driver_of_postgresql():
     server, plain = Postgres(), [partial(with_dbapi, each) for each in (psycopg, psycopg2, pg8000)]

@@ -91,7 +91,7 @@ def encoded(reply: Reply, *, is_resp3: bool) -> bytes:
         case dict():
             items = [each for pair in reply.items() for each in pair]
             head = b"%%%d" % len(reply) if is_resp3 else b"*%d" % len(items)
-        case list():
+        case _:
             items = reply
             head = b"%s%d" % (b">" if is_resp3 and isinstance(reply, Push) else b"*", len(items))
     return b"%s\r\n%s" % (head, b"".join(encoded(each, is_resp3=is_resp3) for each in items))

@@ -9,7 +9,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
-IN_BRACKETS = re.compile(r"(?:quorker|[\"/]\.\.?)\[([\w,]+)\]")
+IN_BRACKETS = re.compile(r"(?:quorker|[\"/]\.\.?)\[([\w,-]+)\]")
 IN_PROSE = re.compile(r"\bextras?(?:\]\(\S+\))?\s+(`\w+`(?:(?:,|\s+and)\s+`\w+`)*)")
 INSTALLS = re.compile(r"(?i)pip install|\binstall\s+(?:`?quorker|the\s+\[?extra)|you\s+need\s+the\s+extra")
 USED_BY = {
@@ -40,7 +40,7 @@ def with_included(extras):
 
 def lacking(text):
     """Return the extras that a page uses, but does not tell its reader to install."""
-    named = set(re.findall(r"\w+", " ".join(IN_BRACKETS.findall(text) + IN_PROSE.findall(text)))) - {"and"}
+    named = set(re.findall(r"[\w-]+", " ".join(IN_BRACKETS.findall(text) + IN_PROSE.findall(text)))) - {"and"}
     used = {extra for extra, pattern in USED_BY.items() if re.search(pattern, text)}
     return used - with_included(named)
 

@@ -37,7 +37,8 @@ def simulation_of(queue):
             raise AssertionError(f"the jobs {sorted(self.accepted - finished)} have not run")
 
     store = {"cache": Redis()} if queue in ("arq", "dramatiq") else {"db": Postgres(f"{module}:setup")}
-    return Simulation(Programs({**store, "worker": f"{module}:worker"}), Jobs, wait_seconds=WAIT_SECONDS + 20)
+    programs = Programs({**store, "worker": f"{module}:worker"}, expected_errors=[SystemExit])
+    return Simulation(programs, Jobs, wait_seconds=WAIT_SECONDS + 20)
 
 
 def main(queue, seeds):

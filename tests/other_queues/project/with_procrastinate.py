@@ -1,4 +1,5 @@
 import asyncio
+import sys
 
 import procrastinate
 from effects import finished
@@ -28,6 +29,7 @@ def setup():
 
 def worker():
     app.run_worker(concurrency=2)
+    sys.exit(1)  # The worker returns normally if its listener cannot reconnect, and must be restarted.
 
 
 def enqueue(key):

@@ -279,7 +279,7 @@ def test_a_workload_reads_committed_data_and_cannot_change_it():
         (f"SET lock_timeout = 50; {WAIT}", "in one message"),
         ("SET lock_timeout = 'soon'", "sets lock_timeout to 'soon'"),
         ("SET standard_conforming_strings = off", "sets standard_conforming_strings to off"),
-        ("GRANT pg_write_server_files TO postgres", "can change real files"),
+        ("GRANT pg_write_server_files TO postgres", "can reach real files"),
         ("BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE; TABLE t", "leave DEFERRABLE out"),
     ],
 )

@@ -109,6 +109,7 @@ def test_words_that_are_names_or_data_stay_without_a_warning(sql):
         ("SELECT localtime /**/ (2)", "SELECT pg_catalog.localtime /**/ (2)"),
         ('set local"lock_timeout" to 1', 'set local quorker."lock_timeout" to 1'),
         ("ALTER ROLE a SET statement_timeout = 1", "ALTER ROLE a SET quorker.statement_timeout = 1"),
+        ("FOR i IN 0..current_date - d", "FOR i IN 0..pg_catalog.current_date() - d"),
         ("RESET lock_timeout", "RESET quorker.lock_timeout"),
     ],
 )
@@ -136,7 +137,15 @@ def test_what_may_not_be_simulated_gets_a_warning(sql, words):
 
 
 @pytest.mark.parametrize(
-    "value", ["'now'::date", "timestamp ' Today '", "CAST('tomorrow 9:00' AS timestamptz)"]
+    "value",
+    [
+        "'now'::date",
+        "'NOW()'::timestamptz",
+        "'[today,tomorrow)'::daterange",
+        "timestamp '9:00 am today UTC'",
+        "timestamp ' Today '",
+        "CAST('tomorrow 9:00' AS timestamptz)",
+    ],
 )
 def test_a_certain_reading_of_the_real_clock_is_refused(value):
     assert "use now()" in rewritten(f"SELECT {value}").refusals[0]

@@ -10,6 +10,7 @@ from typing import Final
 import trio
 
 from quorker_sim.framework.programs.processes.process import ProgramProcess, current
+from quorker_transport.machine import REAL, running_on
 
 
 class Turns(trio.abc.Instrument):
@@ -45,3 +46,10 @@ class Turns(trio.abc.Instrument):
 
 
 TURNS: Final = Turns()
+
+
+@contextmanager
+def on_real_machine() -> Generator[None]:
+    """Let the simulator's own code use real files, sockets and signals during a program's turn."""
+    with running_on(REAL), TURNS.given_to(None):
+        yield

@@ -22,7 +22,7 @@ import struct
 import tempfile
 import threading
 from collections.abc import Generator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 from os import read, write  # These names keep the real functions during a run.
 from select import POLLIN, poll
@@ -31,28 +31,22 @@ from typing import Final
 
 import trio
 
-from quorker_sim.framework.programs.disk.turns import TURNS
+from quorker_sim.framework.programs.disk.turns import TURNS, on_real_machine
 from quorker_sim.framework.programs.network.sockets import Address, ProgramSocket
 from quorker_sim.framework.programs.network.tcp import WINDOW_BYTES
 from quorker_sim.framework.programs.processes.process import ProgramProcess, block, current, here
 from quorker_sim.framework.programs.services.drivers.patches import refuse_old_connection
 from quorker_sim.framework.programs.services.drivers.settings import Settings
-from quorker_sim.framework.programs.services.postgres.wire import CANCEL
+from quorker_sim.framework.programs.services.postgres import wire
 from quorker_sim.framework.programs.services.service import Peer
 from quorker_sim.framework.programs.threading.switching import die
 from quorker_sim.real.threads import in_loop, is_simulated_thread
-from quorker_transport.machine import REAL, running_on
+from quorker_transport.machine import running_on
 
 FOLDER_NAME: Final = "quorker-relay-"
 USABLE_PATH: Final = re.compile(r"[\w/.-]{1,64}", re.ASCII)
 """The whole path of a Unix socket has at most 103 bytes, and libpq splits a host at commas."""
 SOCKET_IN_MESSAGE: Final = re.compile(r'on socket "([^"]+)/\.s\.PGSQL\.\d+"')
-
-
-@contextmanager
-def _on_real_machine() -> Generator[None]:
-    with running_on(REAL), TURNS.given_to(None):
-        yield
 
 
 class Relay(ProgramSocket):
@@ -70,7 +64,7 @@ class Relay(ProgramSocket):
         self._peer: Peer | None = None
         self._far, self._far_number = poll(), -1
         self._real = ExitStack()
-        with _on_real_machine():
+        with on_real_machine():
             os.mkdir(folder, 0o700)
             self._listener = self._real.enter_context(socket.socket(socket.AF_UNIX))
             self._listener.bind(f"{folder}/.s.PGSQL.{settings.targets[0][1]}")
@@ -85,7 +79,7 @@ class Relay(ProgramSocket):
         """Accept libpq's connection, and begin the simulated one. Further calls do nothing."""
         if self._far_number >= 0:
             return
-        with _on_real_machine(), self._listener:
+        with on_real_machine(), self._listener:
             self._near = self._real.enter_context(self._listener.accept()[0])
             self._near.setblocking(False)
         self._dial_next()
@@ -127,9 +121,9 @@ class Relay(ProgramSocket):
         elif (
             error := self._line.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         ) and not self.try_next_host():
-            fields = b"M%s\0\0" % os.strerror(error).encode()
+            reason = wire.with_fields(wire.ERROR, {wire.MESSAGE: os.strerror(error)})
             with suppress(OSError):  # libpq shows this ErrorResponse as the reason.
-                write(self._near.fileno(), b"E" + struct.pack("!I", len(fields) + 4) + fields)
+                write(self._near.fileno(), reason.packed())
                 self._near.shutdown(socket.SHUT_WR)
 
     def pump_out(self) -> None:
@@ -187,7 +181,7 @@ class Relay(ProgramSocket):
 
     def cancel_steps(self, backend: int) -> Generator[tuple[ProgramSocket, int]]:
         """Ask the server to cancel a statement, and yield each event that this must wait for."""
-        request = struct.pack("!4I", 16, CANCEL, backend, 0)
+        request = struct.pack("!4I", 16, wire.CANCEL, backend, 0)
         with self._new_line() as line, suppress(OSError):
             while request:
                 yield line, EVENT_WRITE
@@ -227,7 +221,7 @@ class Relays(trio.abc.Instrument):
     def _root(self) -> str:
         if USABLE_PATH.fullmatch(scratch := str(here().site.scratch)):
             return scratch
-        with _on_real_machine():
+        with on_real_machine():
             return self._undo.enter_context(tempfile.TemporaryDirectory(prefix="quorker-", dir="/tmp"))
 
     def own(self, host: str) -> Relay:

@@ -186,7 +186,7 @@ def explained(error: dict[str, str]) -> str:
     """Return the message of an error, with a remedy if an argument of `Postgres` is missing."""
     message = error[wire.MESSAGE]
     if message.startswith("permission denied to create extension"):
-        return f"{message} (pass extensions=[...] to Postgres)"
+        return f"{message} (pass extensions=[...] to Postgres, unless it reaches other servers)"
     argument = {"28000": "user", "3D000": "database"}.get(error[wire.CODE])
     return f"{message} (pass {argument}=... to Postgres)" if argument else message
 

@@ -17,13 +17,13 @@ from __future__ import annotations
 import math
 import re
 import signal
-from collections.abc import Generator, Iterable, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import ExitStack, closing
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import FaultKind, Step
-from quorker_sim.framework.programs.disk.turns import TURNS
+from quorker_sim.framework.programs.disk.turns import on_real_machine
 from quorker_sim.framework.programs.network.tcp import KEEPALIVE, Connection
 from quorker_sim.framework.programs.services.postgres import catalog, timeouts, wire
 from quorker_sim.framework.programs.services.postgres.backend import Backend, QueryFailed, connect, explained
@@ -38,7 +38,6 @@ from quorker_sim.framework.programs.services.postgres.values import encoded
 from quorker_sim.framework.programs.services.postgres.wire import Message, Reader
 from quorker_sim.framework.programs.services.service import Engine
 from quorker_sim.world.kernel import SECOND, US
-from quorker_transport.machine import REAL, running_on
 
 DELAY_CHANCE, DELAY_SECONDS_MIN, DELAY_SECONDS_MAX = 1 / 4, 1e-4, 2e-2
 COMMIT: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
@@ -50,13 +49,6 @@ UNLEXABLE: Final = {
     "client_encoding": ("BIG5", "GB18030", "GBK", "JOHAB", "SHIFT_JIS_2004", "SJIS", "UHC"),
 }
 """With these settings, `sql_text` would not know where a string ends."""
-
-
-@contextmanager
-def _really() -> Generator[None]:
-    """Use the real sockets, clocks and signals."""
-    with running_on(REAL), TURNS.given_to(None):
-        yield
 
 
 class Bridge(Engine[SqlSession]):
@@ -81,13 +73,13 @@ class Bridge(Engine[SqlSession]):
         return SqlSession(connection, number)
 
     def step(self) -> float:
-        with _really():
+        with on_real_machine():
             while any(self._advance(each) for each in self._living()):
                 self._continue_freed()
         return min((min(each.starts_at, each.expires_at) for each in self._living()), default=math.inf)
 
     def crash(self) -> None:
-        with _really():
+        with on_real_machine():
             self._close_sessions()
             self._monitor.has_new_commit()  # Dropping temporary tables is a commit too.
 
@@ -326,7 +318,7 @@ class Bridge(Engine[SqlSession]):
             raise InvalidInput(f"the query {sql!r:.200} {refusal}")
         self.process.errors.evidence.suspicions.update({each: f"a query {each}" for each in text.doubts})
         requests = [*wire.extended_query("", text.sql, [*map(encoded, parameters)]), Message(wire.SYNC)]
-        with _really():
+        with on_real_machine():
             wall_us = self._wall_us()
             self._server.set_clock(Readings(wall_us, wall_us, wall_us, 0))
             try:

@@ -26,13 +26,17 @@ TOKEN: Final = re.compile(
     | (?P<dollars> (?P<tag> \$(?:[{LETTER}][{LETTER}0-9]*+)?\$ ) .*? (?: (?P=tag) | \Z ) )
     | (?P<word> [{LETTER}][{LETTER}0-9$]*+ )
     | (?P<number> \$?[0-9]++ )
-    | (?P<sign> :: | := | \S )""",
+    | (?P<sign> :: | := | \.\. | \S )""",
     re.VERBOSE | re.DOTALL | re.ASCII,
 )
 COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 REWRITTEN: Final = re.compile(rf"\b({'|'.join([*CLOCK_KEYWORDS, *TIMEOUTS])})\b", re.IGNORECASE)
-RELATIVE_TIME: Final = re.compile(r"\s*(now|today|tomorrow|yesterday)[\s\d:]*", re.IGNORECASE)
-TIME_TYPES: Final = ("date", "time", "timetz", "timestamp", "timestamptz", "zone")
+RELATIVE_WORD: Final = r"(?:now|today|tomorrow|yesterday)"
+BESIDE_TIME: Final = r"[\W\d]|[ap]m|utc|gmt|infinity"  # PostgreSQL even accepts 'now()' and '[now,)'.
+RELATIVE_TIME: Final = re.compile(
+    rf"(?:{BESIDE_TIME})*+{RELATIVE_WORD}(?:{BESIDE_TIME}|{RELATIVE_WORD})*+", re.IGNORECASE
+)
+TIME_TYPE: Final = re.compile(r"date|time(stamp)?(tz)?|zone|(date|ts|tstz)(multi)?range")
 UNSIMULATED: Final = {
     word: effect
     for effect, words in {
@@ -47,7 +51,7 @@ UNSIMULATED: Final = {
     }.items()
     for word in words.split()
 }
-FORBIDDEN_ROLES: Final = ("pg_execute_server_program", "pg_write_server_files")
+FORBIDDEN_ROLES: Final = ("pg_execute_server_program", "pg_read_server_files", "pg_write_server_files")
 WORDS: Final = (
     *CLOCK_KEYWORDS,
     *UNSIMULATED,
@@ -189,7 +193,7 @@ class _Statement:
                 self._note_timeout(value)
         elif RELATIVE_TIME.fullmatch(value):
             is_cast = self._word(at + 1) == "::" or (caller, self._word(at + 1)) == ("cast", "as")
-            is_certain = self._word(at + 2 if is_cast else at - 1) in TIME_TYPES
+            is_certain = TIME_TYPE.fullmatch(self._word(at + 2 if is_cast else at - 1))
             (self._result.refusals if is_certain else self._result.doubts).append(relative_time_words(value))
         elif (self._is_body or self._is_code(at)) and (found := REWRITTEN.search(value)):
             self._result.doubts.append(
@@ -202,7 +206,7 @@ class _Statement:
         if name in UNSIMULATED:
             self._result.doubts.append(f"uses {name}, which {UNSIMULATED[name]}")
         elif name in FORBIDDEN_ROLES:
-            self._result.refusals.append(f"uses the role {name}, which can change real files: leave it out")
+            self._result.refusals.append(f"uses the role {name}, which can reach real files: leave it out")
         elif name == "listen" and self._is_body and self._word(at - 1) in BEGINNINGS:
             self._result.doubts.append(
                 "runs LISTEN in a function, so its notifications come late: send it directly"

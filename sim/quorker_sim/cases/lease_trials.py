@@ -175,7 +175,8 @@ class _Trial:
             self._use(0, "revoke", RIVAL)
             self._use(self._inside(), self._draw.choice(("revoke", "restart-worker")))
             return
-        self._case = replace(self._case, application=self._case.application or self._held is Held.FETCH)
+        self._case = replace(self._case, application=self._held is Held.FETCH or self._case.seed % 2 == 0)
+        self._may_add_event = not self._draw.below(2)  # The end of a session hides what was left behind.
         for moment in range(MOMENTS[0], MOMENTS[1] + 1):
             at = 60 * (moment - 1)
             self._fault(at, F.CLIENT_CANCEL, 50, amount=moment)
@@ -185,6 +186,7 @@ class _Trial:
             if not self._draw.below(3):
                 self._take_lock(at + 1, RIVAL, 2, 20)
             self._take_lock(at + 10, HOLDER, 2, 30)
+            self._take_free_lock(at + 20, 10)
 
     def _new_leader(self) -> None:
         if self._draw.below(2):
@@ -250,11 +252,8 @@ class _Trial:
         self._take_lock(-120, RIVAL, 1, 120 + self._inside())
         self._take_lock(-80, RIVAL, 0, endless)
         self._take_lock(-60, HOLDER, 1, endless)
-        if self._case.application:
-            for at in (-100, *3 * (self._in_flight(),)):
-                self._use(at, "free-lock")
-        else:
-            self._take_lock(self._in_flight(), HOLDER, 3, endless)
+        for at in (-100, *3 * (self._in_flight(),)):
+            self._take_free_lock(at, endless)
         self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
 
     def _fetch(self) -> None:
@@ -309,3 +308,9 @@ class _Trial:
             self._use(at, "lock", client)
         else:
             self._op(at, K.LOCK, client, resource=resource, wait=True, hold_ms=hold_ms)
+
+    def _take_free_lock(self, at: int, hold_ms: int) -> None:
+        if self._case.application:
+            self._use(at, "free-lock")
+        else:
+            self._op(at, K.LOCK, resource=10 + len(self._case.ops), hold_ms=hold_ms)

@@ -240,7 +240,7 @@ def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records
 
 @pytest.mark.sim_self_test
 def test_debounced_job_need_not_have_the_mutex_of_a_later_call():
-    assert run_case(expand(20016, HISTORY)).violation is None
+    assert run_case(expand_plain(20016, HISTORY)).violation is None
 
 
 def test_recovery_deletes_only_the_surplus_jobs_of_a_schedule():

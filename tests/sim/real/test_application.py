@@ -22,6 +22,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand_plain
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.real_stack import with_troubled_clients
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import around, bug, planted
@@ -33,6 +34,7 @@ from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.application.workload import SLOTS_MAX, AppWorkload, surplus_slots
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import Stream
 from tests.support.lone_store import LoneStore
 
 GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
@@ -240,7 +242,10 @@ def test_workflow_that_only_gathers_branches_without_steps_needs_no_step_records
 
 @pytest.mark.sim_self_test
 def test_debounced_job_need_not_have_the_mutex_of_a_later_call():
-    assert run_case(expand_plain(20016, HISTORY)).violation is None
+    draw = Stream(20016, "focus", HISTORY.name)
+    draw.chance(0)  # The seed made these two draws when it found the mistake.
+    draw.below(5)
+    assert run_case(with_troubled_clients(draw, expand_plain(20016, HISTORY))).violation is None
 
 
 def test_recovery_deletes_only_the_surplus_jobs_of_a_schedule():

@@ -173,6 +173,7 @@ nav:
           - project/notebooks/7_break_your_own_job.ipynb.md
           - project/notebooks/8_your_own_state_machine.ipynb.md
           - project/notebooks/9_plan_a_deployment.ipynb.md
+          - project/notebooks/10_two_transactions.ipynb.md
   - Internals:
       - architecture.md
       - Read the source: reading-guide.md

@@ -8,6 +8,7 @@ class Application(NamedTuple):
     about: str
     preparation: tuple[str, ...] = ()  # the arguments of `python`, for each command before the search
     refusal: str = ""  # the words with which the simulator must refuse it
+    repository: str = ""  # for an application that is not on PyPI; its version is a tag there
 
 
 FLASK, DJANGO = "flask==3.1.3", "django==5.2.20 django-tasks==0.12.0"
@@ -18,9 +19,31 @@ SITE = (
     "manage.py migrate -v 0",
     "manage.py createsuperuser -v 0 --noinput --username ann --email ann@shop.test",
 )
+# These releases run on Python 3.11.
+HEALTHCHECKS = (
+    "healthchecks==3.13 django==5.2.20 psycopg[binary]==3.2.13 aiosmtpd==1.4.6 django-compressor==4.6 "
+    "django-stubs-ext==5.2.7 fido2==2.0.0 oncalendar==1.1 pycurl==7.45.7 pyjwt==2.10.1 pyotp==2.9.0 "
+    "segno==1.6.6 statsd==4.0.1 whitenoise==6.11.0"
+)
+LINKDING = (
+    "linkding==1.41.0 django==5.1.10 beautifulsoup4==4.12.3 bleach==6.1.0 bleach-allowlist==1.0.3 "
+    "django-registration==3.4 django-widget-tweaks==1.5.0 djangorestframework==3.15.2 huey==2.5.1 "
+    "markdown==3.7 mozilla-django-oidc==4.0.1 waybackpy==3.0.6"
+)
 LISTED = (
     Application("datasette==0.65.7", "`datasette serve`, with `own_packages`", TABLE),
     Application(f"wagtail==8.1.1 {DJANGO}", "a new site, with login and uploads", SITE),
+    Application(
+        HEALTHCHECKS,
+        "its API and pings, on PostgreSQL with psycopg 3",
+        repository="https://github.com/healthchecks/healthchecks",
+    ),
+    Application(
+        LINKDING,
+        "its API, on PostgreSQL",
+        ("""-c 'import os; os.makedirs("data", exist_ok=True)'""",),
+        repository="https://github.com/sissbruecker/linkding",
+    ),
     Application("hypercorn==0.18.0 quart==0.22.0", "Quart, with `--workers 0`"),
     Application(f"huey==3.6.0 {FLASK}", "Flask and the consumer on one host"),
     Application(

@@ -2,6 +2,7 @@
 
 import argparse
 import json
+import os
 import re
 import shlex
 import shutil
@@ -20,11 +21,13 @@ SEEDS = 20
 
 
 def environment(application, home):
-    """Return all variables of a search. It inherits none, so no SDK finds real credentials."""
-    requirements = application.requirements.lower().split()
+    """Return all variables of a search. It inherits only those that locate PostgreSQL, so no SDK
+    finds real credentials."""
+    requirements = application.requirements.lower().split()[1 if application.repository else 0 :]
     present = {f"{each.name}=={each.version}".lower().replace("_", "-") for each in distributions()}
     return {
         "PYTHONPATH": "" if present.issuperset(requirements) else installed(*requirements),
+        **{name: os.environ[name] for name in ("PATH", "QUORKER_POSTGRES_BIN") if name in os.environ},
         "HOME": home,
         "TMPDIR": tempfile.mkdtemp(dir=home),  # apart from the project, as on a user's machine
         "AWS_EC2_METADATA_DISABLED": "true",
@@ -32,9 +35,18 @@ def environment(application, home):
     }
 
 
+def clone(application, folder):
+    tag = f"v{application.requirements.split()[0].partition('==')[2]}"
+    options = ("--quiet", "--config", "advice.detachedHead=false", "--depth", "1", "--branch", tag)
+    return subprocess.call(["git", "clone", *options, application.repository, folder])
+
+
 def search(name, seeds):
     with tempfile.TemporaryDirectory() as home:
-        folder = shutil.copytree(HERE / "project", Path(home, "project"))
+        folder = Path(home, "project")
+        if APPLICATIONS[name].repository and (code := clone(APPLICATIONS[name], folder)):
+            return {"failure": f"`git clone` exits with {code}"}
+        shutil.copytree(HERE / "project", folder, dirs_exist_ok=True)
         variables = environment(APPLICATIONS[name], home)
         for command in (*APPLICATIONS[name].preparation, f"measure.py {name} {seeds}"):
             if code := subprocess.call([sys.executable, *shlex.split(command)], cwd=folder, env=variables):

@@ -18,9 +18,12 @@ import pytest
 from nbclient import NotebookClient
 from PIL import Image, ImageChops, ImageDraw
 
+from tests.support.postgres import needs_postgres
+
 pytestmark = pytest.mark.slow
 
-NOTEBOOKS = sorted((Path(__file__).resolve().parents[2] / "notebooks").glob("*.ipynb"))
+FOLDER = Path(__file__).resolve().parents[2] / "notebooks"
+NOTEBOOKS = sorted(FOLDER.glob("*.ipynb"), key=lambda path: int(path.name.partition("_")[0]))
 MAKER = runpy.run_path(str(NOTEBOOKS[0].parents[1] / "docs/make_notebook_outputs.py"))
 LOGIC = (
     ast.FunctionDef,
@@ -44,9 +47,13 @@ NAMES = [
     "7_break_your_own_job",
     "8_your_own_state_machine",
     "9_plan_a_deployment",
+    "10_two_transactions",
 ]
-HAVE_CODE = NAMES[-4:]  # these define hosts, tasks, state machines and sweeps that the reader changes
-SWEEP = "9_plan_a_deployment"  # Its 30 failovers take too long for CI.
+HAVE_CODE = NAMES[5:9]  # these define hosts, tasks, state machines and sweeps that the reader changes
+MARKS = {  # These take too long for CI.
+    "9_plan_a_deployment": [pytest.mark.sim_self_test],
+    "10_two_transactions": [pytest.mark.sim_self_test, needs_postgres],
+}
 SHADES = 64  # how far a color of a stored picture may be from the one that is drawn now
 STALE = "a stored output is stale: run `make notebook-outputs`, and check the text beside it"
 FAILS = "raises-exception"  # the tag with which Jupyter continues after a cell that fails
@@ -144,13 +151,13 @@ def client(tmp_path_factory):
     client = NotebookClient(
         nbformat.v4.new_notebook(), timeout=CELL_SECONDS, kernel_name="python3", coalesce_streams=True
     )
-    with client.setup_kernel(env=os.environ | settings):
+    with client.setup_kernel(env=os.environ | settings, cwd=FOLDER):
         yield client
 
 
 @pytest.mark.parametrize(
     "path",
-    [pytest.param(path, marks=pytest.mark.sim_self_test if path.stem == SWEEP else ()) for path in NOTEBOOKS],
+    [pytest.param(path, marks=MARKS.get(path.stem, ())) for path in NOTEBOOKS],
     ids=lambda path: path.stem,
 )
 def test_notebook_runs_and_gives_its_stored_outputs(path: Path, client: NotebookClient) -> None:

@@ -1,11 +1,13 @@
-"""Draws the events that led to a violation as a sequence diagram: a vertical line for each process,
-and a row for each event. The rows are in order, but not to scale, so no two labels collide."""
+"""Draws the events that led to a violation as a sequence diagram: a vertical line for each process
+and for each session of a database, and a row for each event. The rows are in order, but not to
+scale, so no two labels collide."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Mapping
 from dataclasses import replace
+from itertools import cycle
 from typing import Final
 
 from quorker_core.errors import InvalidInput
@@ -34,6 +36,7 @@ MARKS: Final = {  # the marker, its color and size, and its name in the legend
     K.SEND: ("o", c.BLUE, 4, ""),
 }
 USUAL_MARK: Final = ("o", c.INK, 5, "")
+SESSION_COLORS: Final = (c.GREEN, c.AMBER, c.GREY)
 
 
 def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) -> None:
@@ -48,8 +51,10 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     sends = {each.number for each in events if each.kind is K.SEND} | {*filter(None, map(sending_of, events))}
     arrivals = {sending_of(each): each for each in (*reversed(story.events), *events)}
     drawn = (*events, *(story[each] for each in sends))
-    used = {_process(lane) for event in drawn for lane in (event.lane, str(event.details.get("to", RUN)))}
+    used = {_process(lane) for event in drawn for lane in (_lane(event), str(event.details.get("to", RUN)))}
     lanes = [lane for lane in lanes_of(story) if lane in used - {NEMESIS, RUN}]
+    sessions = dict(zip(dict.fromkeys(map(_lane, filter(_session, events))), cycle(SESSION_COLORS)))
+    lanes += sessions
     apart = max(COLUMN_INCHES, *((len(lane) + 2) * BOLD_INCHES for lane in lanes), 0)
     columns = {lane: (position + 0.4) * apart for position, lane in enumerate(lanes)}
     width = len(lanes) * apart + max(len(c.printable(_words(event))) for event in events) * BOLD_INCHES
@@ -63,6 +68,9 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     for row, event in enumerate(events):
         if not row or c.ms_text(event.at_ns) != c.ms_text(events[row - 1].at_ns):
             c.write_left(axes, row + 1.5, c.ms_text(event.at_ns), color=c.GREY, size=8)
+        if color := sessions.get(_lane(event)):
+            left = columns[_lane(event)] - apart / 4
+            c.box(axes, left, width, row + 1.5, 0.9, color=c.tint(color, 0.2), zorder=0)
         is_key = any(each.number in keys for each in steps[row])
         _draw_event(axes, replace(event, kind=_marked_as(steps[row])), row + 1.5, columns, is_key=is_key)
     rows = {each.number: row for row, step in enumerate(steps) for each in step}
@@ -85,6 +93,15 @@ def _marked_as(step: Step) -> EventKind:
     return of_disk[-1] if of_disk and step[0].kind is not K.START else step[0].kind
 
 
+def _session(event: StoryEvent) -> str:
+    """Return the session of a server's event, such as "web#3", or an empty text."""
+    return str(event.details.get("session", "")) if event.kind is K.NOTE else ""
+
+
+def _lane(event: StoryEvent) -> str:
+    return f"{event.lane} {_session(event)}".strip()
+
+
 def _process(lane: str) -> str:
     """Return the member for the lane of a disk, and any other lane as it is."""
     return f"n{lane[1:]}" if lane[0] == "d" and lane[1:].isdigit() else lane
@@ -99,7 +116,7 @@ def _draw_event(
     axes: c.Drawing, event: StoryEvent, y: float, columns: Mapping[str, float], *, is_key: bool
 ) -> None:
     marker, color, size, label = MARKS.get(event.kind, USUAL_MARK)
-    lane, text_x = _process(event.lane), max(columns.values(), default=0) + 0.7 * COLUMN_INCHES
+    lane, text_x = _process(_lane(event)), max(columns.values(), default=0) + 0.7 * COLUMN_INCHES
     if lane in columns:
         axes.plot([columns[lane]], [y], marker, color=color, markersize=size, zorder=6, label=label)
     if color == c.RED:

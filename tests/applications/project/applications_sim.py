@@ -4,7 +4,7 @@ from pathlib import Path
 
 import web_clients as web
 
-from quorker_sim import Programs, Simulation, Workload
+from quorker_sim import Postgres, Programs, Simulation, Workload
 
 RUNSERVER = "runserver 0.0.0.0:8000 --noreload"
 
@@ -58,6 +58,12 @@ def on_web(commands, workload, **options):
     return Simulation(Programs({"web": commands}, **options), workload)
 
 
+def on_postgres(name, variables, workload):
+    setup = [f"{variables} manage.py migrate", f"{variables} first_users.py {name}"]
+    hosts = {"web": f"{variables} manage.py {RUNSERVER}", "db": Postgres(setup, user=name, database=name)}
+    return Simulation(Programs(hosts), workload)
+
+
 def notes(**options):
     return Items(web.add_note, web.list_notes, **options)
 
@@ -83,6 +89,16 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
         f"manage.py {RUNSERVER}",
         Items(web.add_document, web.list_documents, prepare=web.log_in),
         copy_on_write=["."],
+    ),
+    "healthchecks": lambda: on_postgres(
+        "healthchecks",
+        "DB=postgres DB_HOST=db DB_NAME=healthchecks DB_USER=healthchecks DEBUG=False SITE_ROOT=http://web:8000",
+        Items(web.add_check, web.list_checks),
+    ),
+    "linkding": lambda: on_postgres(
+        "linkding",
+        "LD_DB_ENGINE=postgres LD_DB_HOST=db DJANGO_SETTINGS_MODULE=bookmarks.settings.prod",
+        Items(web.add_bookmark, web.list_bookmarks),
     ),
     "hypercorn": lambda: on_web("hypercorn quart_app:app --bind 0.0.0.0:8000 --workers 0", notes()),
     "huey": lambda: on_web(

@@ -1,8 +1,8 @@
 """`measure.py NAME SEEDS` searches one simulation, prints the summary, and writes result.json."""
 
 import json
+import os
 import sys
-import time
 from pathlib import Path
 
 from applications_sim import SIMULATIONS
@@ -13,6 +13,6 @@ print(search.evidence())
 result = {
     "failure": failure,
     "is_deterministic": not any("deterministic" in each for each in search.warnings),
-    "seconds": time.process_time() / search.runs,
+    "seconds": sum(os.times()[:4]) / search.runs,  # with the processes of PostgreSQL
 }
 Path("result.json").write_text(json.dumps(result))

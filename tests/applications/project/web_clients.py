@@ -3,6 +3,8 @@
 import requests
 
 USER = ("ann", "made-up")
+API_KEY = "x" * 32
+TOKEN = {"Authorization": f"Token {API_KEY}"}
 EVENT = "BEGIN:VCALENDAR\nVERSION:2.0\nPRODID:x\nBEGIN:VEVENT\nUID:{}\nDTSTART:20240101T100000Z\nEND:VEVENT\nEND:VCALENDAR\n"
 
 
@@ -60,3 +62,21 @@ def add_document(cookies, item):
 
 def list_documents(cookies):
     return http("GET", "/admin/documents/", cookies=cookies).text
+
+
+def add_check(item):
+    check = http("POST", "/api/v3/checks/", json={"name": item}, headers={"X-Api-Key": API_KEY}).json()
+    http("GET", f"/ping/{check['uuid']}")
+
+
+def list_checks():
+    return http("GET", "/api/v3/checks/", headers={"X-Api-Key": API_KEY}).text
+
+
+def add_bookmark(item):
+    bookmark = {"url": f"http://news.test/{item}", "title": item, "tag_names": ["news"]}
+    http("POST", "/api/bookmarks/?disable_scraping", json=bookmark, headers=TOKEN)
+
+
+def list_bookmarks():
+    return http("GET", "/api/bookmarks/", headers=TOKEN).text

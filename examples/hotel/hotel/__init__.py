@@ -1,0 +1,1 @@
+"""A Django shop that sells the rooms of a hotel for one night."""

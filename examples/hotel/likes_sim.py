@@ -19,7 +19,9 @@ class Likes(Workload):
     def check(self, client):
         call = yield client.call(post, self.view, timeout_ms=10_000)
         assert call.ok, f"no service after the faults: {call.error}"
-        assert call.value["likes"] > self.confirmed, f"{self.confirmed + 1} likes became {call.value['likes']}"
+        assert call.value["likes"] > self.confirmed, (
+            f"{self.confirmed + 1} likes became {call.value['likes']}"
+        )
 
 
 class Readers(Workload):

@@ -38,7 +38,9 @@ def check_bug(name, seeds):
     with chdir(file.parent):
         failure = simulation_at(f"{file}:{name}").search().failure
         assert failure, "the default search does not find it"
-        assert re.search(bug.symptom, str(failure.violation)), f"seed {failure.case.seed}: {failure.violation}"
+        assert re.search(bug.symptom, str(failure.violation)), (
+            f"seed {failure.case.seed}: {failure.violation}"
+        )
         fixed = simulation_at(f"{file}:{bug.fix}")
         alarm = fixed.run(failure.case.seed)
         if seeds and not alarm.violation:

@@ -1,0 +1,45 @@
+"""The names in Django's SQL are the same in each run."""
+
+import pytest
+
+from quorker_sim import Postgres, Programs, Simulation, Workload
+from tests.support.postgres import needs_postgres
+
+PROGRAM = """
+from concurrent.futures import ThreadPoolExecutor
+
+from django.conf import settings
+from django.db import connection, connections, transaction
+
+database = {"ENGINE": "django.db.backends.postgresql", "HOST": "db", "NAME": "postgres", "USER": "postgres"}
+settings.configure(DATABASES={"default": database})
+
+
+def names():
+    with transaction.atomic(), connection.chunked_cursor() as cursor:
+        found = transaction.savepoint(), cursor.name
+    connection.close()
+    return found
+
+
+def in_two_threads():
+    with ThreadPoolExecutor(1) as pool:
+        return names(), pool.submit(names).result(), str(pool.submit(connections["default"].commit).exception())
+"""
+
+
+@needs_postgres
+@pytest.mark.slow
+def test_savepoints_and_cursors_are_named_by_the_number_of_their_thread(tmp_path, monkeypatch):
+    (tmp_path / "django_names.py").write_text(PROGRAM)
+    monkeypatch.syspath_prepend(tmp_path)
+
+    class Names(Workload):
+        def check(self, client):
+            yield client.call("django_names:in_two_threads", timeout_ms=10_000)
+
+    run = Simulation(Programs({"db": Postgres()}), Names, faults=[]).run(0)
+    run.check()
+    first, second, of_shared_connection = run.history[-1].value
+    assert (first, second) == (("s1_x1", "_django_curs_1_sync_1"), ("s2_x1", "_django_curs_2_sync_1"))
+    assert "can only be used in that same thread" in of_shared_connection

@@ -4,7 +4,6 @@ import time
 from contextlib import contextmanager, suppress
 
 from redis import Redis
-from redis.exceptions import LockError
 from sqlalchemy import create_engine, text
 from sqlalchemy.exc import OperationalError
 
@@ -57,7 +56,7 @@ def transfer_in_order(source, target):
 @contextmanager
 def last_invoice():
     """Give the number of the last invoice, under a lock that expires after one second."""
-    with suppress(LockError), cache.lock("invoices", timeout=1):
+    with cache.lock("invoices", timeout=1, raise_on_release_error=False):
         last = execute("SELECT last FROM invoices")
         time.sleep(0.05)  # stands for rendering the next invoice
         yield last

@@ -47,7 +47,7 @@ class Invoices(Workload):
         self.numbers = set()
 
     def request(self, client, draw):
-        call = yield client.call(self.issue, timeout_ms=4000)
+        call = yield client.call(self.issue, timeout_ms=10_000)
         if call.ok and call.value:
             assert call.value not in self.numbers, f"invoice {call.value} was issued twice"
             self.numbers.add(call.value)

@@ -23,7 +23,7 @@ class Guests(Workload):
 
 
 class Confirmations(Workload):
-    requests = 6
+    requests = 12
 
     def __init__(self, view):
         self.view = view
@@ -31,7 +31,8 @@ class Confirmations(Workload):
     def request(self, client, draw):
         yield client.call(book, self.view, 100 + draw.below(900), "Ann")
 
-    def check(self, client):  # All faults and all jobs have ended.
+    def check(self, client):
+        yield self.cluster.sleep(5000)  # A delayed request may still arrive, and start a job.
         for room, is_confirmed in self.cluster.query("db", "SELECT room, is_confirmed FROM booking"):
             assert is_confirmed, f"room {room} is booked, but never confirmed"
 
@@ -46,4 +47,6 @@ with_constraint = Simulation(Programs({"web": web, "db": db}), Guests)
 with_jobs = Programs({"web": web, "db": db}, app=app, workers_on=["web"], real_worker=True)
 early_job = Simulation(with_jobs, Confirmations("book_and_enqueue"))
 lost_job = Simulation(with_jobs, Confirmations("book_on_commit"))
-with_outbox = Simulation(with_jobs, Confirmations("book_with_outbox"))
+
+with_relay = Programs({"web": f"OUTBOX=1 {web}", "db": db}, app=app, workers_on=["web"], real_worker=True)
+with_outbox = Simulation(with_relay, Confirmations("book_with_outbox"))

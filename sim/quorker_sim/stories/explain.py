@@ -143,6 +143,7 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
         (sorted({*_causes_of(story, about)} & {*related}), 1 / 4),
         ([each for each in news if story[each].lane in blamed - {RUN}], 1 / 8),
         ([each for each in things if _is_call(story[each], has_subject=has_subject)], 1),
+        ([each for each in of_programs if "session" in story[each].details], 3 / 4),  # SQL statements
         (of_programs, 1),
         ([] if has_raft and is_violation else news, 1),  # Raft's other messages would only distract.
     ):

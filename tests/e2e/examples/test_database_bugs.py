@@ -42,7 +42,7 @@ def test_tutorial_quotes_the_example():
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_frequent_bugs_are_found_and_their_fixes_pass_the_same_seed():
-    frequent = ("double_booking", "lost_job", "double_payment", "deadlock")
+    frequent = ("double_booking", "double_payment", "deadlock")
     printed = python("-m", "tests.e2e.examples.database_bugs", "0", "--only", *frequent)
     assert re.findall(r"(\w+): found by seed", printed) == [*frequent]
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorker_sim import Postgres, Programs, Simulation, Workload
+from tests.sim.services.support import value_on_db
 from tests.support.postgres import needs_postgres
 
 PROGRAM = """
@@ -33,13 +33,6 @@ def in_two_threads():
 def test_savepoints_and_cursors_are_named_by_the_number_of_their_thread(tmp_path, monkeypatch):
     (tmp_path / "django_names.py").write_text(PROGRAM)
     monkeypatch.syspath_prepend(tmp_path)
-
-    class Names(Workload):
-        def check(self, client):
-            yield client.call("django_names:in_two_threads", timeout_ms=10_000)
-
-    run = Simulation(Programs({"db": Postgres()}), Names, faults=[]).run(0)
-    run.check()
-    first, second, of_shared_connection = run.history[-1].value
+    first, second, of_shared_connection = value_on_db("django_names:in_two_threads")
     assert (first, second) == (("s1_x1", "_django_curs_1_sync_1"), ("s2_x1", "_django_curs_2_sync_1"))
     assert "can only be used in that same thread" in of_shared_connection

@@ -8,11 +8,13 @@ from tests.support.postgres import needs_postgres
 PROGRAM = """
 from concurrent.futures import ThreadPoolExecutor
 
+import django
 from django.conf import settings
 from django.db import connection, connections, transaction
 
 database = {"ENGINE": "django.db.backends.postgresql", "HOST": "db", "NAME": "postgres", "USER": "postgres"}
 settings.configure(DATABASES={"default": database})
+django.setup()
 
 
 def names():

@@ -149,6 +149,7 @@ nav:
       - simulate-programs.md
       - simulate-applications.md
       - simulate-postgres.md
+      - simulate-django.md
       - simulate-redis.md
       - simulated-drivers.md
       - program-limits.md

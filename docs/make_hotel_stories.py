@@ -12,7 +12,7 @@ from pathlib import Path
 from quorker_sim.framework.simulation import simulation_at
 
 PAGE = Path(__file__).resolve().with_name("simulate-django.md")
-LEFT_OUT = re.compile(r"ms  \w+ +(->|<-|prints:|is leader|gets its clock)|SAVEPOINT")
+LEFT_OUT = re.compile(r"ms  \w+ +(->|<-|prints:|logs:|is leader|gets its clock)|SAVEPOINT")
 
 
 def write_story(name: str) -> None:

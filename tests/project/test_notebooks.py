@@ -49,7 +49,7 @@ NAMES = [
     "9_plan_a_deployment",
     "10_two_transactions",
 ]
-HAVE_CODE = NAMES[5:9]  # these define hosts, tasks, state machines and sweeps that the reader changes
+HAVE_CODE = NAMES[5:]  # these define hosts, tasks, state machines and sweeps that the reader changes
 MARKS = {  # These take too long for CI.
     "9_plan_a_deployment": [pytest.mark.sim_self_test],
     "10_two_transactions": [pytest.mark.sim_self_test, needs_postgres],

@@ -169,6 +169,11 @@ def test_the_manual_finds_its_lost_update():
     assert "a like is lost" in str(names["simulation"].search(range(100)).failure.violation)
 
 
+def test_a_connection_of_an_earlier_run_is_refused():
+    kept = value_on_db(lambda: connect().execute)
+    assert "opened before the run" in str(run_on_db(lambda: kept("TABLE t")).violation)
+
+
 def test_a_client_of_another_protocol_or_database_is_turned_away():
     def stray():
         with socket.create_connection(("db", 5432)) as line:

@@ -151,6 +151,10 @@ def test_a_certain_reading_of_the_real_clock_is_refused(value):
     assert "use now()" in rewritten(f"SELECT {value}").refusals[0]
 
 
+def test_a_timeout_is_noticed_anywhere_beside_set_config():
+    assert rewritten("SELECT set_config(k, '1s', false) FROM (VALUES ('lock_timeout')) x (k)").sets_timeout
+
+
 def test_timeouts_are_read_and_renamed_in_all_their_forms():
     assert [*map(seconds_of, ("0", "250", " 1.5 s", "2min", "soon", "-1"))] == [0, 0.25, 1.5, 120, None, None]
     given = {

@@ -8,6 +8,7 @@ takes this way. psycopg can wait in C or in Python, and programs get the functio
 from __future__ import annotations
 
 import os
+import threading
 import weakref
 from collections.abc import Callable, Generator
 from contextlib import suppress
@@ -35,6 +36,8 @@ WAITS: Final = {"wait": "wait_select", "wait_connect": "wait_connect_gen", "_rea
 """Names the functions of `psycopg.waiting` that may be written in C, each with one in Python."""
 USE_CONNECTION: Final = "use the methods of psycopg.Connection or AsyncConnection"
 NOWHERE: Final = f"{os.devnull}/quorker-probe"  # No socket can have this path.
+
+_ended_with_run: Final = weakref.WeakSet[Any]()
 
 
 def patch_pq(pq: Any, patches: Patches, relays: Relays) -> None:
@@ -105,8 +108,16 @@ class _Calls:
 
 
 def _finish(reference: Callable[[], Any]) -> None:
-    if (pgconn := reference()) is not None:
+    if (pgconn := reference()) is not None and pgconn.pgconn_ptr is not None:
         pgconn.finish()
+        _ended_with_run.add(pgconn)
+
+
+def _refuse_if_of_earlier_run(real: Any, connection: Any) -> None:
+    """An ordinary error would let a seed depend on the runs before it."""
+    if connection.pgconn in _ended_with_run:
+        refuse_old_connection()
+    real(connection)
 
 
 # ---------------------------------------------------------------------- the package
@@ -125,6 +136,7 @@ def patch_psycopg(psycopg: Any, patches: Patches, _: Relays) -> None:
         patches.switch(psycopg.waiting, name, partial(_wait, psycopg.waiting, in_python))
     patches.set(psycopg.waiting, "_last_yield", 0.0)  # a reading of the clock
     patches.switch(psycopg.BaseConnection, "_cancel_gen", _cancel_steps)
+    patches.switch(psycopg.BaseConnection, "_check_connection_ok", _refuse_if_of_earlier_run)
     patches.wrap(psycopg.BaseConnection, "__del__", _warn_unless_killed)
 
 
@@ -176,9 +188,14 @@ def can_be_redirected(psycopg: Any) -> bool:
             raise _Reached
         return real(kind, conninfo)
 
+    def loop_unless_probing(real: Any) -> Any:
+        return None if threading.get_ident() == prober else real()
+
+    prober = threading.get_ident()
     address = f"host={NOWHERE} hostaddr='' port=5432 connect_timeout=2"
     with Patches() as patches:
         patches.wrap(psycopg.pq.PGconn, "connect_start", stop_probe)
+        patches.wrap(psycopg.waiting, "get_event_loop get_running_loop", loop_unless_probing)
         return _is_reached(lambda: psycopg.Connection.connect(address)) and _is_reached(
             lambda: psycopg.AsyncConnection.connect(address).send(None)
         )

@@ -107,6 +107,7 @@ class Rewritten:
 
 def rewritten(sql: str) -> Rewritten:
     result, lower = Rewritten(sql), sql.lower()
+    result.sets_timeout = "set_config" in lower and any(name in lower for name in TIMEOUTS)
     if any(word in lower for word in WORDS):
         result.sql = _rewrite(sql, result, is_body=False)
     return result

@@ -48,7 +48,9 @@ def test_clocks_and_random_values_follow_the_seed():
             assert db.execute("SELECT CURRENT_TIME").description[0].name == "current_time"
             assert one(db, "SELECT pg_backend_pid()") == (db.info.backend_pid,) == (1,)
             assert one(db, "SELECT bool_and(at < now()) FROM t") == (True,)
-            newest = "uuidv7()" if db.info.server_version >= 180_000 else "random()"
+            newest = "uuidv7()" if db.info.server_version >= 180_000 else "gen_random_uuid()"
+            values = db.execute(f"SELECT {newest} FROM generate_series(1, 20)").fetchall()
+            assert (values == sorted(values)) == (newest == "uuidv7()")
             return one(db, f"SELECT random(), gen_random_uuid(), public.uuid_generate_v4(), {newest}")
 
     first, again, other = (value_on_db(read, seed=seed) for seed in (0, 0, 1))

@@ -211,6 +211,7 @@ class ProgramSocket(socket.socket):
         if not self._address[1]:
             self.bind(self._address)
         self._backlog = self._backlog or deque()
+        self.process.host.has_listened = True
 
     def accept(self) -> tuple[ProgramSocket, Address]:
         return self._perform("accept", EVENT_READ, self._accept)

@@ -22,7 +22,8 @@ from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.services.service import Engine, Service
 from quorker_sim.framework.programs.threading.locks import release_all
 from quorker_sim.framework.programs.threading.threads import as_main_thread, in_thread
-from quorker_sim.framework.programs.verdict.errors import ErrorJudge, ExpectedError
+from quorker_sim.framework.programs.verdict.errors import ErrorJudge, ExpectedError, leaves_of
+from quorker_sim.framework.programs.verdict.outages import is_of_outage
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Computer, Process, Site
@@ -71,7 +72,6 @@ class ProgramDeployment(Deployment):
         self.errors = ErrorJudge(installation.expected_errors)
         self.memories = MemorySwitch(installation.stateful_libraries)
         self.engines: dict[str, Engine[Any]] = {}  # of the hosts that are services
-        self.errors.services = lambda: [self.processes[name] for name in self.engines]
         self._backoffs = defaultdict[str, Backoff](Backoff)
         self._serve_alone = serve
         self._peers: dict[str, ProgramProcess] = {}
@@ -173,6 +173,26 @@ class ProgramDeployment(Deployment):
         ending = (name for name in self.hosts if not self.processes[name].is_running)
         names = (name for name in ending if self.processes[name].restart_seconds is not None)
         return next((f"{name} does not restart" for name in names), "")
+
+    def is_starting(self, quiet_ns: int) -> bool:
+        """Return whether a host may still need a database or Redis before it can listen. It has
+        listened before its restart, or its first start has used a service within `quiet_ns`."""
+        hosts = (self._peers[name] for name in self.hosts if self.engines)
+        return any(
+            each.is_server or (not self.site.is_calm and self.site.now_ns() - each.served_ns < quiet_ns)
+            for each in hosts
+            if not each.has_listened and (not each.is_dead or each.restart_seconds is not None)
+        )
+
+    def is_outage(self, process: Process, error: BaseException, faults_end_ns: int | None) -> bool:
+        """Return whether a program ends because a fault has taken its database or Redis away."""
+        if faults_end_ns is None or not self.engines:
+            return False
+        if isinstance(error, SystemExit) and error.__context__ is None:  # as uvicorn after a failed start
+            host = self._peers[process.name]
+            is_troubled_start = host.is_server and not host.has_listened and host.started_ns <= faults_end_ns
+            return is_troubled_start or any(self.processes[name].is_dead for name in self.engines)
+        return all(map(is_of_outage, leaves_of(error)))
 
     def unwind(self) -> None:
         """After the run, let the tasks of all dead processes end."""

@@ -92,6 +92,9 @@ class ProgramProcess(Process):
         self._waiting: list[trio.CancelScope] = []
         self._left_behind: Directory | None = None
         earlier = peers.get(self.name)
+        self.started_ns, self.has_listened = site.now_ns(), False
+        self.is_server: bool = earlier is not None and (earlier.is_server or earlier.has_listened)
+        self.served_ns = -math.inf  # when it last asked a database or Redis
         self.inodes: dict[str, Any] = {} if earlier is None else {**earlier.inodes}
         if earlier is not None and earlier._left_behind is not None:
             self.files = earlier._left_behind

@@ -140,6 +140,8 @@ class Engine(ABC, Generic[S]):
                 self.sessions.append(self.accept(connection, next(self._numbers)))
             for each in self.sessions:
                 each.receive()
+                if each.inbox:
+                    each.client.host.served_ns = process.site.now_ns()
             due = self.step()
             for each in self.sessions:
                 each.send()

@@ -27,7 +27,6 @@ from weakref import WeakValueDictionary
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.evidence import Evidence
 from quorker_sim.framework.programs.verdict.lines import line_of
-from quorker_sim.framework.programs.verdict.outages import is_of_outage
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import in_loop
@@ -74,7 +73,7 @@ class ErrorJudge:
         self.evidence = Evidence()
         self.is_strict = False
         self.is_healthy: Callable[[], bool] = lambda: True  # whether no fault has begun yet
-        self.services: Callable[[], list[Process]] = list  # the newest processes of PostgreSQL and Redis
+        self.is_outage: Callable[[Process, BaseException], bool] = lambda _, __: False
         self.ended_by_outage: set[str] = set()  # the hosts whose next restart may be delayed
         self.unread: dict[Future[Any], Process] = {}  # the futures of thread pools
         self._failed: list[tuple[Process, asyncio.Future[Any]]] = []
@@ -125,7 +124,7 @@ class ErrorJudge:
         """End the process for an error that the program did not catch. Unless the program exits
         normally, a disk fault or an outage explains the error, or the user expects it, the run
         fails."""
-        is_outage = self._is_outage(error)
+        is_outage = self.is_outage(process, error)
         is_explained = is_outage or (process.has_disk_error and isinstance(error, OSError))
         if isinstance(error, SystemExit) and not error.code:
             process.kill("ends")
@@ -138,14 +137,6 @@ class ErrorJudge:
                 self.ended_by_outage.add(process.name)
             process.restart_seconds = process.restart_seconds or RESTART_SECONDS
             process.kill(f"ends with {error!r}")
-
-    def _is_outage(self, error: BaseException) -> bool:
-        """Return whether a program ends because a fault has taken its database or Redis away."""
-        if self.is_healthy() or not (services := self.services()):
-            return False
-        if isinstance(error, SystemExit) and error.__context__ is None:  # as uvicorn after a failed start
-            return any(each.is_dead for each in services)
-        return all(map(is_of_outage, leaves_of(error)))
 
     def on_unhandled(self, process: Process, error: BaseException | None) -> None:
         """Judge the error of a task, callback or thread, which does not end the process."""

@@ -24,6 +24,7 @@ listen_addresses = ''
 port = 5432
 timezone = UTC
 lc_messages = C
+quorker.uuids = 0
 default_text_search_config = 'pg_catalog.english'
 
 # A run starts quickly, and leaves nothing outside of its folder.
@@ -84,7 +85,11 @@ def _refusal(name: str, remedy: str) -> str:
 
 CLOCK_US: Final = _reading("clock_us")
 RANDOM_DIGITS: Final = f"md5(concat(random(), {CLOCK_US}, {_reading('session')}))"  # even after `setseed`
-TIME_DIGITS: Final = f"lpad(to_hex({CLOCK_US} / 1000 * 65536 + {CLOCK_US} % 1000), 16, '0')"
+UUID_COUNT: Final = (
+    "set_config('quorker.uuids', (current_setting('quorker.uuids')::int + 1)::text, false)::int"
+)
+TIME_DIGITS: Final = f"lpad(to_hex({CLOCK_US} / 1000 * 65536 + {CLOCK_US} % 1000), 16, '0') || lpad(to_hex({UUID_COUNT}), 8, '0')"
+"""Begins a UUID of version 7. The count keeps those of one statement in order."""
 OWN_NAME: Final = f"CASE WHEN lower($1) IN {tuple(TIMEOUTS)} THEN '{PREFIX}' || $1 ELSE $1 END"
 SLEEP: Final = "void", _refusal("pg_sleep", "sleep in the program instead")
 SIGNAL_REMEDY: Final = "inject a connection-reset instead"

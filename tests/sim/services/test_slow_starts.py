@@ -13,7 +13,7 @@ from tests.sim.framework.programs.running import run_script
 
 def warm_up():
     with suppress(OSError), socket.create_connection(("cache", 6379)) as cache:
-        for _ in range(10):
+        for _ in range(7):
             cache.sendall(b"PING\r\n")
             time.sleep(0.05)
             cache.recv(100)

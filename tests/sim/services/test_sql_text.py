@@ -140,6 +140,8 @@ def test_what_may_not_be_simulated_gets_a_warning(sql, words):
     "value",
     [
         "'now'::date",
+        "'today 10:00 Europe/Berlin'::timestamptz",
+        "timestamp '10:00 tomorrow'",
         "'NOW()'::timestamptz",
         "'[today,tomorrow)'::daterange",
         "timestamp '9:00 am today UTC'",

@@ -19,6 +19,7 @@ import os
 import re
 import sys
 import threading
+import typing
 from collections.abc import Callable, Collection, Iterable
 from contextlib import ExitStack, suppress
 from functools import cache
@@ -221,6 +222,8 @@ class MemorySwitch(trio.abc.Instrument):
         self.undo.close()
         for memory in self.used:
             memory.clear()
+        for clear in getattr(typing, "_cleanups", ()) if self.used else ():  # the caches of generic types
+            clear()
         for name, module in [*sys.modules.items()] if self.used else ():
             if name not in _large_caches:
                 _large_caches[name] = _large_caches_in(name, module)

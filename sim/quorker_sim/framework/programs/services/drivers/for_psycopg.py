@@ -135,6 +135,7 @@ def patch_psycopg(psycopg: Any, patches: Patches, _: Relays) -> None:
     for name, in_python in WAITS.items():
         patches.switch(psycopg.waiting, name, partial(_wait, psycopg.waiting, in_python))
     patches.set(psycopg.waiting, "_last_yield", 0.0)  # a reading of the clock
+    patches.set(psycopg.adapt.AdaptersMap, "_optimised", {})  # It would keep each copy of Django alive.
     patches.switch(psycopg.BaseConnection, "_cancel_gen", _cancel_steps)
     patches.switch(psycopg.BaseConnection, "_check_connection_ok", _refuse_if_of_earlier_run)
     patches.wrap(psycopg.BaseConnection, "__del__", _warn_unless_killed)

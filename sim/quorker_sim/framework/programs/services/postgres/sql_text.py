@@ -33,8 +33,9 @@ COMMENT_EDGE: Final = re.compile(r"/\*|\*/")
 REWRITTEN: Final = re.compile(rf"\b({'|'.join([*CLOCK_KEYWORDS, *TIMEOUTS])})\b", re.IGNORECASE)
 RELATIVE_WORD: Final = r"(?:now|today|tomorrow|yesterday)"
 BESIDE_TIME: Final = r"[\W\d]|[ap]m|utc|gmt|infinity"  # PostgreSQL even accepts 'now()' and '[now,)'.
+ZONE: Final = r"(?<=:\d\d )[\w/]+"
 RELATIVE_TIME: Final = re.compile(
-    rf"(?:{BESIDE_TIME})*+{RELATIVE_WORD}(?:{BESIDE_TIME}|{RELATIVE_WORD})*+", re.IGNORECASE
+    rf"(?:{BESIDE_TIME})*+{RELATIVE_WORD}(?:{ZONE}|{BESIDE_TIME}|{RELATIVE_WORD})*+", re.IGNORECASE
 )
 TIME_TYPE: Final = re.compile(r"date|time(stamp)?(tz)?|zone|(date|ts|tstz)(multi)?range")
 UNSIMULATED: Final = {

@@ -105,6 +105,13 @@ def _register_at_exit(_: object, function: Any, /, *args: Any, **named: Any) -> 
     return function
 
 
+def _register_at_fork(real: Any, /, **hooks: Any) -> None:
+    """Drop the hooks of a process's own modules. A program cannot fork, and Python would keep the
+    hooks and their modules for ever, and call them when the test forks."""
+    if _memory_of_caller() is None:
+        real(**hooks)
+
+
 def _finalize(real: Any, finalizer: Any, target: object, function: Any, /, *args: Any, **named: Any) -> None:
     """End the finalizers of a process's own modules with the run, because those of Django's signals
     keep all its modules. A shared library may need its finalizers to forget a dead object."""
@@ -138,6 +145,7 @@ def _is_of_program(_: logging.LogRecord) -> bool:
 OF_LEFTOVERS: Final[dict[str, Callable[..., Any]]] = {
     "atexit:register": _register_at_exit,
     "logging:_addHandlerRef": _add_log_handler,
+    "os:register_at_fork": _register_at_fork,
     "weakref:finalize.__init__": _finalize,
 }
 """Holds the replacements by MODULE:NAME. Each gets the real function first."""

@@ -52,6 +52,7 @@ SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have 
 MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
 HOLDER, RIVAL = 1, 2
+CROWD: Final = 4  # the number of clients when one member fails
 APP_PERCENT: Final = {
     Held.RUNNING: 50,
     Held.FETCH: 50,
@@ -78,12 +79,14 @@ def trial(like: Case) -> Case:
 
 class _Trial:
     """Builds one trial. Times are milliseconds from the start of the trouble, which lasts for
-    `_length`. The methods that are named after a `Held` or a `Trouble` plan that part."""
+    `_length`. Holders then work on for `_aftermath`, which is twice the lease that they may lose.
+    The methods that are named after a `Held` or a `Trouble` plan that part."""
 
     def __init__(self, like: Case) -> None:
         self._held, self._trouble = situation_of(like.seed)
         self._draw = draw = Stream(like.seed, "trial")
         self._length, self._may_add_event = LEASE_MS, True
+        self._aftermath = 2 * LEASE_MS
         self._case = replace(
             like,
             plan=(),
@@ -93,29 +96,30 @@ class _Trial:
             network=replace(like.network, median_ns=MS),
             disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
             machine=MachineKnobs(),
-            clocks=(*like.clocks, *like.clocks),
+            clocks=3 * like.clocks,
             jobs=JobsKnobs(clients=2, colocated=0, work_ms=20, grace_ms=draw.choice((100, 3_000, 3_000))),
         )
 
     def planned(self) -> Case:
         getattr(self, f"_{self._trouble.name.lower()}")()
         getattr(self, f"_{self._held.name.lower()}")()
+        if self._jobs.clients == CROWD:
+            self._keep_all_busy()
         if self._may_add_event and self._draw.below(2):
             self._second_event()
         case = self._case
         if self._draw.below(2):  # These clocks leave a holder the least time to stop.
             fast, slow = ClockKnobs(FASTEST_PPM), ClockKnobs(-FASTEST_PPM)
-            case = replace(case, clocks=(*case.voters * (fast,), slow, slow))
+            case = replace(case, clocks=case.voters * (fast,) + self._jobs.clients * (slow,))
         start_ns = self._ready_ns() - min(case.ops[0].at_ns, *(each.at_ns for each in case.plan), 0)
         plan = by_time(replace(each, at_ns=start_ns + each.at_ns) for each in case.plan)
         ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.ops)
-        chaos_ns = start_ns + (self._length + 2 * LEASE_MS) * MS
+        chaos_ns = start_ns + (self._length + self._aftermath) * MS
         return without_idle_faults(replace(case, plan=plan, ops=ops, chaos_ns=chaos_ns))
 
     def _ready_ns(self) -> int:
         """Return a time at which the cluster works, anywhere between two renewals of a lease."""
-        jobs = self._case.jobs
-        assert jobs is not None
+        jobs = self._jobs
         elected_ns = SECOND if self._case.voters > 1 else 400 * MS
         return (SETTLED_NS if jobs.timing == "default" else elected_ns) + self._draw.below(
             jobs.ttl_ms // 3
@@ -134,9 +138,9 @@ class _Trial:
     def _outlast_lease(self, kind: FaultKind) -> None:
         """The session expires, or survives its local deadline: because the fault ends just in time,
         or because the only member is down, so that log time stands still."""
-        assert self._case.jobs is not None
         percent = self._draw.between(*self._draw.choice(((55, 90), *3 * ((110, 160),))))
-        self._length = self._case.jobs.ttl_ms * percent // 100
+        self._length = self._jobs.ttl_ms * percent // 100
+        self._aftermath = 2 * self._jobs.ttl_ms
         self._fault(0, kind, self._length)
         if self._case.voters == 1 and not self._draw.below(4):
             self._fault(40, F.CRASH, self._length - 100)
@@ -189,7 +193,7 @@ class _Trial:
             self._take_free_lock(at + 20, 10)
 
     def _new_leader(self) -> None:
-        if self._draw.below(2):
+        if self._draw.below(4):
             self._one_member_fails(Target.LEADER)
         else:
             self._three_members()
@@ -198,11 +202,18 @@ class _Trial:
     def _one_member_fails(self, target: Target) -> None:
         """One member fails for as long as the usual lease, which must cost no other lease."""
         timing, self._length = self._draw.choice(TIMINGS)
-        self._three_members(timing=timing, ttl_ms=self._length, colocated=self._draw.below(2))
+        self._three_members(timing=timing, ttl_ms=self._length, clients=CROWD, colocated=self._draw.below(2))
         self._fault(
             0, self._draw.choice(OF_ONE_MEMBER), self._length, target=target, node=self._draw.between(1, 3)
         )
         self._may_add_event = False
+
+    def _keep_all_busy(self) -> None:
+        """Each client has its own connection and times of renewal, and so its own risk of losing
+        its lease. A loss is seen only if the client holds something."""
+        self._set(endless_ppm=MILLION)
+        for client in range(1, CROWD + 1):
+            self._take_free_lock(-200, self._length + self._aftermath, client)
 
     def _snapshot(self) -> None:
         """The holder's member follows another one, and misses entries that the leader discards."""
@@ -247,7 +258,7 @@ class _Trial:
         """Each client waits for a lock of the other. The rival's is released during the trouble."""
         is_brief = self._case.application and self._trouble is Trouble.CANCELLED
         self._set(endless_ppm=0 if is_brief else 700_000)
-        endless = self._length + 2 * LEASE_MS
+        endless = self._length + self._aftermath
         self._take_lock(-150, HOLDER, 0, endless)
         self._take_lock(-120, RIVAL, 1, 120 + self._inside())
         self._take_lock(-80, RIVAL, 0, endless)
@@ -274,6 +285,11 @@ class _Trial:
         self._op(-50, K.LEASED_LOCK)
 
     # ------------------------------------------------------------------ parts of the case
+
+    @property
+    def _jobs(self) -> JobsKnobs:
+        assert self._case.jobs is not None
+        return self._case.jobs
 
     def _in_flight(self) -> int:
         """Return the time for a call whose answer meets the trouble. With an App, a fault waits for
@@ -309,8 +325,8 @@ class _Trial:
         else:
             self._op(at, K.LOCK, client, resource=resource, wait=True, hold_ms=hold_ms)
 
-    def _take_free_lock(self, at: int, hold_ms: int) -> None:
+    def _take_free_lock(self, at: int, hold_ms: int, client: int = HOLDER) -> None:
         if self._case.application:
-            self._use(at, "free-lock")
+            self._use(at, "free-lock", client)
         else:
-            self._op(at, K.LOCK, resource=10 + len(self._case.ops), hold_ms=hold_ms)
+            self._op(at, K.LOCK, client, resource=10 + len(self._case.ops), hold_ms=hold_ms)

@@ -13,7 +13,6 @@ from quorker_core.member import restore
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
-from quorker_sim.cases.lease_situations import Trouble
 from quorker_sim.mutants.mutant import Argument, Original, always, around, before, bug, instead
 
 if TYPE_CHECKING:
@@ -53,10 +52,6 @@ def real(seed: int) -> Case:
 
 def trial(seed: int) -> Case:
     return expand(seed, LEASES)
-
-
-def trial_with(trouble: Trouble) -> Callable[[int], Case]:
-    return lambda seed: trial(seed * len(Trouble) + [*Trouble].index(trouble))
 
 
 def _dial_again(route: Argument) -> None:
@@ -114,10 +109,10 @@ REAL_STACK: Final = (
         instead(WORKER, "on_cancel", always(None)), oracles=("no overlap [T3]",), case=trial),
     bug("real-client-redials-a-silent-member", "A client that gives up a member dials it again, and waits for it.",
         before(f"{ROUTE}.Route", "_warn_if_cut_off", _dial_again),
-        instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=trial_with(Trouble.NEW_LEADER), known="quorker 0.5.0"),
+        instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=trial, known="quorker 0.5.0"),
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
         instead("quorker.client.lock_requests._Joining", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
-        oracles=("calls leave nothing behind",), budget=60, case=trial_with(Trouble.CANCELLED), known="quorker 0.5.0"),
+        oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
     bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",

@@ -66,6 +66,14 @@ def test_any_round_of_seeds_plans_each_situation_once():
         assert len({*map(situation_of, range(first, first + ROUND))}) == ROUND
 
 
+def test_run_lasts_for_two_more_leases_after_a_holder_was_cut_off():
+    cases = [expand(seed, LEASES) for seed in range(10 * ROUND) if Trouble.CUT_OFF in situation_of(seed)]
+    assert len({case.jobs.ttl_ms for case in cases}) > 1
+    for case in cases:
+        cut = case.plan[0]
+        assert case.chaos_ns >= cut.at_ns + cut.for_ns + 2 * case.jobs.ttl_ms * MS
+
+
 def test_profile_leases_reaches_each_situation_and_breaks_no_guarantee():
     """One whole round runs. A situation that it has missed gets its next turns."""
     seen = set()

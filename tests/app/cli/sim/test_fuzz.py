@@ -36,7 +36,6 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
 
 
-@pytest.mark.slow
 def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Capture, elsewhere: Path) -> None:
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--start", "7"]) == EXIT_OK
     told = capsys.readouterr().out

@@ -8,6 +8,7 @@ from __future__ import annotations
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -28,6 +29,7 @@ from quorker_sim.oracles.job_checks import JobOracles
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.selftest.model import limits, storage_api, tenants
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import MILLION
 
@@ -35,7 +37,37 @@ from quorker_sim.world.randomness import MILLION
 pytestmark = pytest.mark.filterwarnings(r"ignore:.*toml\.plan:quorker_sim.world.warning.SimulationWarning")
 FILES = sorted((Path(__file__).parent / "regressions").glob("*.toml"))
 made = JobOracles.on_made
+
+
+def debounce_with_the_last_deadline(debounce, state, job, spec):
+    with patch.object(state, "start_options_of", always(spec.start)):
+        debounce(state, job, spec)
+
+
+def confuse_a_fetch_with_a_later_turn(take, state, queue):
+    choices, is_turn = [*state.taken_in_turn], limits.are_turns_taken(state, queue)
+    entry = take(state, queue)
+    if not is_turn:
+        state.taken_in_turn = choices
+    return entry
+
+
+def refuse_a_job_that_was_late(lend, state, job, queue):
+    return 0 if job.id in state.too_late else lend(state, job, queue)
+
+
+def wait_only_in_the_first_fetch(storage, *_):
+    fetches = iter((storage.fetch_next_job, storage.try_fetch_next_job))
+    storage.fetch_next_job = lambda queues: next(fetches)(queues)
+
+
 MISTAKES = {
+    "debounced-deadline-at-level-5": [around(tenants, "debounce", debounce_with_the_last_deadline)],
+    "fetch-before-a-turn": [around(storage_api, "take_entry", confuse_a_fetch_with_a_later_turn)],
+    "late-job-queued-again": [around(storage_api, "_lend", refuse_a_job_that_was_late)],
+    "paused-worker-fetches-nothing": [
+        before("quorker_sim.real.application.storage_api", "_job", wait_only_in_the_first_fetch)
+    ],
     "calm-waits-for-a-wrong-clock": [instead(Oracles, "uncommitted", always([]))],
     "child-of-one-that-waits-for-good": [
         around(OwedJobs, "_waits_for_good", lambda look, owed, job: not owed._path and look(owed, job))
@@ -62,20 +94,14 @@ MISTAKES = {
         instead("quorker.client.lending._Wait", "watching_lease", always(nullcontext()))
     ],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
+    "slow-disk-is-not-stuck": [instead("quorker_sim.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],
     "leader-dies-between-sending-and-writing": [
         instead(JobOracles, "on_made", always(None)),
         before(MemberHost, "_persist", lambda node, record: made(node.jobs, record, node.world.kernel.now)),
     ],
 }
-"""What was wrong, by the file that showed it, where a line or two bring it back."""
-UNWATCHED = (
-    "debounced-deadline-at-level-5",
-    "fetch-before-a-turn",
-    "late-job-queued-again",
-    "paused-worker-fetches-nothing",
-)
-"""These files showed mistakes of the simulator itself, in situations that no run notes. Each other
-file needs `sometimes` or an entry in `MISTAKES`, so that it cannot drift unnoticed."""
+"""What was wrong, by the file that showed it, where a line or two bring it back. Each other file
+needs `sometimes`, so that no file can drift unnoticed."""
 
 
 def test_first_new_member_can_join_through_a_snapshot_that_does_not_name_it() -> None:
@@ -179,7 +205,7 @@ def test_saved_regression_case_is_described_and_breaks_no_guarantee(path: Path) 
     (report,) = map(run_case, scenario.cases())
     assert report.violation is None
     assert {*scenario.sometimes} <= {*report.sometimes}, "the run has drifted: try another `seed` in the file"
-    assert scenario.sometimes or scenario.name in (*MISTAKES, *UNWATCHED), "name the situation in `sometimes`"
+    assert scenario.sometimes or scenario.name in MISTAKES, "name the situation in `sometimes`"
 
 
 @pytest.mark.sim_self_test

@@ -107,6 +107,8 @@ class _Trial:
             self._keep_all_busy()
         if self._may_add_event and self._draw.below(2):
             self._second_event()
+        elif not self._case.application and self._trouble not in (Trouble.CANCELLED, Trouble.SHUT_DOWN):
+            self._cancel_last_calls()
         case = self._case
         if self._draw.below(2):  # These clocks leave a holder the least time to stop.
             fast, slow = ClockKnobs(FASTEST_PPM), ClockKnobs(-FASTEST_PPM)
@@ -233,6 +235,14 @@ class _Trial:
             self._use(at, *draw.choice((("restart-worker", HOLDER), ("revoke", RIVAL))))
         else:
             self._op(at, K.CLOSE)
+
+    def _cancel_last_calls(self) -> None:
+        """Cancel requests for locks at the end of the run. Without an App, a request runs in its
+        caller's task, so that the cancellation can meet the reply."""
+        for moment in range(MOMENTS[0], MOMENTS[1] // 2 + 1):
+            at = self._length + self._aftermath - 30 * moment
+            self._fault(at, F.CLIENT_CANCEL, 20, amount=moment)
+            self._take_free_lock(at + 10, 10)
 
     # ------------------------------------------------------------------ who holds or waits
 

@@ -47,7 +47,8 @@ class FuzzOptions:
     """The options that select the seeds, profiles and duration of a fuzzing campaign."""
 
     seeds: Annotated[
-        int | None, option(f"Seeds of each profile. Default: {SEEDS}, unless --time is given.")
+        int | None,
+        option(f"Seeds of each --profile, or else of short. Default: {SEEDS}, unless --time is given."),
     ] = None
     time: Time = None
     profile: Annotated[

@@ -213,7 +213,8 @@ class _Trial:
     def _keep_all_busy(self) -> None:
         """Each client has its own connection and times of renewal, and so its own risk of losing
         its lease. A loss is seen only if the client holds something."""
-        self._set(endless_ppm=MILLION)
+        if self._held is not Held.PREFETCHED:  # Workers prefetch only after short jobs.
+            self._set(endless_ppm=MILLION)
         for client in range(1, CROWD + 1):
             self._take_free_lock(-200, self._length + self._aftermath, client)
 
@@ -257,12 +258,14 @@ class _Trial:
 
     def _prefetched(self) -> None:
         self._set(slots=1)
-        self._use(-self._draw.between(70, 130) - 30 * (self._case.voters - 1), "prefetch", RIVAL)
+        self._use(-self._draw.between(70, 130), "prefetch", RIVAL)
 
     def _lending(self) -> None:
-        """The trouble meets a job that waits, or whose wait has timed out and needs its place."""
+        """The trouble meets a job that waits, or whose wait has timed out and needs its place.
+        The two take turns, so that each round has both among its cut-off and frozen lenders."""
         self._set(endless_ppm=MILLION)
-        self._use(-self._draw.choice((200, 1_000, 1_400)), "lend", RIVAL)
+        still_waits = self._case.seed // len(Trouble) % 2 == 0
+        self._use(-self._draw.choice((200,) if still_waits else (1_000, 1_400)), "lend", RIVAL)
 
     def _lock(self) -> None:
         """Each client waits for a lock of the other. The rival's is released during the trouble."""

@@ -257,10 +257,12 @@ class Actions:
 
     async def prefetch(self) -> None:
         """Enqueue short jobs that make workers prefetch, and long ones that then fill the slots."""
-        short = [self._simple_call(work_ms=0) for _ in range(12)]
+        jobs = self._program.process.site.case.jobs
+        assert jobs is not None
+        short = [self._simple_call(work_ms=0) for _ in range(6 * jobs.clients)]
         long = [
             self._simple_call(work_ms=self._draw.choice((20, 120)), is_endless=bool(self._draw.below(3)))
-            for _ in range(8)
+            for _ in range(4 * jobs.clients)
         ]
         await self._enqueue(*short, *long)
 

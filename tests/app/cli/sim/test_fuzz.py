@@ -73,6 +73,11 @@ def test_campaign_without_a_profile_also_runs_the_real_stack() -> None:
     assert [*chunks_of(FuzzOptions(seeds=3, profile="real").plan(), ())] == [Chunk("real", 0, 3)]
 
 
+def test_campaign_continues_after_chunks_of_another_size() -> None:
+    chunks = chunks_of(FuzzOptions(seeds=9, profile="real").plan(), [Chunk("real", 0, 5)])
+    assert [*chunks] == [Chunk("real", 5, 1), Chunk("real", 6, 3)]
+
+
 def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     del hasty
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "5", "--keep-going", "-o", "json"]) == EXIT_REFUSED

@@ -103,15 +103,18 @@ def check_with(app, monkeypatch):
     @app.task
     async def note(value): ...
 
-    def check_with(failing):
+    def check_with(failing, other_tenant=()):
+        """The jobs in `other_tenant` have a tenant, and so an order of their own."""
+        calls = {n: (note.using(tenant="other") if n in other_tenant else note).call(n) for n in (1, 2, 3, 4)}
         bad = note.using(after="0000000000ZZZ").call("bad")
         with engine.begin() as db:
             db.execute(outbox.table.delete())
-            for call in (note.call(1), bad, note.call(2), note.call(3).then(note.call(4))):
+            for call in (calls[1], bad, calls[2], calls[3].then(calls[4])):
                 outbox.add(db, call)
         with app.testing() as quorker, engine.connect() as db:
             run_relay(app, outbox, failing)
-            assert [job.args[0] for job in quorker.jobs()] == [1, 2, 3, 4], failing.calls
+            by_tenant = partial(sorted, key=lambda number: number in other_tenant)
+            assert by_tenant(job.args[0] for job in quorker.jobs()) == by_tenant(calls), failing.calls
             assert [(row.id, bool(row.problem)) for row in db.execute(outbox.table.select())] == [(2, True)]
 
     yield check_with
@@ -127,6 +130,14 @@ def test_each_row_becomes_one_job_whichever_call_fails(check_with, call, error, 
             break
         check_with(Failing(call, error, has_effect, range(first, first + 6)))  # This outlasts the halving.
     assert first > 1
+
+
+@pytest.mark.parametrize("other_tenant", [(1,), (2,), (1, 2), (3, 4)], ids=str)
+def test_rows_that_another_tenant_passes_still_become_jobs(check_with, other_tenant):
+    for first, length in product(range(1, 5), repeat=2):
+        check_with(
+            Failing("submit", REFUSALS["over_quota"], False, range(first, first + length)), other_tenant
+        )
 
 
 @pytest.mark.parametrize("reason", sorted(relay.FINAL_REFUSALS))

@@ -261,11 +261,9 @@ class _Trial:
         self._use(-self._draw.between(70, 130), "prefetch", RIVAL)
 
     def _lending(self) -> None:
-        """The trouble meets a job that waits, or whose wait has timed out and needs its place.
-        The two take turns, so that each round has both among its cut-off and frozen lenders."""
+        """The trouble meets a job that waits, or whose wait has timed out and needs its place."""
         self._set(endless_ppm=MILLION)
-        still_waits = self._case.seed // len(Trouble) % 2 == 0
-        self._use(-self._draw.choice((200,) if still_waits else (1_000, 1_400)), "lend", RIVAL)
+        self._use(-self._draw.choice((200, 1_000, 1_400)), "lend", RIVAL)
 
     def _lock(self) -> None:
         """Each client waits for a lock of the other. The rival's is released during the trouble."""

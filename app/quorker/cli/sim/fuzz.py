@@ -28,7 +28,7 @@ from quorker_sim.campaign.fuzz import (
 )
 from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import LEASES, PROFILES, expand
-from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.cases.lease_situations import OF_LEASES, Stake
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
@@ -224,7 +224,10 @@ def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Seque
     if reached := sorted(what for what in totals.sometimes if what not in at_stake):
         print_fields({what: f"in {totals.sometimes[what]} runs" for what in reached})
     for what, description in missing.items():
-        print(f"never came up: {what}: {description}")
+        if what not in OF_LEASES:
+            print(f"never came up: {what}: {description}")
+    if of_leases := [what for what in missing if what in OF_LEASES]:
+        print(f"never came up: {'; '.join(of_leases)}")
     for stake, count in at_stake.items():
         print(f"guarantee {stake.name} was at stake in {count} runs: {stake}")
     for failure in totals.failures:

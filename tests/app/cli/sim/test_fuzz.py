@@ -45,6 +45,7 @@ def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Captur
         *Stake.__members__
     ]
     assert "guarantee T2 was at stake in 1 runs" in told
+    assert len(re.findall(r"^never came up: .*lending job", told, re.MULTILINE)) == 1
     assert list(elsewhere.iterdir()) == []
 
 

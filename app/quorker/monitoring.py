@@ -14,7 +14,7 @@ from quorker.admin import audit, reads
 from quorker.admin.audit import AuditEntry
 from quorker.admin.rows import worker_info
 from quorker.admin.search import JobSearch, condition, search_page
-from quorker.admin.search_language import search_of, terms_of, value_of
+from quorker.admin.search_language import search_of, searched_states, terms_of, value_of
 from quorker.batches import BatchInfo, batch_info
 from quorker.client.gateway import ReadStatus
 from quorker.client.operations import Operation, converted, run_async, run_sync
@@ -40,7 +40,7 @@ from quorker.records import (
     task_stats,
 )
 from quorker.tasks import AppHost
-from quorker.values.checks import Duration, JobState, checked_option, checked_states, instant_ms, milliseconds
+from quorker.values.checks import Duration, JobState, checked_option, instant_ms, milliseconds
 from quorker.values.hints import positional
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
@@ -309,7 +309,7 @@ def _search(given: SearchOptions, now_wt: int) -> JobSearch:
     text, states, longer = given.get("search", ""), given.get("state", ()), given.get("longer")
     created, changed = given.get("created", (None, None)), given.get("changed", (None, None))
     options = {
-        "state": ",".join(checked_states("state", states)).lower(),
+        "state": ",".join(searched_states(states)).lower(),
         "task": given.get("task"),
         "queue": given.get("queue"),
         "tag": given.get("tag"),

@@ -27,7 +27,7 @@ from urllib.parse import urlencode
 import trio
 
 from quorker.admin import kinds, reads
-from quorker.admin.changes import CANCEL, DELETE, RESTORE, ChangeResult, JobVerb, States
+from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, ChangeResult, JobVerb, States
 from quorker.admin.reads import run
 from quorker.admin.search import JobSearch, search_page, time_limit
 from quorker.admin.search_language import SearchMoment, search_of
@@ -41,7 +41,7 @@ from quorker.values.checks import Duration, checked_states, milliseconds
 from quorker_core.errors import InvalidInput, OperationError, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import NOT_RECALLED, DeleteJob, DeleteJobs
 from quorker_core.jobs.queries.rows import JobSummaryRow
-from quorker_core.jobs.records.lifecycle import ENQUEUED, WAITING
+from quorker_core.jobs.records.lifecycle import ENQUEUED, SCHEDULED, WAITING
 from quorker_transport.connection import Connection
 
 STEP_SECONDS: Final = 1.0
@@ -90,6 +90,24 @@ def found_states(rows: Sequence[JobSummaryRow]) -> dict[str, States]:
     """Map the id of each job that a search found to the job's state. The rows are reversed, so that
     the oldest job is changed first."""
     return {row.id: (row.state or "",) for row in reversed(rows)}
+
+
+def rechecking(verb: JobVerb, search: JobSearch) -> JobVerb:
+    """Return the action to apply to the jobs that a search has found.
+
+    A command can require only a state, and a retry has the same state as a delayed job. If the
+    search tells them apart, each job is therefore read again directly before it is changed.
+    """
+
+    def apply(job_id: str, expected: States) -> Operation[ChangeResult]:
+        row = yield from reads.find_job(job_id)
+        if row is not None and row.state not in expected:
+            return ChangeResult(job_id, "skipped", f"it is {row.state}")
+        if row is not None and not (yield from search.matches_failure(row)):
+            return ChangeResult(job_id, "skipped", f"it does not match {search.text}")
+        return (yield from verb.apply(job_id, expected))
+
+    return verb if search.retrying is None or verb is RESTORE else replace(verb, apply=apply)
 
 
 def _next_matches(
@@ -309,7 +327,10 @@ def changeable(search: JobSearch, verb: JobVerb, allowed: States, at: SearchMome
 
 def states_to_change(search: JobSearch, verb: JobVerb, allowed: States) -> States:
     """Return the states that the search selects and that are also in `allowed`. Raises
-    `InvalidInput` if there are none, because an empty tuple would stand for every state."""
+    `InvalidInput` if there are none, because an empty tuple would stand for every state. Retries
+    can be requeued and deleted like failed jobs."""
+    if search.retrying and verb in (REQUEUE, DELETE):
+        allowed = (*allowed, SCHEDULED)
     states = tuple([each for each in search.states or allowed if each in allowed])
     if not states:
         raise InvalidInput(f"cannot {verb.name} {search.states[0].lower()} jobs")
@@ -327,7 +348,7 @@ async def change_step(
             expected, keys, following = await run(
                 connection, _next_matches(search, ROWS_AT_A_TIME, after, is_over)
             )
-            await _apply_all(connection, verb, expected, keys, results.append)
+            await _apply_all(connection, rechecking(verb, search), expected, keys, results.append)
             if any(map(_has_failed, results)):
                 return BulkStep.of(results, after)
             after = following

@@ -74,7 +74,7 @@ class JobVerb:
 
     name: str
     done: str
-    apply: Callable[[str, States], Operation[ChangeResult]]
+    apply: Callable[[str, States], Operation[ChangeResult]] = field(compare=False)
     states: States = ()
 
     @property

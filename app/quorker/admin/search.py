@@ -24,6 +24,7 @@ from quorker.values.hidden import shown_values
 from quorker.values.payload import DEPTH_MAX, encode_result
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
+from quorker_core.jobs.queries.jobs import waits_for_retry
 from quorker_core.jobs.queries.rows import JobSummaryRow, SearchPage
 from quorker_core.jobs.queries.search import (
     CHANGED,
@@ -33,7 +34,7 @@ from quorker_core.jobs.queries.search import (
     ROWS_MAX,
     is_like,
 )
-from quorker_core.jobs.records.lifecycle import ENDED, QUARANTINED, UNFINISHED
+from quorker_core.jobs.records.lifecycle import ENDED, QUARANTINED, RESTORED, RETRY, SCHEDULED, UNFINISHED
 from quorker_core.packing import UserValue
 
 TASK_PATTERN: Final = bounds.matching("task", "[A-Za-z0-9_.:*?-]", bounds.TASK_CHARS_MAX)
@@ -46,6 +47,7 @@ know the task."""
 _PATH: Final = re.compile(r"([A-Za-z_]\w*)((?:\.[A-Za-z_]\w*|\[\d{1,9}\])*)")
 _STEP: Final = re.compile(r"\.([A-Za-z_]\w*)|\[(\d+)\]")
 _CURSOR: Final = re.compile(rf"({CREATED}|{CHANGED}):(\d{{1,19}})")
+_ANY_ERROR: Final = ":"  # The store searches errors in the form `type: message`.
 _ABSENT: Final = object()
 
 
@@ -122,6 +124,7 @@ _HAS_VALUE: Final[Mapping[str, Callable[[JobSummaryRow, str], bool]]] = {
     "task": lambda row, pattern: is_like(row.task, pattern),
     "queue": lambda row, queue: row.queue == queue,
     "tag": lambda row, tag: tag in row.tags,
+    "exception": lambda row, name: row.error is not None and row.error[0] == name,
     "tenant": lambda row, tenant: row.tenant == tenant,
     "error": lambda row, part: part.casefold() in ": ".join(row.error or ()).casefold(),
 }
@@ -141,9 +144,14 @@ class PropertyFilter:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class JobSearch:
-    """The criteria of a search. Instants are wall times in ms."""
+    """The criteria of a search. Instants are wall times in ms.
+
+    The store has no state for retries. If `retrying` is true, a scheduled job matches only if it
+    waits for a retry, and if it is false, only if it does not.
+    """
 
     states: tuple[str, ...] = ()
+    retrying: bool | None = None
     task: str = ""
     queue: str = ""
     tag: str = ""
@@ -159,13 +167,24 @@ class JobSearch:
     @property
     def is_filtered_here(self) -> bool:
         """Whether the store returns jobs that this process must still filter."""
-        return bool(self.where or self.filters)
+        return bool(self.where or self.filters) or self.retrying is not None
 
     def matches_names(self, row: JobSummaryRow) -> bool:
-        """Return whether a job matches the task, queue and `filters` of this search. Callers use
-        this for jobs from a stream of changes, which the store has not filtered."""
+        """Return whether a job matches the task, queue, `retrying` and `filters` of this search.
+        Callers use this for jobs from a stream of changes, which the store has not filtered."""
         is_match = self.queue in ("", row.queue) and is_like(row.task, self.task or "*")
+        if self.retrying is not None and row.state == SCHEDULED:
+            is_match &= row.reason.startswith(RETRY) == self.retrying
         return is_match and all(each.is_met(row) for each in self.filters)
+
+    def matches_failure(self, row: JobSummaryRow) -> Operation[bool]:
+        """Return whether a job matches `error`, `filters` and `retrying`, which another attempt can
+        change although the job returns to the same state."""
+        if not _HAS_VALUE["error"](row, self.error) or not all(each.is_met(row) for each in self.filters):
+            return False
+        if self.retrying is None or row.state != SCHEDULED:
+            return True
+        return (yield from is_retrying(row)) == self.retrying
 
     def unchanged_since(self, wall_ms: int) -> JobSearch:
         """Return this search without the jobs that entered their state after `wall_ms`."""
@@ -175,18 +194,30 @@ class JobSearch:
     def query_args(self) -> dict[str, object]:
         """Return this search as the arguments of the store's query `search_jobs`."""
         needles = [needle for each in self.where if (needle := each.needle())]
+        # The store can at least leave out the delayed jobs that have never failed.
+        implied_error = _ANY_ERROR if self.retrying and self.states == (SCHEDULED,) else ""
         return {
             "states": self.states,
             "task": self.task,
             "queue": self.queue,
             "tag": self.tag,
-            "error": self.error,
+            "error": self.error or implied_error,
             "created_from": self.created_from,
             "created_until": self.created_until,
             "changed_from": self.changed_from,
             "changed_until": self.changed_until,
             "args_hold": needles[:NEEDLES_MAX],
         }
+
+
+def is_retrying(row: JobSummaryRow) -> Operation[bool]:
+    """Return whether a job waits for a retry. Only for a restored job does that take a query."""
+    if row.state != SCHEDULED or not row.failures:
+        return False
+    if row.reason != RESTORED:
+        return row.reason.startswith(RETRY)
+    found = yield from reads.find_job(row.id, "local")
+    return found is not None and waits_for_retry(found.history)
 
 
 def time_limit(seconds: float) -> Callable[[], bool]:
@@ -279,7 +310,7 @@ class _Scanner:
             count = [*matches][wanted - 1]
 
     def _is_match(self, row: JobSummaryRow) -> Operation[bool]:
-        if not all(each.is_met(row) for each in self._search.filters):
+        if not (yield from self._search.matches_failure(row)):
             return False
         if not self._search.where:
             return True

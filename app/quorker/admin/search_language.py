@@ -22,7 +22,7 @@ from quorker.admin.search import TASK_PATTERN, JobSearch, PropertyFilter, condit
 from quorker.values.checks import checked_option, checked_states, parse_duration
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands import bounds
-from quorker_core.jobs.records.lifecycle import STATES
+from quorker_core.jobs.records.lifecycle import SCHEDULED, STATES
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 
@@ -32,8 +32,11 @@ TEXTS: Final = {
     "queue": bounds.QUEUE,
     "tag": bounds.text("tag", 1, 64),
     "error": bounds.NAME,
+    "exception": bounds.text("exception", 0, bounds.ERROR_TYPE_CHARS_MAX),
     "tenant": bounds.KEY,
 }
+RETRYING: Final = "retrying"
+"""A search accepts this word as a state. It selects the scheduled jobs that wait for a retry."""
 TIMES: Final = {
     "since": "created_from",
     "after": "created_from",
@@ -46,7 +49,7 @@ LISTS: Final = ("task", "queue")
 """These search terms take several values, separated by commas. In other terms, such as a tag or an
 error, a comma is ordinary text."""
 NAMED: Final = re.compile(rf"(?<!\S)-?(?:{'|'.join(NAMES)}|args[.\[]\S*?):\S")
-_NEEDS_QUOTES: Final = r'[\s"]'
+_NEEDS_QUOTES: Final = r'[\s"]|^$'
 SEARCH_CHARS_MAX: Final = 1000
 OPERATORS: Final = ("not", "and", "or")
 
@@ -95,7 +98,8 @@ def search_of(terms: Sequence[tuple[str, str]], now_wt: int, zone: tzinfo = UTC)
     """Build a search from terms such as `("queue", "mail")`. Raises `InvalidInput`."""
     _refuse_repeated(terms)
     zone = next((read_zone(value) for name, value in terms if name == "tz"), zone)
-    found: dict[str, Any] = {"states": _states(terms), "where": (), "filters": ()}
+    states, retrying = _states(terms)
+    found: dict[str, Any] = {"states": states, "retrying": retrying, "where": (), "filters": ()}
     for name, value in terms:
         if name.startswith("args"):
             found["where"] += (condition(name.removeprefix("args."), argument(value)),)
@@ -105,7 +109,9 @@ def search_of(terms: Sequence[tuple[str, str]], now_wt: int, zone: tzinfo = UTC)
             found["changed_until"] = _longer(value, now_wt)
         elif name.removeprefix("-") in TEXTS:
             wanted = _filter(name, value)
-            is_for_store = len(wanted.values) == 1 and not wanted.is_negated and name != "tenant"
+            is_for_store = (
+                len(wanted.values) == 1 and not wanted.is_negated and name not in ("tenant", "exception")
+            )
             found |= {name: value} if is_for_store else {"filters": (*found["filters"], wanted)}
     return JobSearch(**found, text=" ".join(_written(name, value) for name, value in terms))
 
@@ -119,15 +125,28 @@ def _refuse_repeated(terms: Sequence[tuple[str, str]]) -> None:
         seen.add(TIMES.get(name, name))
 
 
-def _states(terms: Sequence[tuple[str, str]]) -> tuple[str, ...]:
+def searched_states(given: str | Sequence[str]) -> list[str]:
+    """Like `checked_states`, but also accept `RETRYING`."""
+    names = (given,) if isinstance(given, str) else given
+    return [
+        RETRYING if str(name).lower() == RETRYING else checked_states("state", [name])[0] for name in names
+    ]
+
+
+def _states(terms: Sequence[tuple[str, str]]) -> tuple[tuple[str, ...], bool | None]:
+    """Return the fields `states` and `retrying` of a search."""
     wanted, excluded = (
-        checked_states("state", [each for name, value in terms if name == term for each in value.split(",")])
+        searched_states([each for name, value in terms if name == term for each in value.split(",")])
         for term in ("state", "-state")
     )
-    states = tuple([each for each in dict.fromkeys(wanted or STATES) if each not in excluded])
-    if not states:  # The store would take an empty list for all states.
+    if SCHEDULED in excluded:
+        excluded.append(RETRYING)
+    kept = [each for each in wanted or STATES if each not in excluded]
+    if not kept:  # The store would take an empty list for all states.
         raise InvalidInput("-state excludes every state of this search, so no job can match")
-    return states if wanted or excluded else ()
+    states = tuple(dict.fromkeys(SCHEDULED if each == RETRYING else each for each in kept))
+    is_split = RETRYING in (excluded if SCHEDULED in kept else kept)
+    return states if wanted or excluded else (), RETRYING in kept if is_split else None
 
 
 def _filter(term: str, value: str) -> PropertyFilter:

@@ -12,6 +12,7 @@ import os
 import socket
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from ipaddress import ip_address
 from itertools import combinations
@@ -22,7 +23,9 @@ from typing import Final
 
 import trio
 
+from quorker.admin import reads
 from quorker.admin.members import findings_of
+from quorker.admin.retries import retries_text, retry_groups
 from quorker.cli.check_results import CheckResult, judged, print_results
 from quorker.cli.machine_checks import GIB, check_machine
 from quorker.cli.options import (
@@ -131,8 +134,9 @@ async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list
     """Check all members. Raises errors that waiting cannot fix, such as a wrong secret."""
     unanswered = "if they run elsewhere, correct --address"
     try:
-        async with client.connect(*addresses):
+        async with client.connect(*addresses) as connection:
             probes = await _probe_all(client, addresses)
+            failures = await _failures_text(connection)
     except NotApplied as error:
         return [CheckResult("error", "members", str(error), unanswered)]
     statuses = [each.status for each in probes.values() if each.status is not None]
@@ -146,7 +150,21 @@ async def check_cluster(client: ClientOptions, addresses: Sequence[str]) -> list
     members = [_of_member(node, address, probes) for node, address in known.addresses]
     further = [probes[address] for address in probes if all(address != each.address for each in members)]
     given = [each for each in further if each.status is not None or each.address in addresses]
-    return list(judge_cluster(known, members, given, is_kubernetes=IN_KUBERNETES in os.environ))
+    return list(
+        judge_cluster(known, members, given, is_kubernetes=IN_KUBERNETES in os.environ, failures=failures)
+    )
+
+
+async def _failures_text(connection: Connection) -> str:
+    """Count the failed jobs and the retries. Return "" if there are none, or if the member cannot
+    answer, which the other checks report."""
+    with trio.move_on_after(ANSWER_SECONDS), suppress(QuorkerError):
+        if (await connection.status()).leader:
+            failed = (await reads.run(connection, reads.statistics()))["failed"]
+            retries = retries_text(await reads.run(connection, retry_groups()))
+            if failed or retries:
+                return f"{failed} failed, {retries or 'none waiting for a retry'}"
+    return ""
 
 
 async def _probe_all(client: ClientOptions, addresses: Sequence[str]) -> dict[str, Probe]:
@@ -231,7 +249,12 @@ async def _sample(ask: Callable[[], Awaitable[Status]]) -> tuple[float, float, S
 
 
 def judge_cluster(
-    known: Status, members: Sequence[Probe], further: Sequence[Probe] = (), *, is_kubernetes: bool
+    known: Status,
+    members: Sequence[Probe],
+    further: Sequence[Probe] = (),
+    *,
+    is_kubernetes: bool,
+    failures: str = "",
 ) -> Iterator[CheckResult]:
     """Yield the result of each check, and then the plan. `known` is the status that lists the
     `members`. `further` has the addresses that are not in that list."""
@@ -281,6 +304,8 @@ def judge_cluster(
         # Do not report "ok". Each member that answered either knows no leader or runs another
         # version, so the store and the jobs may not have been checked.
         yield from (*_results("store", findings), *_results("jobs", findings))
+    if failures:
+        yield CheckResult("ok", "job counts", failures)
     if plan is not None:
         yield from _plan_rows(plan)
 

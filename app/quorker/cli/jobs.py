@@ -12,9 +12,10 @@ import trio
 from cyclopts import Parameter
 
 from quorker.admin import kinds, reads
-from quorker.admin.bulk import change_jobs, found_states, keys_of
+from quorker.admin.bulk import change_jobs, found_states, keys_of, rechecking
 from quorker.admin.changes import CANCEL, DELETE, REQUEUE, RESTORE, JobVerb, States
 from quorker.admin.reads import run
+from quorker.admin.retries import RetryGroup, retry_groups
 from quorker.admin.rows import JobView
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import search_of, terms_of, value_of
@@ -22,7 +23,16 @@ from quorker.admin.text import detail_fields, duration_text, instant_text, row_c
 from quorker.cli.enqueueing import enqueue
 from quorker.cli.job_check import check
 from quorker.cli.options import ChangeOptions, ClientOptions, command_group
-from quorker.cli.output import Format, print_fields, print_json, print_line, print_note, print_result
+from quorker.cli.output import (
+    Columns,
+    Format,
+    print_fields,
+    print_json,
+    print_line,
+    print_note,
+    print_result,
+    print_rows,
+)
 from quorker.cli.resources import (
     Resource,
     change_and_report,
@@ -33,7 +43,8 @@ from quorker.cli.resources import (
     show_each,
 )
 from quorker.cli.steps import list_steps, requeue_from, signal
-from quorker.cli.values import DurationOption, StateOption, check_range, option
+from quorker.cli.values import DurationOption, SearchedStateOption, check_range, option
+from quorker.values.checks import shortened
 from quorker_core.errors import InvalidInput, QuorkerError
 from quorker_core.jobs.queries.rows import JobLogRow, JobSummaryRow, LogLineRow
 from quorker_core.jobs.records.lifecycle import ENDED, STATES
@@ -55,6 +66,12 @@ JOBS: Final = Resource[JobSummaryRow](
         "CALL": row_call,
     },
 )
+RETRY_COLUMNS: Final[Columns[RetryGroup]] = {
+    "JOBS": lambda group: group.jobs,
+    "TASK": lambda group: group.task,
+    "EXCEPTION": lambda group: group.error,
+    "MESSAGE": lambda group: shortened(group.message, 80),
+}
 
 # Filters ----------------------------------------------------------------------------------------
 
@@ -64,7 +81,7 @@ JOBS: Final = Resource[JobSummaryRow](
 class Filters:
     """The options that select jobs. A job must match all of them."""
 
-    state: StateOption = ()
+    state: SearchedStateOption = ()
     task: Annotated[str | None, option("Name of the task, or a pattern: 'send_*'.")] = None
     queue: Annotated[str | None, option("Name of the queue, or several names: mail,sms.")] = None
 
@@ -83,10 +100,11 @@ class SearchFilters(Filters):
     """Adds the options that select jobs by arguments, errors and age."""
 
     # This field is repeated, because inherited annotations are evaluated in this module.
-    state: StateOption = ()
+    state: SearchedStateOption = ()
     tag: Annotated[str | None, option("One of the job's tags.")] = None
     tenant: Annotated[str | None, option("Name of the tenant.")] = None
     error: Annotated[str | None, option("Part of the last error's type or message.")] = None
+    exception: Annotated[str | None, option("Exact type of the last error: TimeoutError.")] = None
     where: Annotated[
         tuple[str, ...],
         option("Value of an argument: user_id=42, 'args[0]=42', order.lines[0].sku=x1. Repeatable."),
@@ -117,7 +135,7 @@ class SearchFilters(Filters):
             raise InvalidInput("the state is in both --state and --search: give it once")
         return [
             *Filters.terms(self),
-            *_given(tag=self.tag, tenant=self.tenant, error=self.error),
+            *_given(tag=self.tag, tenant=self.tenant, error=self.error, exception=self.exception),
             *_given(since=self.since, changed=self.changed_since, longer=self.longer),
             *map(_argument_term, self.where),
             *terms_of(self.text or ""),
@@ -162,6 +180,23 @@ async def list_jobs(
     JOBS.print(rows, client.output)
     if rest:
         print_note(f"more jobs match: continue with --after {rest}")
+
+
+@job_program.command(name="retries")
+async def list_retries(
+    *,
+    exact: Annotated[bool, option("Read all retries, even if there are more than 2,000.")] = False,
+    client: ClientOptions = ClientOptions(),
+) -> None:
+    """Count the jobs that wait for a retry, by task and error.
+
+    `quorker job requeue --state retrying` runs them now, and `quorker job delete --state retrying`
+    deletes them. Add --task and --exception to select one group.
+    """
+    found = await read(client, retry_groups(exact=exact))
+    print_rows(client.output, found.groups, RETRY_COLUMNS)
+    if not found.is_exact:
+        print_note("these numbers are estimates, and small groups may be missing: --exact counts all jobs")
 
 
 def print_details(found: JobView) -> None:
@@ -268,17 +303,17 @@ async def change(
         instead = "requeue" if verb is RESTORE else "delete"
         raise InvalidInput(f"cannot {verb.name} {ended[0].lower()} jobs: use `quorker job {instead}`")
     states = states or verb.states
+    search, verb = replace(search, states=states), rechecking(verb, search)
     if ids:
         if replace(which, state=()) != SearchFilters() or limit is not None:
             raise InvalidInput("give ids or filters, not both: with ids only --state is allowed")
         names = kinds.JOB.checked(ids)
         if client.dry_run:
-            await _show_named(verb, names, states, client)
+            await _show_named(verb, names, search, client)
         else:
             await _change(client, verb, dict.fromkeys(names, states), None)
         return
     _require_filters(verb, which, states, limit)
-    search = replace(search, states=states)
     rows, _ = await read(client, search_page(search, limit or EVERYTHING))
     if is_confirmed(client, JOBS, verb.name, rows):
         await _change(client, verb, found_states(rows), search.text, keys_of(rows))
@@ -316,12 +351,14 @@ async def _change(
     )
 
 
-async def _show_named(verb: JobVerb, names: Sequence[str], states: States, client: ChangeOptions) -> None:
+async def _show_named(verb: JobVerb, names: Sequence[str], search: JobSearch, client: ChangeOptions) -> None:
     async with client.connect() as connection:
         await note_machine(connection)
         found = {name: await run(connection, reads.find_job(name)) for name in names}
-    rows = [row for row in found.values() if row is not None]
-    is_confirmed(client, JOBS, verb.name, [row for row in rows if not states or row.state in states])
+        rows = [row for row in found.values() if row is not None]
+        in_state = [row for row in rows if not search.states or row.state in search.states]
+        matches = [row for row in in_state if await run(connection, search.matches_failure(row))]
+    is_confirmed(client, JOBS, verb.name, matches)
     if len(rows) < len(names):
         raise QuorkerError(f"unknown: {', '.join(name for name, row in found.items() if row is None)}")
 

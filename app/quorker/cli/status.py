@@ -11,6 +11,7 @@ from quorker.admin import reads
 from quorker.admin.backups import last_backup
 from quorker.admin.members import read_findings
 from quorker.admin.reads import run
+from quorker.admin.retries import retries_text, retry_groups
 from quorker.admin.rows import QueueView
 from quorker.admin.search import untaken_tasks
 from quorker.admin.text import age_text
@@ -56,6 +57,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         stored = await run(connection, reads.state_counts())
         queues = (await run(connection, reads.queues(limit=QUEUES_SHOWN))).items
         untaken = {} if client.output == "table" else await run(connection, untaken_tasks())
+        retries = retries_text(await run(connection, retry_groups())) if client.output == "table" else ""
         backup = await run(connection, last_backup())
         findings = await read_findings(connection, client)
         found = await connection.status()
@@ -71,7 +73,7 @@ async def status(*, client: ClientOptions = ClientOptions()) -> int:
         }
         print_json(document, client.output)
     else:
-        print_status(found, stored, queues, findings, backup)
+        print_status(found, stored, queues, findings, backup, retries)
     if counts["queues"] > QUEUES_SHOWN:
         print_note(
             f"{QUEUES_SHOWN} of {counts['queues']:,} queues are shown: `quorker queue ls` lists the others"
@@ -124,6 +126,7 @@ def print_status(
     queues: Sequence[QueueView],
     findings: Sequence[Finding],
     backup: LastBackup,
+    retries: str = "",
 ) -> None:
     age_ms, spare = found.leader_contact_age_ms, _spare_voters(found, findings)
     rejoining = (
@@ -147,6 +150,7 @@ def print_status(
             f"behind by {behind}",
             "others": ", ".join(f"{node} behind by {lacks}" for node, lacks in found.followers),
             "jobs": jobs_text(stored) + ("" if found.leader else " (may be out of date)"),
+            "retries": retries and f"{retries}: `quorker job retries` has their errors",
             "backup": f"{age_text(backup.made_wt)} ago" if backup.made_wt else "none recorded",
         }
     )

@@ -110,12 +110,20 @@ def _states(kind: object, tokens: Sequence[Token]) -> tuple[str, ...]:
     return tuple(_one_of(StateChoice, token, "state") for token in tokens)
 
 
+def _searched_states(kind: object, tokens: Sequence[Token]) -> tuple[str, ...]:
+    return tuple(_one_of(SearchedState, token, "state") for token in tokens)
+
+
 def _level(kind: object, tokens: Sequence[Token]) -> str:
     return _one_of(LevelChoice, tokens[0], "log level")
 
 
 StateOption: TypeAlias = Annotated[
     tuple[StateChoice, ...], option("Only jobs in this state. Repeatable.", converter=_states)
+]
+SearchedState: TypeAlias = Literal[StateChoice, "retrying"]
+SearchedStateOption: TypeAlias = Annotated[
+    tuple[SearchedState, ...], option("Only jobs in this state. Repeatable.", converter=_searched_states)
 ]
 LevelOption: TypeAlias = Annotated[LevelChoice, option("Minimum log level.", converter=_level)]
 

@@ -17,6 +17,7 @@ import trio
 from quorker.admin import reads
 from quorker.admin.activity import Activity, Window
 from quorker.admin.members import ANSWER_SECONDS, MemberReport, read_findings, read_reports
+from quorker.admin.retries import RetryGroups, retry_groups
 from quorker.admin.rows import QueueView
 from quorker.admin.search import MatchCounts, count_jobs
 from quorker.admin.search_language import current_moment, current_search
@@ -122,6 +123,7 @@ class Sources:
         self.internal_locks = Cache(self._count_internal_locks, FRESH_SECONDS)
         self.activity = Cache(self._update_activity, FRESH_SECONDS)
         self.counts = Cache(self._count, COUNTS_FRESH_SECONDS)
+        self.retries = Cache[None, RetryGroups](lambda _: self.run(retry_groups()), COUNTS_FRESH_SECONDS)
         self.task_stats = Cache(self._read_task_stats, COUNTS_FRESH_SECONDS)
         self.long_requests = Counter[str]()
         self._activities: dict[Window, Activity] = {}
@@ -134,6 +136,7 @@ class Sources:
         """Clear the cached results that may be out of date after a user has changed something."""
         self.findings.clear()
         self.counts.clear()
+        self.retries.clear()
         self.queues.clear()
 
     async def require_majority(self) -> None:

@@ -189,6 +189,13 @@ TASK_WITHOUT_WORKER: Final = FindingKind(
     "",  # the remedy names the queue
     log_after_seconds=60,
 )
+TASK_KEEPS_FAILING: Final = FindingKind(
+    "task_keeps_failing",
+    "warning",
+    "list its jobs with `quorker job ls --state retrying --task {0}`, fix the cause, and retry them now with "
+    "`quorker job requeue --state retrying --task {0}`",
+    log_after_seconds=60,
+)
 QUEUE_PAUSED: Final = FindingKind(
     "queue_paused", "warning", "run `quorker queue resume {}`", log_after_seconds=3600
 )

@@ -12,9 +12,8 @@ from typing import Final
 
 from quorker_core.counts import SLOW, Histograms, Labels
 from quorker_core.jobs.commands.new_job import PLACEHOLDER_TASK, JobGrant
-from quorker_core.jobs.operators.restore import RESTORED
 from quorker_core.jobs.records.jobs import STARTED, Job, could_start_wt
-from quorker_core.jobs.records.lifecycle import ENDED
+from quorker_core.jobs.records.lifecycle import ENDED, RESTORED
 from quorker_core.jobs.store import JobStore
 
 REASONS: Final = {"JobTimeout": "timeout", "WorkerProcessDied": "died", "lost": "lost"}

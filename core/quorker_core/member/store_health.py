@@ -25,6 +25,7 @@ from quorker_core.jobs.schedules.skipping import skipping_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.member import findings as kinds
+from quorker_core.member.failing_tasks import failing_task_findings
 from quorker_core.member.findings import Finding, first_findings
 from quorker_core.member.hung_workers import hung_worker_findings
 from quorker_core.member.last_backup import last_backup_in
@@ -102,6 +103,7 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
     return [
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
         *_first_of_each_kind(hung_worker_findings(store)),
+        *failing_task_findings(store, SUBJECTS_MAX),
         *_skipping_schedules(store, now_wt),
         *rule_findings(store, SUBJECTS_MAX),
         *_backup(store, now_wt),

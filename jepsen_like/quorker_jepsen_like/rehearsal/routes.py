@@ -35,6 +35,7 @@ async def job_api(operator: Operator) -> None:
     await call("GET /api/v1/jobs/{job_id}", job_id=past.finished[10], says='"result": 20')
     await call("GET /api/v1/counts", by="task", q="state:failed", says="reject")
     await call("GET /api/v1/retries", says='"jobs"')
+    await call("GET /api/v1/retries/groups", says='"groups"')
     await call("GET /api/v1/events", task="deliver", says="deliver")
     await call("GET /api/v1/jobs/{job_id}/steps", job_id=past.workflows[0], says="send_invoice")
     lot = set(past.finished[5::LOTS])

@@ -127,6 +127,42 @@ async def delete_jobs_of_unknown_task(operator: Operator) -> None:
     await operator.wait_finding("task_without_worker", is_reported=False)
 
 
+@procedure("runbook.md#task_keeps_failing")
+async def recover_from_expired_key(operator: Operator) -> None:
+    """Let every attempt of a task fail until its API key is renewed, and then run its retries."""
+    cluster, renewed = operator.cluster, trio.Event()
+    app, desk, addresses = shop_app(cluster.directory), cluster.desk, cluster.addresses.values()
+
+    @app.task(name="capture", queue="payments", runs_in="trio", retry=Retry(max=3, delays=["1h"]))
+    async def capture(order: int) -> None:
+        if order < 0:
+            raise ValueError(f"there is no order {order}")
+        if not renewed.is_set():
+            raise PermissionError("the API key has expired")
+
+    async with app.connect(
+        *addresses, secret=desk.secret, tls=desk.tls, timeout=PATIENCE_SECONDS, workers=4, queues=["payments"]
+    ):
+        next_week = await capture.using(delay="7d").aenqueue(100)
+        hopeless, *jobs = await app.aenqueue_many([capture.call(order) for order in range(-1, 20)])
+        for job in (hopeless, *jobs):
+            await operator.wait_state(job.id, "Scheduled")
+        await operator.wait_finding("task_keeps_failing")
+        await operator.run("quorker status", "'capture' keeps failing, most often with 'PermissionError'")
+        await operator.run("quorker doctor", "waiting for a retry")
+        await operator.request("GET /", says="keeps failing")
+        await operator.follow("quorker job retries", says="20 +capture +PermissionError +the API key")
+        await operator.follow("quorker job ls", says=hopeless.id, TASK="capture")
+        await operator.follow("quorker job delete", says="deleted 1 job", TASK="capture", TYPE="ValueError")
+        renewed.set()
+        await operator.follow("quorker job requeue", says="requeued 20 jobs", TASK="capture")
+        for job in jobs:
+            await operator.wait_state(job.id, "Succeeded")
+        await operator.wait_finding("task_keeps_failing", is_reported=False)
+        operator.check(await next_week.astate() == "Scheduled", "the recovery has changed a delayed job")
+        await operator.run(f"quorker job delete {next_week.id}")
+
+
 @procedure("runbook.md#queue_paused", "runbook.md#limit_paused", short=True)
 async def end_pauses(operator: Operator) -> None:
     await operator.run("quorker queue pause default --reason stocktaking", "paused")

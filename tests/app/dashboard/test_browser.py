@@ -247,3 +247,32 @@ async def test_full_store_warning_links_to_the_form_that_raises_the_limit(
         await shop.tasks["welcome"].aenqueue(2)
         assert "store is full" not in (await browser.get("/")).text
         assert page.errors == []
+
+
+@pytest.mark.trio
+async def test_failing_task_is_seen_and_its_retries_are_run_on_a_phone(shop, open_dashboard, open_chromium):
+    errors = [PermissionError("the API key has expired: " + "x" * 90) for _ in range(12)]
+
+    @shop.task(retry=Retry(max=1, delays=[3600]))
+    async def capture():
+        if errors:
+            raise errors.pop()
+
+    async with open_dashboard() as browser, open_chromium(390) as page:
+        delayed = await capture.using(delay="7d").aenqueue()
+        await shop.aenqueue_many([capture.call() for _ in errors])
+        for path in ("/retries", "/"):
+            await page.visit(f"{browser.base_url}{path}")
+            await page.wait_for(
+                "document.body.innerText.includes('12 jobs will retry after PermissionError')"
+            )
+            assert await page.run("document.documentElement.scrollWidth") <= 390
+        await page.wait_for("document.body.innerText.includes('keeps failing')")
+        await page.run("document.querySelector('.retry a[href*=run]').click()")
+        await page.wait_for("document.querySelector('.ask button')?.innerText == 'Run now 12 jobs'")
+        await page.run("document.querySelector('.ask button').click()")
+        await page.wait_for("document.querySelector('h1')?.innerText == 'Enqueued 12 jobs'")
+        await page.visit(f"{browser.base_url}/")
+        await page.wait_for("!/keeps failing|will retry/.test(document.body.innerText)")
+        assert await delayed.astate() == "Scheduled"
+        assert page.errors == []

@@ -613,6 +613,27 @@ async def test_schedule_whose_key_is_held_after_an_error_is_reported(operator, n
         assert "its code has changed" in await operator.carries_out(finding, "`quorker job show {}` prints")
 
 
+@pytest.mark.slow
+async def test_task_that_keeps_failing_is_reported_and_only_its_retries_are_run(operator, node):
+    async with working(node, 13) as worker:
+        moved, *ids = await node.submit(
+            c.EnqueueJobs((c.NewJob("pay", retry=c.RetryPolicy(1, (10**9,))),) * 13)
+        )
+        for grant in await receive(worker, 13):
+            worker.fail_nowait(grant, "OSError", "no key", "")
+        await worker.wait_reported()
+        await node.submit(c.RescheduleJob(moved, delay_ms=10**9))
+        finding = await operator.sees("task_keeps_failing")
+        for command in ("status", "doctor"):
+            assert "12 waiting for a retry" in (await operator.run(command)).out
+        assert re.search("12 +pay +OSError +no key", (await operator.run("job retries")).out)
+        assert moved not in (await operator.run(f"job delete {moved} --state retrying --dry-run")).out
+        assert ids[0] in await operator.carries_out(finding, "`quorker job ls --state retrying --task {}`")
+        remedy = "retry them now with `quorker job requeue --state retrying --task {}`"
+        await operator.carries_out(finding, remedy, dict.fromkeys(ids, "Processing"))
+        await operator.sees_end("task_keeps_failing")
+
+
 async def test_exception_in_a_health_check_is_logged_once_and_the_member_keeps_running(
     operator, node, monkeypatch, caplog
 ):

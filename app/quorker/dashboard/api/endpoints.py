@@ -174,6 +174,8 @@ ENDPOINTS: Final = (
     ApiRoute("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
     ApiRoute("GET /retries", "readRetries", resources.retries, "Jobs",
              "Read the jobs that wait for another attempt.", PAGE),
+    ApiRoute("GET /retries/groups", "readRetryGroups", resources.retry_groups, "RetryGroups",
+             "Count the jobs that wait for another attempt, by task and error."),
 
     ApiRoute("GET /tasks", "readTasks", resources.tasks, "Tasks", "Read the tasks of stored jobs.", PAGE),
     ApiRoute("GET /tasks/{task}", "readTask", resources.task, "Task", "Read the statistics of a task."),

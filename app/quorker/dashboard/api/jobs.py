@@ -216,6 +216,7 @@ async def change_matching(action: JobButton, request: SiteRequest) -> object:
     if not after:
         await _check_at_most(request, fields, wanted)
     step = await bulk.change_step(request.connection, request.actor, action.verb, wanted, cursor)
+    request.sources.clear()
     following = f"{at}:{step.after}" if step.after or step.error else ""
     return responses.ChangedManyResponse(
         changed=step.changed, left_alone=step.left_alone, error=step.error, next=following

@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 from quorker.admin import audit, backups, changes, history, reads, rules
 from quorker.admin.kinds import Kind
 from quorker.admin.members import change_member, leaders_view, member_rows, read_workers
+from quorker.admin.retries import retry_page
 from quorker.admin.rows import StoreLimitsRow
 from quorker.admin.text import queue_shares, schedule_words
 from quorker.client.operations import Operation
@@ -55,9 +56,13 @@ batches: Final = partial(_page, "batches", reads.batches)
 held_keys: Final = partial(_page, "keys", rules.held_keys)
 limit_rules: Final = partial(_page, "rules", rules.limit_rules)
 retention_rules: Final = partial(_page, "rules", history.retention_rules)
-retries: Final = partial(_page, "jobs", reads.retry_jobs)
+retries: Final = partial(_page, "jobs", retry_page)
 tasks: Final = partial(_page, "tasks", reads.tasks)
 tenants: Final = partial(_page, "tenants", rules.tenants)
+
+
+async def retry_groups(request: SiteRequest) -> object:
+    return await request.sources.retries.get(None)
 
 
 async def queues(request: SiteRequest) -> object:

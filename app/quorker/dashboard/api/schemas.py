@@ -13,6 +13,7 @@ from typing import Annotated, Final, Literal, TypeAlias, get_args, get_origin, g
 from quorker.admin.audit import AuditEntry
 from quorker.admin.members import MemberRow, ReportedWorkerRow
 from quorker.admin.parsing import Json
+from quorker.admin.retries import RetryGroups
 from quorker.admin.rows import LimitView, QueueView, StoreLimitsRow
 from quorker.admin.rules import RuleView, TenantView
 from quorker.admin.steps import StepRow
@@ -183,6 +184,7 @@ SCHEMAS: Final[Schema] = {
     "Counts": _row(responses.CountsResponse),
     "MatchingChange": MATCHING,
     "ChangedMany": _row(responses.ChangedManyResponse),
+    "RetryGroups": _row(RetryGroups),
     "MemberChanged": _row(responses.MemberChangedResponse),
     "Queues": _page(queues=_list(QUEUE)),
     "Recurring": _page(recurring=_list(RECURRING)),

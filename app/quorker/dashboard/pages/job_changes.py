@@ -149,7 +149,7 @@ async def confirm_many(request: SiteRequest) -> Response:
     )
     if "all" not in request.query_params:
         ids = kinds.JOB.checked(request.query_params.getlist("id"))
-        return await render(ids=" ".join(ids), count=len(ids), choices={}, is_complete=True)
+        return await render(ids=" ".join(ids), count=len(ids), choices={}, is_complete=True, retrying=False)
     listed = read_search(text, at.now_wt)
     needs_state = not listed.states and not action.verb.states
     search = listed if needs_state else bulk.changeable(listed, action.verb, action.states, at)
@@ -159,7 +159,9 @@ async def confirm_many(request: SiteRequest) -> Response:
         for state, count in found.by["state"].most_common()
         if needs_state and state in action.states
     }
-    return await render(ids="", count=found.total, choices=choices, is_complete=found.is_complete)
+    return await render(
+        ids="", count=found.total, choices=choices, is_complete=found.is_complete, retrying=listed.retrying
+    )
 
 
 async def change_many(request: SiteRequest) -> Response:
@@ -175,9 +177,8 @@ async def change_many(request: SiteRequest) -> Response:
         expected = dict.fromkeys(
             sorted(kinds.JOB.checked(ids)), bulk.states_to_change(search, action.verb, action.states)
         )
-        step = bulk.BulkStep.of(
-            await bulk.change_jobs(request.connection, request.actor, action.verb, expected)
-        )
+        verb = bulk.rechecking(action.verb, search)
+        step = bulk.BulkStep.of(await bulk.change_jobs(request.connection, request.actor, verb, expected))
     else:
         search = bulk.changeable(search, action.verb, action.states, at)
         step = await bulk.change_step(

@@ -14,6 +14,7 @@ from starlette.responses import Response
 
 from quorker.admin import kinds, reads, steps
 from quorker.admin.editing import why_not
+from quorker.admin.retries import retry_page
 from quorker.admin.search import reached_wt, search_page, time_limit
 from quorker.admin.search_language import current_search, search_in_errors, value_of, with_term
 from quorker.dashboard.job_actions import ACTIONS, RESULTS, actions_for
@@ -122,9 +123,10 @@ def _only_term(text: str, name: str, value: str) -> str:
 
 
 async def retries(request: SiteRequest) -> Response:
-    """Show the jobs that wait for another attempt, the next one first."""
-    rows = await request.run(reads.retry_jobs(JOBS_PER_PAGE, request.parameter("start")))
-    return await page(request, "retries.html", rows=rows, actions=actions_for(SCHEDULED))
+    """Show the jobs that wait for another attempt: their groups, and a page of them."""
+    rows = await request.run(retry_page(JOBS_PER_PAGE, request.parameter("start")))
+    groups = await request.sources.retries.get(None)
+    return await page(request, "retries.html", rows=rows, retries=groups, actions=actions_for(SCHEDULED))
 
 
 async def show(request: SiteRequest) -> Response:

@@ -50,6 +50,7 @@ async def overview(request: SiteRequest) -> Response:
         "overview.html",
         findings=_finding_groups(await request.sources.findings.get(None)),
         failures=await _failure_groups(request, "state:failed"),
+        retries=await request.sources.retries.get(None),
         charts=await read_charts(request, ALL_JOBS),
         queues=queues,
         last_hour=await _last_hour(request, "queue", [row.name for row in queues]),
@@ -95,6 +96,7 @@ async def tasks(request: SiteRequest) -> Response:
         "tasks.html",
         rows=rows,
         stats={row.task: await request.sources.task_stats.get(row.task) for row in rows},
+        retries=await request.sources.retries.get(None),
         sample=TASK_SAMPLE,
         last_hour=await _last_hour(request, "task", [row.task for row in rows]),
     )
@@ -110,6 +112,7 @@ async def _task(request: SiteRequest, name: str) -> Response:
         name=name,
         stats=stats,
         failures=await _failure_groups(request, f"state:failed task:{name}"),
+        retries=await request.sources.retries.get(None),
         charts=await read_charts(request, ("task", name)),
         jobs=newest,
         workers=reads.page_from(0, workers, WORKERS_SHOWN),

@@ -4,7 +4,7 @@
 import { withZone } from "./live.js";
 
 const NAMES = {
-  state: "failed, scheduled, …",
+  state: "failed, retrying, scheduled, …",
   task: "name, or a pattern: send_*",
   queue: "name of the queue",
   tag: "one of the job's tags",
@@ -14,6 +14,7 @@ const NAMES = {
   after: "enqueued after: 2h, 13:30, 2026-12-09",
   before: "enqueued before",
   changed: "changed after",
+  exception: "the exact type of the last error",
   longer: "in its state for at least: 10m",
   tz: "zone of the times: Europe/Berlin",
 };

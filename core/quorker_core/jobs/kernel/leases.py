@@ -22,7 +22,15 @@ from quorker_core.jobs.kernel.handlers import handles
 from quorker_core.jobs.kernel.state import Kernel
 from quorker_core.jobs.kernel.transitions import add_record, enter, enter_all, postpone, requeue
 from quorker_core.jobs.records.jobs import STARTED, Job, StateData, StateRecord, could_start_wt
-from quorker_core.jobs.records.lifecycle import DELETED, ENQUEUED, FAILED, POSTPONED, QUARANTINED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import (
+    DELETED,
+    ENQUEUED,
+    FAILED,
+    POSTPONED,
+    QUARANTINED,
+    RETRY,
+    SUCCEEDED,
+)
 from quorker_core.jobs.records.retries import DEFAULT_POLICY, retry_delay_ms
 from quorker_core.jobs.records.sessions import BUSY_KINDS, Lease
 
@@ -214,7 +222,7 @@ def fail(
     if delay is None:
         return fail_for_good(kernel, job, failure).state
     job = add_record(kernel, job, StateRecord(FAILED, "", kernel.wt, failure, kernel.applied_index))
-    reason = f"retry {failures} of {policy.attempts}: {message[:REASON_MESSAGE_CHARS]}"
+    reason = f"{RETRY}{failures} of {policy.attempts}: {message[:REASON_MESSAGE_CHARS]}"
     if delay:
         return postpone(kernel, job, reason, delay, failures=failures).state
     return requeue(kernel, job, reason, failures=failures).state

@@ -25,6 +25,7 @@ from quorker_core.jobs.records.lifecycle import (
     ENQUEUED,
     FAILURES,
     PROCESSING,
+    RESTORED,
     SCHEDULED,
     SUCCEEDED,
     is_hopeless,
@@ -33,7 +34,6 @@ from quorker_core.jobs.records.lifecycle import (
 from quorker_core.jobs.steps.children import children_of, deleted_with, has_cancelled_children
 from quorker_core.jobs.tables import Tables
 
-RESTORED: Final = "restored by hand"
 _STALE_DATA: Final = ("token", "since_lt")  # these keys describe a lease and a wait that have ended
 
 

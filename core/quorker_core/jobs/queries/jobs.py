@@ -6,6 +6,7 @@ Queue entries whose job is gone are shown as (id, None).
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 from itertools import islice
 from typing import Annotated, Final
@@ -32,7 +33,16 @@ from quorker_core.jobs.queries.rows import (
     StoredJobRow,
 )
 from quorker_core.jobs.records.jobs import Job, QueueEntry, StateRecord
-from quorker_core.jobs.records.lifecycle import AWAITING, ENQUEUED, FAILED, SUCCEEDED
+from quorker_core.jobs.records.lifecycle import (
+    AWAITING,
+    DELETED,
+    ENQUEUED,
+    FAILED,
+    RESTORED,
+    RETRY,
+    SCHEDULED,
+    SUCCEEDED,
+)
 from quorker_core.jobs.records.ordered import OrderedIds, merged_page
 from quorker_core.jobs.records.sessions import Lease
 from quorker_core.jobs.tables import Tables
@@ -209,6 +219,18 @@ def last_error(job: Job) -> tuple[str, str] | None:
     kind = found.get("error_type") or found.get("ExceptionType") or ""
     message = found.get("message") or found.get("ExceptionMessage") or ""
     return str(kind), str(message)
+
+
+def waits_for_retry(history: Iterable[StateRecord | StateRow]) -> bool:
+    """Return whether a job with these states, the newest first, is scheduled because an attempt has
+    failed. A restored job waits for whatever it waited for before it was deleted."""
+    is_restored = False
+    for record in history:
+        if record.name == SCHEDULED and record.reason == RESTORED:
+            is_restored = True
+        elif not (is_restored and record.name == DELETED):
+            return record.name == SCHEDULED and record.reason.startswith(RETRY)
+    return False
 
 
 def summary(of: Job) -> JobSummaryRow:

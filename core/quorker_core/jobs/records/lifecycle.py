@@ -45,6 +45,12 @@ NO_WORKER: Final = "no server has its task"
 POSTPONED: Final = "put off by its worker"
 """The reason of a job that its worker released with a delay."""
 
+RETRY: Final = "retry "
+"""The reason of a job that is Scheduled after a failed attempt begins with this text."""
+
+RESTORED: Final = "restored by hand"
+"""The reason of a deleted job that has returned to its former state."""
+
 TAKEABLE: Final = frozenset({ENQUEUED, SCHEDULED, PROCESSING})
 """A job in one of these states can be granted. Dispatch drops the queue entry of any other job."""
 

@@ -1,0 +1,99 @@
+"""Detects the tasks whose attempts keep failing, hours before their jobs run out of retries.
+
+The store has no counters by task, and the check runs every second, so it reads a bounded sample.
+Some of the jobs that wait for a retry name the suspects. For each suspect, the latest failed
+attempts are compared with the successes in the same time. The failed attempts of a job that has
+since succeeded do not count, so a task whose retries work is not reported.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
+from statistics import median_low
+from typing import Final
+
+from quorker_core.jobs.commands.bounds import INT64_MAX
+from quorker_core.jobs.kernel.transitions import expiry_of
+from quorker_core.jobs.queries.jobs import last_error, waits_for_retry
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.lifecycle import FAILED, FINAL, SCHEDULED, SUCCEEDED
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.findings import TASK_KEEPS_FAILING, Finding
+
+SAMPLE_JOBS: Final = 32
+NEIGHBOURS: Final = 16
+ATTEMPTS_COMPARED: Final = 20
+ATTEMPTS_MIN: Final = 10
+ATTEMPTS_OF_ONE_JOB_MIN: Final = 5  # A task that runs once a day would need hours for `ATTEMPTS_MIN`.
+FAILURES_PER_SUCCESS: Final = 4
+# If succeeded jobs are kept for less time than this, most retries must have failed several times.
+SUCCESS_VISIBLE_MS: Final = 60_000
+REPEATED_FAILURES: Final = 3
+
+
+def failing_task_findings(store: JobStore, tasks_max: int) -> Iterator[Finding]:
+    """Check the `tasks_max` tasks whose retries have failed most often."""
+    if not len(store.index.retries):
+        return
+    by_task = defaultdict[str, list[Job]](list)
+    for job in _sampled_retries(store):
+        by_task[job.spec.task].append(job)
+    succeeded = _load(store, _latest(store, SUCCEEDED))
+    for task in sorted(by_task, key=lambda task: -sum(job.failures for job in by_task[task]))[:tasks_max]:
+        if _keeps_failing(store, by_task[task], [job for job in succeeded if job.spec.task == task]):
+            yield _finding(task, by_task[task])
+
+
+def _load(store: JobStore, ids: Iterable[str]) -> list[Job]:
+    return [store.jobs[job_id] for job_id in dict.fromkeys(ids)]
+
+
+def _latest(store: JobStore, state: str) -> list[str]:
+    return store.index.states[state].page(0, SAMPLE_JOBS, newest_first=True)
+
+
+def _sampled_retries(store: JobStore) -> list[Job]:
+    """Return evenly spaced retries, and the latest ones, which show a new failure among many old
+    ones."""
+    rows = store.index.retries
+    spaced = [rows.page(rank, rank + 1)[0][2] for rank in range(0, len(rows), len(rows) // SAMPLE_JOBS + 1)]
+    jobs = _load(store, (*spaced, *_latest(store, SCHEDULED)))
+    return [job for job in jobs if waits_for_retry(reversed(job.states))]
+
+
+def _neighbours(store: JobStore, retries: Sequence[Job]) -> list[Job]:
+    """Return the jobs of a task that have most likely run lately: its newest jobs and, if these
+    still wait in a backlog, the jobs that were enqueued just before its first and last retry."""
+    listing, created = store.index.tasks[retries[0].spec.task], [job.created for job in retries]
+    ends = (INT64_MAX, max(created), min(created))
+    return _load(store, (job_id for end in ends for _, job_id in islice(listing.before(end), NEIGHBOURS)))
+
+
+def _keeps_failing(store: JobStore, retries: Sequence[Job], succeeded: Sequence[Job]) -> bool:
+    failures = [job.failures for job in retries]
+    if _hides_successes(store, retries[0]) and median_low(failures) < REPEATED_FAILURES:
+        return False
+    jobs = {job.id: job for job in (*retries, *succeeded, *_neighbours(store, retries))}.values()
+    records = [record for job in jobs if job.state not in FINAL for record in job.states]
+    failed_wts = sorted(record.at_wt for record in records if record.name == FAILED)[-ATTEMPTS_COMPARED:]
+    if len(failed_wts) < (
+        ATTEMPTS_OF_ONE_JOB_MIN if max(failures) >= ATTEMPTS_OF_ONE_JOB_MIN else ATTEMPTS_MIN
+    ):
+        return False
+    successes = sum(job.state == SUCCEEDED and job.states[-1].at_wt >= failed_wts[0] for job in jobs)
+    return len(failed_wts) >= FAILURES_PER_SUCCESS * successes
+
+
+def _hides_successes(store: JobStore, job: Job) -> bool:
+    """Return whether jobs like this one expire, or move to the disk, soon after they succeed."""
+    if store.history.last and store.index.count(SUCCEEDED) < SAMPLE_JOBS:
+        return True
+    return 0 < expiry_of(store, job.spec, SUCCEEDED) < store.lt + SUCCESS_VISIBLE_MS
+
+
+def _finding(task: str, retries: Sequence[Job]) -> Finding:
+    """Name only the type of the error. Its message may hold users' data, and would be logged."""
+    ((error, _),) = Counter((last_error(job) or ("", ""))[0] for job in retries).most_common(1)
+    return TASK_KEEPS_FAILING.found(f"task {task!r} keeps failing, most often with {error!r}", task)

@@ -1,0 +1,77 @@
+"""A task that keeps failing is a finding, and a task whose retries succeed is not."""
+
+from random import Random
+
+import pytest
+
+from quorker_core.jobs.commands.catalogue import CompleteJob, FailJob, NewJob
+from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.member import failing_tasks
+from tests.support.lone_store import LoneStore
+
+
+class Traffic:
+    """Runs the jobs of one task, with the default retries."""
+
+    def __init__(self, **limits):
+        self.lone = LoneStore(StoreLimits(**limits), careful=False)
+        self.worker = self.lone.worker(ttl_ms=600_000)
+
+    def findings(self):
+        return [*failing_tasks.failing_task_findings(self.lone.store, 10)]
+
+    def attempt(self, grant, fails):
+        job = grant.job_id, grant.token
+        self.lone.do(FailJob(*job, "OSError", "secret", "") if fails else CompleteJob(*job, b""), self.worker)
+
+    def run(self, seconds, fails, jobs_a_second=1):
+        """Return, for each second, whether the task is reported."""
+        reported = []
+        for _ in range(seconds):
+            self.lone.pass_time(1000)
+            if jobs_a_second:
+                self.lone.enqueue(*[NewJob("pay")] * jobs_a_second)
+            while grants := self.lone.take_grants():
+                self.attempt(grants[0], fails(grants[0]))
+            reported.append(bool(self.findings()))
+        return reported
+
+
+def test_finding_begins_after_ten_failures_and_ends_when_the_task_works_again():
+    traffic = Traffic()
+    assert not any(traffic.run(50, lambda _: False))
+    assert traffic.run(60, lambda _: True) == [False] * 9 + [True] * 51
+    (finding,) = traffic.findings()
+    assert finding.summary == "task 'pay' keeps failing, most often with 'OSError'"
+    assert not any(traffic.run(10, lambda _: False)[6:])
+    assert len(traffic.lone.store.index.retries) > 20
+
+
+@pytest.mark.parametrize("limits", [{}, {"succeeded_ttl_ms": 1000}])
+def test_task_that_sometimes_fails_is_not_reported_until_it_always_does(limits):
+    traffic, random = Traffic(**limits), Random(0)
+    assert not any(traffic.run(120, lambda _: random.random() < 0.2, jobs_a_second=3))
+    traffic.run(10, lambda _: True)
+    assert traffic.run(150, lambda _: True, jobs_a_second=0)[-1]
+
+
+def test_task_that_needs_two_attempts_is_not_reported_once_its_retries_succeed():
+    assert not any(Traffic().run(150, lambda grant: grant.attempt == 1)[60:])
+
+
+def test_single_job_is_reported_after_five_failures_unless_other_jobs_succeed():
+    for others in (0, 1):
+        traffic = Traffic()
+        bad = traffic.lone.enqueue(NewJob("pay"))
+        reported = traffic.run(460, lambda grant, bad=bad: grant.job_id in bad, others)
+        assert (any(reported[:150]), any(reported)) == (False, not others)
+
+
+def test_check_reads_few_jobs_and_sees_through_a_backlog(monkeypatch):
+    traffic, read, load = Traffic(), [], failing_tasks._load
+    traffic.lone.enqueue(*[NewJob("pay")] * 1000)
+    for _ in range(800):
+        traffic.attempt(traffic.lone.take_grant(), fails=True)
+    monkeypatch.setattr(failing_tasks, "_load", lambda *args: read.extend(jobs := load(*args)) or jobs)
+    assert traffic.findings()
+    assert len(read) < 150

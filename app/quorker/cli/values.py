@@ -17,8 +17,10 @@ if TYPE_CHECKING:
     from quorker.options import QueueChoice, WorkerSlots
 
     StateChoice: TypeAlias = str
+    SearchedState: TypeAlias = str
 else:
     StateChoice = Literal[tuple(state.lower() for state in STATES)]
+    SearchedState = Literal[StateChoice, "retrying"]
 LevelChoice: TypeAlias = Literal["debug", "info", "warning", "error"]
 
 
@@ -121,7 +123,6 @@ def _level(kind: object, tokens: Sequence[Token]) -> str:
 StateOption: TypeAlias = Annotated[
     tuple[StateChoice, ...], option("Only jobs in this state. Repeatable.", converter=_states)
 ]
-SearchedState: TypeAlias = Literal[StateChoice, "retrying"]
 SearchedStateOption: TypeAlias = Annotated[
     tuple[SearchedState, ...], option("Only jobs in this state. Repeatable.", converter=_searched_states)
 ]

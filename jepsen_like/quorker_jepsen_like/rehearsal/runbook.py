@@ -3,6 +3,7 @@ with the printed remedies. Where a finding needs broken hardware, only the comma
 
 from __future__ import annotations
 
+import logging
 from typing import Final
 
 import trio
@@ -132,6 +133,9 @@ async def recover_from_expired_key(operator: Operator) -> None:
     """Let every attempt of a task fail until its API key is renewed, and then run its retries."""
     cluster, renewed = operator.cluster, trio.Event()
     app, desk, addresses = shop_app(cluster.directory), cluster.desk, cluster.addresses.values()
+    logging.getLogger("quorker.worker").addFilter(
+        lambda record: "(capture) failed" not in record.getMessage()
+    )
 
     @app.task(name="capture", queue="payments", runs_in="trio", retry=Retry(max=3, delays=["1h"]))
     async def capture(order: int) -> None:

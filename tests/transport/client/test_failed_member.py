@@ -1,7 +1,7 @@
 """One failed member of three costs no worker its lease, with the default timing."""
 
 from functools import partial
-from itertools import permutations
+from itertools import chain, permutations, repeat
 
 import pytest
 import trio
@@ -14,6 +14,7 @@ from tests.support.virtual_members import virtual_members
 
 pytestmark = pytest.mark.trio
 ORDERS = [*permutations((1, 2, 3)), (1, 11, 2, 3)]
+BALANCER = 100
 
 
 @pytest.fixture(autouse=True)
@@ -142,3 +143,47 @@ async def test_client_leaves_a_former_leader_within_seconds(autojump_clock):
             members.hosts[client.session_id].send(Failed(1, FailureKind.UNKNOWN, "LEADER_CHANGED", "", 0, 3))
             await trio.sleep(2.5)
             assert client.route.remote.node_id == 3
+
+
+def put_behind_balancer(network, picks):
+    """Let the port `BALANCER` lead to the members `picks` in turn, and drop all other dials. Return
+    the list of the dialled ports."""
+    dial, dialled = network.dial, []
+
+    async def through_firewall(port):
+        dialled.append(port)
+        if port != BALANCER:
+            await trio.sleep_forever()
+        return await dial(next(picks))
+
+    network.dial = through_firewall
+    return dialled
+
+
+@pytest.mark.parametrize("fail", [freeze, accept_connections_only])
+@pytest.mark.parametrize("bad_picks", [0, 1, 2, 3])
+async def test_job_outlasts_a_silent_member_behind_a_load_balancer(autojump_clock, fail, bad_picks):
+    async with virtual_members() as (members, network):
+        announce_leader(members, 2)
+        put_behind_balancer(network, chain([1], [1] * bad_picks, repeat(2)))
+        async with open_client(addresses([BALANCER]), follows_leader=True) as client:
+            await trio.sleep(3)
+            assert len(client.route.addresses) == 4
+            assert await stopped_jobs(members, client, partial(fail, members, network)) == []
+            assert (client.route.connections, client.route.remote.node_id) == (2, 2)
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [([1], [2, 3, 1]), ([1, 2, 3], [2, 3, 1]), ([11, 12], [12, 1, 2, 3, 11])],
+    ids=["one member", "all members", "several other addresses"],
+)
+async def test_client_without_a_load_balancer_dials_each_silent_address_once(autojump_clock, given, expected):
+    async with virtual_members() as (members, network):
+        announce_leader(members, 1)
+        async with open_client(addresses(given)) as client:
+            await trio.sleep(3)
+            dialled = put_behind_balancer(network, iter(()))
+            client.route.give_up()
+            await trio.sleep(4)
+            assert dialled == expected

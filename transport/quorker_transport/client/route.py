@@ -3,6 +3,10 @@
 A worker that gives up a silent member has less than two seconds of its lease left. A frozen machine
 refuses no connection, and one member may have several addresses. So the route never waits for one
 address alone: after `NEXT_DIAL_SECONDS` it dials the next one too, and uses the first that answers.
+
+If the only configured address is not a member's own, it may be a load balancer. Each connection to
+it can reach another member, and the members' own addresses may be unreachable. So the route dials
+that address at every turn, even while an earlier attempt still waits there.
 """
 
 from __future__ import annotations
@@ -95,7 +99,8 @@ class Route:
         self._stream: FrameStream | None = None
         self._address: Endpoint | Path | None = None  # the address of the latest connection
         self._turn = 0  # the position of the address to dial next
-        self._dialling: set[Endpoint | Path] = set()  # the addresses with an attempt or a connection
+        self._dialling: list[Endpoint | Path] = []  # the address of each attempt and connection
+        self._balancer: Endpoint | None = None  # the only configured address, if it may be a load balancer
         # The member that was given up, once for each of the next attempts that must not end there.
         self._avoided: list[NodeId] = []
         all_near = all(isinstance(address, Path) for address in addresses)
@@ -208,6 +213,11 @@ class Route:
         found = [parse_endpoint(address) for address in members if address]
         learned = [each for each in found if each not in self._given and (near or not each.is_loopback)]
         self.addresses = [*self._given, *learned]
+        match self._given:
+            case [Endpoint() as only] if only not in found and len(learned) > 1:
+                self._balancer = only
+            case _:
+                self._balancer = None
         tried = {text_of(address) for address in self.addresses}
         self._errors = {address: error for address, error in self._errors.items() if address in tried}
 
@@ -233,7 +243,10 @@ class Route:
             while True:
                 address = self.addresses[self._turn % len(self.addresses)]
                 self._turn += 1
-                self._start_attempt(address, avoided=self._avoided.pop() if self._avoided else None)
+                avoided = self._avoided.pop() if self._avoided else None
+                self._start_attempt(address, avoided=avoided)
+                if self._balancer is not None and address != self._balancer:
+                    self._start_attempt(self._balancer, avoided=avoided)
                 with trio.move_on_after(NEXT_DIAL_SECONDS) as waiting:
                     await self._changed.wait()
                 if self.is_up or not waiting.cancelled_caught:
@@ -262,8 +275,8 @@ class Route:
     def _start_attempt(
         self, address: Endpoint | Path, *, avoided: NodeId | None = None, replaces: bool = False
     ) -> None:
-        if address not in self._dialling:
-            self._dialling.add(address)
+        if address not in self._dialling or address == self._balancer:
+            self._dialling.append(address)
             self._nursery.start_soon(self._attempt, address, avoided, replaces)
 
     async def _attempt(self, address: Endpoint | Path, avoided: NodeId | None, replaces: bool) -> None:

@@ -86,6 +86,23 @@ groups:
           runbook: Read the errors with `quorker job ls --state failed`, correct the cause, then
             requeue the jobs. See docs/monitoring.md#find-jobs
 
+      # More than ten attempts failed in 10 minutes, and lately more than ten for each success. A new
+      # series of successes counts in full, because `increase` does not see its first value.
+      - alert: QuorkerTaskKeepsFailing
+        expr: |
+          sum by (job, task) (increase(quorker_attempts_failed_total[10m])) > 10
+          unless sum by (job, task) (increase(quorker_attempts_failed_total[5m]))
+            <= 10 * sum by (job, task) (
+              quorker_jobs_ended_total{state="Succeeded"} unless quorker_jobs_ended_total offset 5m
+              or increase(quorker_jobs_ended_total{state="Succeeded"}[5m])
+            )
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: For 2 minutes, almost all attempts of the task {{ $labels.task }} have failed.
+          runbook: Read the errors on the dashboard's page Retries, and correct the cause. See
+            docs/monitoring.md#find-jobs
+
       # A counter begins with its first event, where `increase` sees none. So the second half finds
       # series that are new at a process which was scraped before.
       - alert: QuorkerAttemptsLost

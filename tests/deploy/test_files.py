@@ -152,6 +152,13 @@ def test_grace_periods_are_30_seconds_longer_than_the_shutdown_timeout():
         assert f"TimeoutStopSec={grace:g}\n" in (DEPLOY / "systemd" / unit).read_text()
 
 
+@pytest.mark.parametrize("unit", ["quorker.service", "quorker-worker.service"])
+def test_unit_retries_the_exit_code_of_a_taken_port(unit):
+    text = (DEPLOY / "systemd" / unit).read_text()
+    assert "Restart=on-failure\n" in text
+    assert not re.search(r"^RestartPreventExitStatus=.*\b2\b", text, re.MULTILINE)
+
+
 def test_documented_memory_rule_covers_the_benchmarks_and_the_manifest_follows_it():
     def needed_mib(store_mib):
         return 2 * store_mib + 512

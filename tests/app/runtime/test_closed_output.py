@@ -30,3 +30,11 @@ def test_program_keeps_running_when_the_pipe_of_its_output_is_closed(tmp_path, o
         program.communicate(b"go\n", timeout=60)
     assert program.returncode == 0
     assert (tmp_path / "said").read_text() == "continues"
+
+
+@pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
+def test_program_keeps_running_when_the_disk_of_its_output_is_full(tmp_path):
+    command = [sys.executable, "-c", SCRIPT, str(tmp_path / "said")]
+    with open("/dev/full", "wb") as full:
+        subprocess.run(command, input=b"go\n", stdout=full, stderr=full, timeout=60, check=True)
+    assert (tmp_path / "said").read_text() == "continues"

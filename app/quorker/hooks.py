@@ -226,10 +226,14 @@ def _context_manager_of(hook: UserFunction) -> AbstractContextManager[object]:
 
 
 def start_process() -> None:
-    """Call the `on_process_start` hooks that have not run in this process yet, and raise their
+    """Call the `on_process_start` hooks that have not run in this process yet. Log and raise their
     errors."""
     while _at_process_start:
-        _at_process_start[0]()
+        try:
+            _at_process_start[0]()
+        except BaseException:
+            logger.exception("the on_process_start hook %s failed", hook_name(_at_process_start[0]))
+            raise
         del _at_process_start[0]
 
 

@@ -205,7 +205,7 @@ def exit_code_of(act: Callable[[], object]) -> int:
         code = act()
         sys.stdout.flush()
     except CycloptsError as wrong:
-        return _fail(advice_for(wrong) or " ".join(str(wrong).split()), EXIT_USAGE)
+        return _fail(wrong, advice_for(wrong) or " ".join(str(wrong).split()), EXIT_USAGE)
     except BaseException as raised:
         failed = failure_code(raised)
         if failed is None:
@@ -219,6 +219,7 @@ def failure_code(raised: BaseException) -> int | None:
     Return None for an unexpected exception, which indicates a bug."""
     import trio
 
+    from quorker.cli.user_tracebacks import print_user_traceback
     from quorker.values.failure import sole_member
 
     error = sole_member(raised)  # Nurseries wrap errors in groups, including Ctrl-C.
@@ -226,14 +227,15 @@ def failure_code(raised: BaseException) -> int | None:
         case KeyboardInterrupt():
             return EXIT_INTERRUPTED
         case QuorkerError():
-            return _fail(str(error), error.exit_code)
+            return _fail(raised, str(error), error.exit_code)
         case trio.TooSlowError():
-            return _fail("no answer in time", EXIT_TIMEOUT)
+            return _fail(raised, "no answer in time", EXIT_TIMEOUT)
         # While the help is printed, a broken pipe arrives as `SystemExit`.
         case BrokenPipeError() | SystemExit(__context__=BrokenPipeError()):
+            print_user_traceback(raised)
             return _end_of_pipe()
         case OSError():
-            return _fail(str(error), EXIT_REFUSED)
+            return _fail(raised, str(error), EXIT_REFUSED)
         case _:
             return None
 
@@ -245,9 +247,11 @@ def _end_of_pipe() -> int:
     return EXIT_PIPE
 
 
-def _fail(message: str, exit_code: int) -> int:
+def _fail(error: BaseException, message: str, exit_code: int) -> int:
     from quorker.cli.output import print_note
+    from quorker.cli.user_tracebacks import print_user_traceback
 
+    print_user_traceback(error)
     try:
         print_note(message)
     except BrokenPipeError:

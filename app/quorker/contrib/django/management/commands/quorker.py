@@ -16,6 +16,7 @@ from typing import Any
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 
 from quorker.cli import main
+from quorker.cli.user_tracebacks import print_user_traceback
 from quorker.contrib.django.backend import QuorkerBackend, configured_backends
 from quorker.runtime.environment import ClientSettings
 from quorker_core.errors import ConfigurationError
@@ -95,6 +96,7 @@ def _cluster_of(backend: QuorkerBackend) -> ClientSettings | None:
     try:
         _ = backend.app
     except ConfigurationError as error:
+        print_user_traceback(error)
         raise CommandError(f"OPTIONS of the task backend {backend.alias!r}: {error}") from None
     try:
         connection = backend.new_connection()

@@ -100,8 +100,8 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: For 2 minutes, almost all attempts of the task {{ $labels.task }} have failed.
-          runbook: Read the errors on the dashboard's page Retries, and correct the cause. See
-            docs/monitoring.md#find-jobs
+          runbook: Read the errors with `quorker job retries`, and correct the cause. See
+            docs/troubleshooting.md#a-task-keeps-failing
 
       # A counter begins with its first event, where `increase` sees none. So the second half finds
       # series that are new at a process which was scraped before.

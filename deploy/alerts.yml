@@ -86,16 +86,11 @@ groups:
           runbook: Read the errors with `quorker job ls --state failed`, correct the cause, then
             requeue the jobs. See docs/monitoring.md#find-jobs
 
-      # More than ten attempts failed in 10 minutes, and lately more than ten for each success. A new
-      # series of successes counts in full, because `increase` does not see its first value.
       - alert: QuorkerTaskKeepsFailing
         expr: |
-          sum by (job, task) (increase(quorker_attempts_failed_total[10m])) > 10
-          unless sum by (job, task) (increase(quorker_attempts_failed_total[5m]))
-            <= 10 * sum by (job, task) (
-              quorker_jobs_ended_total{state="Succeeded"} unless quorker_jobs_ended_total offset 5m
-              or increase(quorker_jobs_ended_total{state="Succeeded"}[5m])
-            )
+          max by (job, task) (
+            label_replace(quorker_finding_subjects{code="task_keeps_failing"}, "task", "$1", "subject", "(.*)")
+          ) > 0
         for: 2m
         labels: {severity: warning}
         annotations:

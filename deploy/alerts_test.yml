@@ -115,46 +115,26 @@ tests:
         eval_time: 20m
         exp_samples: [{labels: '{queue="mail"}', value: 1}]
 
-  - name: QuorkerTaskKeepsFailing, but not for a task whose retries succeed
+  - name: QuorkerTaskKeepsFailing, but not for a task whose retries soon succeed
     interval: 1m
     input_series:
-      # It has never succeeded.
-      - series: quorker_attempts_failed_total{job="quorker", queue="q", task="never", reason="error"}
-        values: 0+20x40
-      # It fails from minute 10 to minute 25.
-      - series: quorker_attempts_failed_total{job="quorker", queue="q", task="expired", reason="error"}
-        values: _x10 0+20x15 300x15
-      - series: quorker_jobs_ended_total{job="quorker", queue="q", task="expired", state="Succeeded"}
-        values: 0+20x10 200x14 500+20x15
-      # Each job succeeds at its fourth attempt.
-      - series: quorker_attempts_failed_total{job="quorker", queue="q", task="flaky", reason="error"}
-        values: 0+60x40
-      - series: quorker_jobs_ended_total{job="quorker", queue="q", task="flaky", state="Succeeded"}
-        values: 0+20x40
-      # Its first jobs fail together, and succeed a minute later.
-      - series: quorker_attempts_failed_total{job="quorker", queue="q", task="burst", reason="error"}
-        values: _x5 1 50x34
-      - series: quorker_jobs_ended_total{job="quorker", queue="q", task="burst", state="Succeeded"}
-        values: _x7 50x33
-      # Too few attempts fail.
-      - series: quorker_attempts_failed_total{job="quorker", queue="q", task="rare", reason="error"}
-        values: 0+0.5x40
+      - series: quorker_finding_subjects{job="quorker", code="task_keeps_failing", subject="expired"}
+        values: 1x9 stale
+      - series: quorker_finding_subjects{job="quorker", code="task_keeps_failing", subject="flaky"}
+        values: 1 1 stale _ 1 stale 1 1 stale
     promql_expr_test:
       - expr: count by (task) (ALERTS{alertname="QuorkerTaskKeepsFailing", alertstate="firing"})
-        eval_time: 2m
+        eval_time: 1m
         exp_samples: []
       - expr: count by (task) (ALERTS{alertname="QuorkerTaskKeepsFailing", alertstate="firing"})
-        eval_time: 3m
-        exp_samples: [{labels: '{task="never"}', value: 1}]
+        eval_time: 2m
+        exp_samples: [{labels: '{task="expired"}', value: 1}]
       - expr: count by (task) (ALERTS{alertname="QuorkerTaskKeepsFailing", alertstate="firing"})
-        eval_time: 17m
-        exp_samples: [{labels: '{task="never"}', value: 1}, {labels: '{task="expired"}', value: 1}]
-      - expr: count by (task) (ALERTS{alertname="QuorkerTaskKeepsFailing", alertstate="firing"})
-        eval_time: 27m
-        exp_samples: [{labels: '{task="never"}', value: 1}]
-      - expr: count by (task) (max_over_time(ALERTS{alertname="QuorkerTaskKeepsFailing", alertstate="firing"}[40m]))
-        eval_time: 40m
-        exp_samples: [{labels: '{task="never"}', value: 1}, {labels: '{task="expired"}', value: 1}]
+        eval_time: 10m
+        exp_samples: []
+      - expr: count by (task) (max_over_time(ALERTS{alertname="QuorkerTaskKeepsFailing", alertstate="firing"}[10m]))
+        eval_time: 10m
+        exp_samples: [{labels: '{task="expired"}', value: 1}]
 
   - name: QuorkerAttemptsLost, also for the first event of a series, but not for old ones
     interval: 1m

@@ -129,6 +129,7 @@ def test_alerts_per_subject_use_exactly_the_findings_that_export_a_subject():
     [
         ("QuorkerQueueLate", "queue"),
         ("QuorkerQueuePaused", "queue"),
+        ("QuorkerTaskKeepsFailing", "task"),
         ("QuorkerStoreFull", "limit"),
         ("QuorkerMemberBehind", "peer"),
         ("QuorkerClockOff", "peer"),

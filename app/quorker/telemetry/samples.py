@@ -36,6 +36,7 @@ ALARMS = {"contradiction": "members_disagree", "rejoining": "member_rejoining", 
 raises this alarm."""
 CODES_WITH_SUBJECT = (
     "queue_late", "queue_paused", "store_nearly_full", "store_full", "member_behind", "clock_skew",
+    "task_keeps_failing",
 )  # fmt: skip
 """For health findings with these codes, the subject (such as a queue or a member) is exported as a
 metric label. The subjects of other findings, such as limit keys, are made from the arguments of

@@ -122,6 +122,7 @@ nav:
       - api.md
       - storage-api.md
       - guarantees.md
+      - compatibility.md
       - glossary.md
       - project/CHANGELOG.md
       - Python API:

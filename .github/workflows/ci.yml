@@ -1,5 +1,5 @@
-# Runs .ci/run and `make extended` on Linux, and a short tour of what the manual promises for macOS and
-# Windows.
+# Runs .ci/run, the extended tests and the simulator's self-tests on Linux, and a short tour of what the
+# manual promises for macOS and Windows.
 name: CI
 
 on:
@@ -26,9 +26,13 @@ jobs:
             3.11
       - run: .ci/run
 
-  extended:
+  campaigns:
+    strategy:
+      fail-fast: false
+      matrix:
+        campaign: [extended, sim-self-test]
     runs-on: ubuntu-latest
-    timeout-minutes: 30
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
         with:
@@ -36,7 +40,7 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.11"
-      - run: make test-tools extended
+      - run: make test-tools ${{ matrix.campaign }}
 
   other-systems:
     strategy:

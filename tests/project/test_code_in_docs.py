@@ -23,6 +23,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft.log import RaftLog
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 from quorker_sim.mutants.mutant import Mutant, always, bug, instead, planted
+from tests.support.postgres import needs_postgres
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -40,7 +41,7 @@ def command_lines() -> list[str]:
 
 
 def test_first_job_of_the_readme_runs_as_printed(tmp_path):
-    (tasks,) = blocks(ROOT / "README.md", "python")
+    tasks, _ = blocks(ROOT / "README.md", "python")
     session, _ = blocks(ROOT / "README.md", "console")
     (tmp_path / "tasks.py").write_text(tasks)
     ran = subprocess.run(
@@ -50,19 +51,39 @@ def test_first_job_of_the_readme_runs_as_printed(tmp_path):
     assert (ran.returncode, f"$ python tasks.py\n{ran.stdout}", ran.stderr) == (0, session, "")
 
 
+def run_quorker(command, folder):
+    return subprocess.run(
+        [sys.executable, "-m", "quorker", *command.split()],
+        cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
+    )  # fmt: skip
+
+
 @pytest.mark.slow
-def test_bug_of_the_readme_is_found_shrunk_and_replayed_as_printed(tmp_path):
-    """A change of the simulator can change the story. Then copy the new output into the README."""
-    _, session = blocks(ROOT / "README.md", "console")
+@needs_postgres
+def test_race_of_the_readme_is_found_and_its_fix_passes(tmp_path):
+    """Shrinking is cut short to save time, so the printed lines are compared without their numbers."""
+    _, likes = blocks(ROOT / "README.md", "python")
+    command, *printed = blocks(ROOT / "README.md", "console")[1].replace("...\n", "").splitlines()
+    (tmp_path / "likes.py").write_text(likes)
+    found = run_quorker(command.removeprefix("$ quorker ") + " --jobs 1 --runs 1", tmp_path)
+    assert found.returncode == 1, found.stdout
+    for line in printed:
+        assert re.search(re.sub(r"\d+", r"\\d+", re.escape(line.strip())), found.stdout), found.stdout
+
+    (tmp_path / "likes.py").write_text(likes.replace("FROM post", "FROM post FOR UPDATE", 1))
+    fixed = run_quorker("sim replay shrunk.toml", tmp_path)
+    assert fixed.returncode == 0, fixed.stdout
+
+
+@pytest.mark.slow
+def test_bug_of_the_ticket_example_is_found_shrunk_and_replayed(tmp_path):
     shutil.copytree(ROOT / "examples/tickets", tmp_path / "examples/tickets")
-    commands = re.findall(r"^\$ quorker (.*)\n((?:[^$].*\n)*)", session, re.MULTILINE)
-    assert len(commands) == 2
-    for command, printed in commands:
-        ran = subprocess.run(
-            [sys.executable, "-m", "quorker", *command.split()],
-            cwd=tmp_path, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
-        )  # fmt: skip
-        assert re.fullmatch(re.escape(printed).replace(r"\.\.\.", ".*"), ran.stdout, re.DOTALL), ran.stdout
+    found = run_quorker("sim test examples/tickets/tickets.py", tmp_path).stdout
+    failure = re.match(
+        r"(seed \d+ breaks ExactlyOnce: 'order-\d+' was written 2 times).*\nshrunk to .*, 1 of Buy:", found
+    )
+    assert failure, found
+    assert failure[1] in run_quorker("sim replay shrunk.toml", tmp_path).stdout
 
 
 @pytest.mark.slow

@@ -61,7 +61,7 @@ def run_quorker(command, folder):
 @pytest.mark.slow
 @needs_postgres
 def test_race_of_the_readme_is_found_and_its_fix_passes(tmp_path):
-    """Shrinking is cut short to save time, so the printed lines are compared without their numbers."""
+    """Shrinking is cut short to save time, so lines are compared without their numbers."""
     _, likes = blocks(ROOT / "README.md", "python")
     command, *printed = blocks(ROOT / "README.md", "console")[1].replace("...\n", "").splitlines()
     (tmp_path / "likes.py").write_text(likes)

@@ -45,12 +45,15 @@ OF_OTHERS = {
     "--collect-only": "pytest",
     "--help": "all commands",
     "--keep": "the beginning of --keep-failed and others",
+    "--locale": "initdb",
+    "--no-sync": "initdb",
     "--out": "quorker_jepsen_like.chaos",
     "--preload": "gunicorn",
     "--pythonpath": "manage.py",
     "--seconds": "bench/",
     "--settings": "manage.py",
     "--version": "quorker itself",
+    "--wal-segsize": "initdb",
     "--worker-class": "gunicorn",
 }
 

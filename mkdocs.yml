@@ -65,6 +65,7 @@ plugins:
             show_symbol_type_heading: true
   - redirects:
       redirect_maps: # pages that a release had
+        guide-testing.md: "testing.md"
         hosting.md: "topologies.md#hosting-requirements"
         private-parts.md: "private-apis.md"
         runtime-limits.md: "limits-and-locks.md#change-or-pause-a-limit-at-run-time"
@@ -80,8 +81,10 @@ nav:
       - Comparison: comparison.md
   - Guides:
       - tasks.md
+      - arguments.md
       - large-values.md
       - workers.md
+      - worker-processes.md
       - scheduling.md
       - workflows.md
       - steps.md
@@ -93,6 +96,7 @@ nav:
       - testing.md
   - Frameworks:
       - django.md
+      - django-sync-orm.md
       - frameworks.md
       - outbox.md
       - celery.md
@@ -153,6 +157,7 @@ nav:
       - simulate-django.md
       - simulate-redis.md
       - simulated-drivers.md
+      - program-rules.md
       - program-limits.md
       - simulate-protocols.md
       - bug-gallery.md

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import threading
 import tomllib
+import zipfile
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
@@ -113,3 +114,34 @@ def test_anchors_that_alerts_and_manifests_name_exist(page, anchors):
     """Users keep the copies of these files that came with a release."""
     present = anchors_of(page) | set(re.findall(r'<a id="(.*?)">', (ROOT / "docs" / page).read_text()))
     assert set(anchors.split()) - present == set()
+
+
+PAGE_IN_CODE = re.compile(r'(?:"([A-Z][^"\n]+)" in )?docs/([\w/-]+\.md)(?:#([\w-]+))?')
+RUNBOOK_LINK = re.compile(r"()\b((?:runbook|operations)\.md)#([\w-]+)")
+
+
+def code_of(wheel):
+    """Return the Python code of a released wheel, or without a wheel that of today."""
+    if wheel is None:
+        parts = ("app", "core", "sim", "transport")
+        return [path.read_text() for part in parts for path in (ROOT / part).rglob("*.py")]
+    with zipfile.ZipFile(wheel) as archive:
+        return [archive.read(name).decode() for name in archive.namelist() if name.endswith(".py")]
+
+
+@pytest.mark.parametrize(
+    "wheel",
+    [None, *sorted(ROOT.glob("tests/released/**/quorker-*.whl"))],
+    ids=lambda wheel: wheel.name if wheel else "source",
+)
+def test_pages_and_sections_that_messages_and_docstrings_name_exist(wheel):
+    code = "\n".join(text for text in code_of(wheel) if ".md" in text)
+    redirects = dict(re.findall(r'(\S+\.md): "([\w/-]+\.md)', CONFIGURATION))
+    links = {*PAGE_IN_CODE.findall(code), *RUNBOOK_LINK.findall(code)}
+    assert links
+    for title, name, anchor in links:
+        page = redirects.get(name, name)
+        text = (ROOT / "docs" / page).read_text()
+        top = text.partition("\n")[0].removeprefix("# ").lower()
+        assert f"# {title}" in text, (page, title)
+        assert anchor in {"", top, *anchors_of(page), *re.findall(r'<a id="(.*?)">', text)}, page

@@ -513,3 +513,90 @@ async def test_lifespan_accepts_the_former_name_of_its_connection_parameter(app,
     async with app.lifespan(**{name: app.node(tmp_path, workers=0)})(None):
         assert app.is_connected
     assert not app.is_connected
+
+
+SETTINGS_WITHOUT_CLUSTER = """
+DATABASES = {"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": "shop.sqlite3"}}
+
+
+def refuse(app):
+    raise AssertionError("the test has opened the real connection")
+
+
+TASKS["default"]["OPTIONS"]["open"] = refuse
+"""
+PRODUCT = """
+from django.db import models
+
+
+class Product(models.Model):
+    stock = models.IntegerField()
+    is_sold_out = models.BooleanField(default=False)
+"""
+STOCK = """
+import django
+from django.core.management import call_command
+
+django.setup()
+call_command("migrate", run_syncdb=True, verbosity=0)
+from shop.stock import Product, app, check_stock
+
+products = [Product.objects.create(stock=stock) for stock in (3, 0)]
+with app.testing():
+    assert [check_stock.enqueue(product.pk).result() for product in products] == [0, 1]
+print("all of it ran")
+"""
+CARELESS_TESTS = """
+import django
+
+django.setup()
+from shop import testing
+from shop.tasks import send_welcome
+from shop.tests import WelcomeTests
+
+
+def test_without_a_fixture():
+    assert send_welcome.enqueue(1).status == "READY"
+
+
+class Derived(testing.JobsTestCase):
+    def test_enqueue(self):
+        send_welcome.enqueue(1)
+        assert self.quorker.drain() == 1
+"""
+
+
+@pytest.fixture
+def project_without_cluster(project, monkeypatch):
+    monkeypatch.setenv("DJANGO_SETTINGS_MODULE", "shop.settings")
+    settings = project / "shop/settings.py"
+    settings.write_text(settings.read_text() + SETTINGS_WITHOUT_CLUSTER)
+    (project / "shop/models.py").write_text(PRODUCT)
+    (project / "shop/test_careless.py").write_text(CARELESS_TESTS)
+    return project
+
+
+@pytest.mark.slow
+def test_async_task_of_the_guide_uses_the_orm(project_without_cluster):
+    run(project_without_cluster, STOCK)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("command", "code", "printed"),
+    [
+        ("pytest shop/test_careless.py -o quorker_app=shop.jobs:app", 0, "3 passed"),
+        ("pytest shop/test_careless.py -k without --noconftest", 1, "has opened the real connection"),
+        ("django test shop.test_careless.Derived", 0, "Ran 1 test"),
+    ],
+    ids=["fixture", "no fixture", "base class"],
+)
+def test_guides_keep_every_test_away_from_the_real_cluster(project_without_cluster, command, code, printed):
+    fixture = (project_without_cluster / "shop/conftest.py").read_text()
+    assert fixture in GUIDES[0].with_name("testing.md").read_text()
+    ran = subprocess.run(
+        [sys.executable, "-m", *command.split()],
+        cwd=project_without_cluster, capture_output=True, text=True, check=False, timeout=180,
+    )  # fmt: skip
+    output = ran.stdout + ran.stderr
+    assert (ran.returncode, printed in output) == (code, True), output

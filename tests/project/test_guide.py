@@ -23,6 +23,7 @@ RUN_ELSEWHERE = {
     "outbox.md",
     "your-own-simulation.md", "search.md",
     "simulate-applications.md", "simulate-programs.md", "simulate-protocols.md", "simulate-redis.md",
+    "simulate-django.md", "simulate-postgres.md",
     "real-bugs.md",  # by the campaign `published-bugs`, which installs its library
     "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
 }  # fmt: skip

@@ -74,7 +74,7 @@ class FindingKind:
 
     def found(self, summary: str, subject: object = "", *, remedy: str = "") -> Finding:
         """Return a finding of this kind. Give a `remedy` if the usual one would not work."""
-        remedy = remedy or self.remedy.format(shlex.quote(str(subject)))
+        remedy = remedy or self.remedy.replace("{}", shlex.quote(str(subject)))
         return Finding(self.code, self.severity, str(subject), summary, remedy)
 
 
@@ -192,8 +192,8 @@ TASK_WITHOUT_WORKER: Final = FindingKind(
 TASK_KEEPS_FAILING: Final = FindingKind(
     "task_keeps_failing",
     "warning",
-    "list its jobs with `quorker job ls --state retrying --task {0}`, fix the cause, and retry them now with "
-    "`quorker job requeue --state retrying --task {0}`",
+    "list its jobs with `quorker job ls --state retrying --task {}`, fix the cause, and retry them now with "
+    "`quorker job requeue --state retrying --task {}`",
     log_after_seconds=60,
 )
 QUEUE_PAUSED: Final = FindingKind(

@@ -518,7 +518,7 @@ def completed(script: Path, *words: str) -> list[str]:
 def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path: Path) -> None:
     script = tmp_path / "completion.bash"
     script.write_text(ok(quorker("completion", "bash")))
-    assert completed(script, "quorker", "job", "re") == ["requeue", "restore"]
+    assert completed(script, "quorker", "job", "re") == ["retries", "requeue", "restore"]
     assert completed(script, "quorker", "job", "requeue", "--dry") == ["--dry-run"]
     assert completed(script, "quorker", "queue", "ls", "-o", "js") == ["json", "jsonl"]
     for command in (("job", "ls"), ("job", "requeue"), ("batch", "jobs"), ("tail",)):

@@ -629,8 +629,12 @@ async def test_task_that_keeps_failing_is_reported_and_only_its_retries_are_run(
         assert re.search("12 +pay +OSError +no key", (await operator.run("job retries")).out)
         assert moved not in (await operator.run(f"job delete {moved} --state retrying --dry-run")).out
         assert ids[0] in await operator.carries_out(finding, "`quorker job ls --state retrying --task {}`")
-        remedy = "retry them now with `quorker job requeue --state retrying --task {}`"
-        await operator.carries_out(finding, remedy, dict.fromkeys(ids, "Processing"), options="--yes")
+        await operator.carries_out(
+            finding,
+            "retry them now with `quorker job requeue --state retrying --task {}`",
+            dict.fromkeys(ids, "Processing"),
+            options="--yes",
+        )
         await operator.sees_end("task_keeps_failing")
 
 

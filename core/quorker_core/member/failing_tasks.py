@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import islice
+from itertools import chain, islice
 from statistics import median_low
 from typing import Final
 
@@ -65,10 +65,10 @@ def _sampled_retries(store: JobStore) -> list[Job]:
 
 def _neighbours(store: JobStore, retries: Sequence[Job]) -> list[Job]:
     """Return the jobs of a task that have most likely run lately: its newest jobs and, if these
-    still wait in a backlog, the jobs that were enqueued just before its first and last retry."""
+    still wait, the jobs that were enqueued around its first and last retry."""
     listing, created = store.index.tasks[retries[0].spec.task], [job.created for job in retries]
-    ends = (INT64_MAX, max(created), min(created))
-    return _load(store, (job_id for end in ends for _, job_id in islice(listing.before(end), NEIGHBOURS)))
+    walks = [*map(listing.before, (INT64_MAX, max(created), min(created))), listing.after(max(created))]
+    return _load(store, (job_id for walk in walks for _, job_id in islice(walk, NEIGHBOURS)))
 
 
 def _keeps_failing(store: JobStore, retries: Sequence[Job], succeeded: Sequence[Job]) -> bool:
@@ -76,13 +76,21 @@ def _keeps_failing(store: JobStore, retries: Sequence[Job], succeeded: Sequence[
     if _hides_successes(store, retries[0]) and median_low(failures) < REPEATED_FAILURES:
         return False
     jobs = {job.id: job for job in (*retries, *succeeded, *_neighbours(store, retries))}.values()
-    records = [record for job in jobs if job.state not in FINAL for record in job.states]
-    failed_wts = sorted(record.at_wt for record in records if record.name == FAILED)[-ATTEMPTS_COMPARED:]
+    by_job = [
+        [record.at_wt for record in job.states if record.name == FAILED]
+        for job in jobs
+        if job.state not in FINAL
+    ]
+    failed_wts = sorted(chain(*by_job))[-ATTEMPTS_COMPARED:]
     if len(failed_wts) < (
         ATTEMPTS_OF_ONE_JOB_MIN if max(failures) >= ATTEMPTS_OF_ONE_JOB_MIN else ATTEMPTS_MIN
     ):
         return False
-    successes = sum(job.state == SUCCEEDED and job.states[-1].at_wt >= failed_wts[0] for job in jobs)
+    # A few bad jobs of a batch go on failing after all others have succeeded. So the successes also
+    # count from when the latest jobs began to fail.
+    began_wts = sorted(wts[0] for wts in by_job if wts)[-ATTEMPTS_MIN:]
+    since_wt = min(failed_wts[0], began_wts[0])
+    successes = sum(job.state == SUCCEEDED and job.states[-1].at_wt >= since_wt for job in jobs)
     return len(failed_wts) >= FAILURES_PER_SUCCESS * successes
 
 

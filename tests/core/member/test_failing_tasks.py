@@ -75,3 +75,17 @@ def test_check_reads_few_jobs_and_sees_through_a_backlog(monkeypatch):
     monkeypatch.setattr(failing_tasks, "_load", lambda *args: read.extend(jobs := load(*args)) or jobs)
     assert traffic.findings()
     assert len(read) < 150
+
+
+def test_few_bad_jobs_of_a_batch_are_not_reported_and_do_not_hide_an_outage():
+    traffic = Traffic()
+    bad = traffic.lone.enqueue(*[NewJob("pay")] * 200)[::20]
+    assert not any(traffic.run(300, lambda grant: grant.job_id in bad, jobs_a_second=0))
+    assert traffic.run(20, lambda _: True)[-1]
+
+
+def test_successes_are_seen_behind_delayed_jobs_and_a_busier_task():
+    traffic = Traffic()
+    bad, *_ = traffic.lone.enqueue(*[NewJob("pay")] * 20, *[NewJob("other")] * 40)
+    traffic.lone.enqueue(*[NewJob("pay", delay_ms=10**9)] * 20)
+    assert not any(traffic.run(460, lambda grant: grant.job_id == bad, jobs_a_second=0))

@@ -139,6 +139,10 @@ def _states(terms: Sequence[tuple[str, str]]) -> tuple[tuple[str, ...], bool | N
         searched_states([each for name, value in terms if name == term for each in value.split(",")])
         for term in ("state", "-state")
     )
+    if SCHEDULED in wanted and RETRYING in wanted:
+        raise InvalidInput(
+            "the state scheduled has both retries and delayed jobs: write either retrying or scheduled"
+        )
     if SCHEDULED in excluded:
         excluded.append(RETRYING)
     kept = [each for each in wanted or STATES if each not in excluded]

@@ -376,7 +376,7 @@ def _require_filters(verb: JobVerb, which: SearchFilters, states: States, limit:
 
 
 for _verb, _help in (
-    (REQUEUE, "Requeue jobs and reset their attempts."),
+    (REQUEUE, "Requeue jobs. Finished jobs get all their attempts back."),
     (DELETE, "Delete jobs in any state. Running jobs are stopped."),
     (RESTORE, "Return deleted jobs and their continuations to their former states and due times."),
     (CANCEL, "Delete jobs that have not finished. Running jobs are stopped, and durable jobs are undone."),

@@ -65,7 +65,7 @@ async def test_pages_groups_and_searches_agree_on_what_a_retry_is(open_incident,
         assert [len(await found(browser, each["search"])) for each in groups] == [12, 1, 1]
         assert await found(browser, "state:retrying,failed") == jobs.group | jobs.others
         assert await found(browser, "-state:retrying") == jobs.spared
-        assert len(await found(browser, "state:retrying,scheduled")) == 18
+        assert "write either" in (await browser.get("/jobs?q=state:scheduled state:retrying")).text
         for path, text in {
             "/": "Task 'pay' keeps failing, most often with 'TimeoutError'",
             "/retries": "14 jobs waiting for another attempt",

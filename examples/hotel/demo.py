@@ -1,9 +1,10 @@
 """Finds the hotel's double booking and its lost job, and tries both fixes: `make demo-postgres`."""
 
-import os
-from pathlib import Path
+import sys
 
 from bookings_sim import double_booking, lost_job, with_constraint, with_outbox
+
+from quorker import InvalidInput
 
 SHRINK_RUNS, SEEDS = 30, 8
 
@@ -19,6 +20,8 @@ def show(title, broken, remedy, fixed):
 
 
 if __name__ == "__main__":
-    os.chdir(Path(__file__).parent)
-    show("Two guests book the same room", double_booking, "With a unique constraint", with_constraint)
-    show("on_commit enqueues the confirmation", lost_job, "With the outbox", with_outbox)
+    try:
+        show("Two guests book the same room", double_booking, "With a unique constraint", with_constraint)
+        show("on_commit enqueues the confirmation", lost_job, "With the outbox", with_outbox)
+    except InvalidInput as error:  # such as a missing PostgreSQL
+        sys.exit(str(error))

@@ -75,6 +75,11 @@ class GrantedJob:
     def on_time_up(self) -> None:
         self.knows_time_is_up = True
 
+    def lose_lease(self) -> None:
+        self.has_lost_lease = True
+        for notify in self.on_lost_lease:
+            notify()
+
     def stop(self, reason: str, *, with_grace: bool = False) -> None:
         """Cancel the attempt, or with `with_grace` begin its grace period if it can have one. If
         this is called twice, the first reason is kept."""

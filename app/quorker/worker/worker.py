@@ -62,6 +62,7 @@ logger = logging.getLogger("quorker.worker")
 
 REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0
+LENDERS_SECONDS: Final = 0.1
 TURN_SECONDS: Final = 0.002
 """Jobs that never wait run for this long in a row. Then the other tasks of the event loop run."""
 OpenExecutor: TypeAlias = tuple[RunsAttempts, Counter[str]]
@@ -239,9 +240,7 @@ class Worker:
         job = self._jobs.get(token)
         if job is None:
             return
-        job.has_lost_lease = True
-        for notify in job.on_lost_lease:
-            notify()
+        job.lose_lease()
         if job in self._backlog.held:
             job.stop(reason or "no longer ours")
             self._release_held()
@@ -268,6 +267,7 @@ class Worker:
         is_cleaning_up = any(job.interrupt for job in self._jobs.values())
         with trio.move_on_after(report_within + self._grace_seconds * is_cleaning_up):
             await self._wait_idle()
+        await self._stop_lenders()
         for grant in self.running:
             logger.warning(
                 "job %s (%s) ignored cancellation: returned to its queue, but the task is still running",
@@ -278,6 +278,14 @@ class Worker:
             self._handle.release_nowait(grant)
         with trio.move_on_after(report_within):
             await self._handle.wait_reported()
+
+    async def _stop_lenders(self) -> None:
+        """A job that waits for the place that it has lent holds its cancellation back while it has
+        its lease. It must end before that lease is released."""
+        for job in self._jobs.values():
+            job.lose_lease()
+        with trio.move_on_after(LENDERS_SECONDS):
+            await self._wait_idle()
 
     async def _wait_idle(self) -> None:
         while self._jobs:

@@ -44,7 +44,7 @@ async def run_machine(machine: type[StateMachine], options: NodeOptions) -> None
             status = await connection.status()
             address = dict(status.addresses).get(options.node_id) or options.listen
             where = f"cluster {status.cluster_id}, {address}, data {options.data_dir}"
-            print(f"node {options.node_id} is up: {where} (Ctrl-C stops)", flush=True)
+            serving.announce(f"node {options.node_id} is up: {where} (Ctrl-C stops)")
             serving.notify_ready()
             await trio.sleep_forever()
 

@@ -233,10 +233,9 @@ async def _serve_member(
         tune_gc()
         dashboard = "" if pages is None else await beside.start(_serve_pages, pages, connection, stop)
         work = serving.work_text(workers, queues or app.task_queues)
-        print(
+        serving.announce(
             f"node {connection.node_id} is up: cluster {options.cluster or app.name}, {connection.address}, "
-            f"data {options.data_dir}, {work}{dashboard} (Ctrl-C stops)",
-            flush=True,
+            f"data {options.data_dir}, {work}{dashboard} (Ctrl-C stops)"
         )
         serving.notify_ready()
         await stop.wait()

@@ -56,7 +56,7 @@ async def serve(run: Callable[[list[OpenConnection]], Awaitable[None]]) -> None:
         raise
     finally:
         if tasks := sorted({task for connection in opened for task in connection.running_tasks}):
-            print(f"stopped although these tasks ignored cancellation: {', '.join(tasks)}", flush=True)
+            announce(f"stopped although these tasks ignored cancellation: {', '.join(tasks)}")
             os._exit(EXIT_OK if failure is None else _exit_code(failure))
 
 
@@ -97,7 +97,7 @@ async def _stop_on_signal(who: str, stop: trio.Event) -> None:
             is_second = is_second or number in _STOP_SIGNALS
             if not is_announced:
                 is_announced = True
-                print(f"{who} stops on {signal.Signals(number).name}", flush=True)
+                announce(f"{who} stops on {signal.Signals(number).name}")
                 stop.set()
 
 
@@ -106,6 +106,14 @@ async def _stop_at_eof(stop: trio.Event) -> None:
         async for _ in stdin:
             pass
     stop.set()
+
+
+def announce(line: str) -> None:
+    """Print a line about the process, or log it if that fails, as on a full disk."""
+    try:
+        print(line, flush=True)
+    except OSError as error:
+        logger.warning("cannot write to standard output (%s): %s", error.strerror, line)
 
 
 def notify_ready() -> None:
@@ -125,7 +133,7 @@ def report_waiting(connection: OpenConnection, seconds: float) -> None:
     """Print how many running jobs the shutdown waits for, and for how long."""
     if jobs := len(connection.running_tasks):
         wait = f"waiting up to {seconds:g} s"
-        print(f"{count_text(jobs, 'running job')}: {wait}; a second Ctrl-C stops now", flush=True)
+        announce(f"{count_text(jobs, 'running job')}: {wait}; a second Ctrl-C stops now")
 
 
 async def keep_connecting(client: Client, cluster: str | None) -> None:

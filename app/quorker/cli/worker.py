@@ -189,7 +189,7 @@ async def _print_when_connected(client: Client, cluster: str, ready: str) -> Non
                 f"{error}. That is a state machine, and workers are for job stores"
             ) from error
         raise
-    print(ready, flush=True)
+    serving.announce(ready)
 
 
 async def _stop_when_empty(connection: Connection, queues: Sequence[str], stop: trio.Event) -> None:
@@ -200,7 +200,7 @@ async def _stop_when_empty(connection: Connection, queues: Sequence[str], stop: 
             if await _is_empty(connection, queues):
                 break
         await trio.sleep(CHECK_SECONDS)
-    print("the worker stops because its queues are empty", flush=True)
+    serving.announce("the worker stops because its queues are empty")
     stop.set()
 
 

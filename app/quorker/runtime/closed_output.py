@@ -1,5 +1,5 @@
-"""Keeps members and jobs from failing when their output cannot be written, as after a restart of
-the log collector, or when the disk of the log file is full."""
+"""Keeps jobs from failing when nobody reads their output, as after a restart of the log
+collector."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ if TYPE_CHECKING:
 
 
 class _OpenEnded(io.FileIO):
-    """Drops what is written to a closed pipe, a closed terminal or a full disk."""
+    """Drops what is written to a closed pipe or a closed terminal."""
 
     def write(self, data: ReadableBuffer) -> int:
         try:
             return super().write(data)
         except OSError as error:
-            if error.errno not in (errno.EPIPE, errno.EIO, errno.ENOSPC, errno.EDQUOT):
+            if error.errno not in (errno.EPIPE, errno.EIO):
                 raise
             return memoryview(data).nbytes
 
 
 def ignore_closed_output() -> None:
-    """From now on, `sys.stdout` and `sys.stderr` accept text also when it cannot be delivered."""
+    """From now on, `sys.stdout` and `sys.stderr` accept text also when their reader has ended."""
     sys.stdout, sys.stderr = _open_ended(sys.stdout), _open_ended(sys.stderr)
 
 

@@ -64,11 +64,19 @@ def test_error_of_an_import_keeps_its_traceback(write_shop, capsys, command, err
     assert printed.endswith(f": {message}\n")
 
 
-@pytest.mark.parametrize("target", ["no_such_shop:app", "outer_shop:nothing", "outer_shop:app"])
+@pytest.mark.parametrize("target", ["no_such_shop:app", "outer_shop:nothing"])
 def test_mistake_that_quorker_explains_stays_one_line(write_shop, capsys, target):
     write_shop("OSError", "import no_such_library")
     assert main(["job", "check", target]) == 2
     assert capsys.readouterr().err.count("\n") == 1
+
+
+def test_missing_library_has_its_traceback_and_the_explanation(write_shop, capsys):
+    write_shop("OSError", "import no_such_library")
+    assert main(["job", "check", "outer_shop:app"]) == 2
+    *traceback, last = capsys.readouterr().err.splitlines()
+    assert "    import no_such_library" in traceback
+    assert "not installed" in last
 
 
 def test_error_outside_the_hooks_of_a_worker_stays_one_line(capsys):

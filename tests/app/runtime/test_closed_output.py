@@ -32,9 +32,27 @@ def test_program_keeps_running_when_the_pipe_of_its_output_is_closed(tmp_path, o
     assert (tmp_path / "said").read_text() == "continues"
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(not os.path.exists("/dev/full"), reason="needs /dev/full")
-def test_program_keeps_running_when_the_disk_of_its_output_is_full(tmp_path):
-    command = [sys.executable, "-c", SCRIPT, str(tmp_path / "said")]
-    with open("/dev/full", "wb") as full:
-        subprocess.run(command, input=b"go\n", stdout=full, stderr=full, timeout=60, check=True)
-    assert (tmp_path / "said").read_text() == "continues"
+def test_member_runs_although_the_disk_of_its_output_is_full(tmp_path):
+    (tmp_path / "tasks.py").write_text("from quorker import App\napp = App('shop')")
+    command = [
+        sys.executable,
+        "-m",
+        "quorker",
+        "node",
+        "tasks:app",
+        "--data",
+        "data",
+        "--listen",
+        "127.0.0.1:0",
+    ]
+    with (
+        open("/dev/full", "wb") as full,
+        subprocess.Popen(command, cwd=tmp_path, stdout=full, stderr=subprocess.PIPE, text=True) as member,
+    ):
+        try:
+            assert any("(No space left on device): node 1 is up" in line for line in member.stderr)
+        finally:
+            member.terminate()
+        assert "stops on SIGTERM" in member.stderr.read()

@@ -143,7 +143,8 @@ class Orders(Workload):
             for job in (each for each in shipments if row and each.args[0] in row and not each.tenant):
                 created_ms = job.created.timestamp() * 1000
                 sometimes("a row waits for longer than a timeout", created_ms - added_ms > TIMEOUT_MS)
-                sometimes("a row outlives its job by a timeout", deleted_ms - created_ms > TIMEOUT_MS)
+                if deleted_ms - created_ms > TIMEOUT_MS:  # Random faults crowd this out: see `situations`.
+                    sometimes("a row outlives its job by a timeout")
 
 
 def next_commit(cluster):
@@ -212,7 +213,12 @@ class LongOutage(CustomFault):
 
 hosts = {"db": Postgres(migrate), **dict.fromkeys(WORKERS, "quorker worker warehouse:app")}
 parts = Programs(hosts, app=app, runs_in="trio"), Orders, InterruptRelays, FullStore, LongOutage
-situations = ["a row is set aside", "a row is rolled back", "a row passes a tenant that is over its quota"]
+situations = [
+    "a row is set aside",
+    "a row is rolled back",
+    "a row passes a tenant that is over its quota",
+    "a row outlives its job by a timeout",
+]
 simulation = Simulation(*parts, duration=DURATION_MS / 1000, sometimes=situations, faults=[])
 # Two kinds of fault are left out, because they can reach limits of the outbox. A clock that jumps
 # by more than `remember` repeats rows, and after a silent crash, a relay may wait for hours.

@@ -34,7 +34,7 @@ def print_user_traceback(error: BaseException) -> None:
     elif isinstance(error, BaseExceptionGroup):
         for member in cast("BaseExceptionGroup[BaseException]", error).exceptions:
             print_user_traceback(member)
-    elif isinstance(error, QuorkerError) and error.__cause__ is not None:  # quorker has added to the message.
+    elif isinstance(error.__cause__, QuorkerError | ImportError):  # quorker has added to the message.
         print_user_traceback(error.__cause__)
 
 

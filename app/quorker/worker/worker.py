@@ -63,6 +63,8 @@ logger = logging.getLogger("quorker.worker")
 REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0
 LENDERS_SECONDS: Final = 0.1
+"""A job that waits for the place that it has lent holds its cancellation back while it has its
+lease. A shutdown tells it this long before it releases that lease."""
 TURN_SECONDS: Final = 0.002
 """Jobs that never wait run for this long in a row. Then the other tasks of the event loop run."""
 OpenExecutor: TypeAlias = tuple[RunsAttempts, Counter[str]]
@@ -265,9 +267,13 @@ class Worker:
         for job in list(self._jobs.values()):
             job.stop("the worker shuts down", with_grace=True)
         is_cleaning_up = any(job.interrupt for job in self._jobs.values())
-        with trio.move_on_after(report_within + self._grace_seconds * is_cleaning_up):
+        release_at = trio.current_time() + report_within + self._grace_seconds * is_cleaning_up
+        with trio.move_on_at(release_at - LENDERS_SECONDS):
             await self._wait_idle()
-        await self._stop_lenders()
+        for job in self._jobs.values():
+            job.lose_lease()
+        with trio.move_on_at(release_at):
+            await self._wait_idle()
         for grant in self.running:
             logger.warning(
                 "job %s (%s) ignored cancellation: returned to its queue, but the task is still running",
@@ -278,14 +284,6 @@ class Worker:
             self._handle.release_nowait(grant)
         with trio.move_on_after(report_within):
             await self._handle.wait_reported()
-
-    async def _stop_lenders(self) -> None:
-        """A job that waits for the place that it has lent holds its cancellation back while it has
-        its lease. It must end before that lease is released."""
-        for job in self._jobs.values():
-            job.lose_lease()
-        with trio.move_on_after(LENDERS_SECONDS):
-            await self._wait_idle()
 
     async def _wait_idle(self) -> None:
         while self._jobs:

@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
-from statistics import median_low
 from typing import Final
 
 from quorker_core.jobs.commands.bounds import INT64_MAX
@@ -72,8 +71,9 @@ def _neighbours(store: JobStore, retries: Sequence[Job]) -> list[Job]:
 
 
 def _keeps_failing(store: JobStore, retries: Sequence[Job], succeeded: Sequence[Job]) -> bool:
-    failures = [job.failures for job in retries]
-    if _hides_successes(store, retries[0]) and median_low(failures) < REPEATED_FAILURES:
+    failures = sorted(job.failures for job in retries)
+    median = failures[(len(failures) - 1) // 2]
+    if _hides_successes(store, retries[0]) and median < REPEATED_FAILURES:
         return False
     jobs = {job.id: job for job in (*retries, *succeeded, *_neighbours(store, retries))}.values()
     by_job = [

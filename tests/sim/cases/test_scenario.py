@@ -336,6 +336,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
         "framework/simulation_run.py",
         "framework/programs/processes/caller.py",
         "framework/programs/processes/process.py",
+        "framework/programs/services/postgres/session.py",
         "framework/programs/threading/threads.py",
         "framework/programs/verdict/errors.py",
     )

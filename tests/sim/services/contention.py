@@ -34,6 +34,13 @@ STATEMENTS = [
 ]
 
 
+async def transaction(db, isolation):
+    with suppress(asyncpg.TransactionRollbackError, asyncpg.LockNotAvailableError):
+        async with db.transaction(isolation=isolation):
+            for statement in random.sample(STATEMENTS, 3):
+                await db.fetch(statement.format(random.randint(1, 2)))
+
+
 async def session():
     """Every byte of every answer goes into the digest of the run."""
     db = await asyncpg.connect(URL, ssl=False)
@@ -41,10 +48,7 @@ async def session():
         if random.random() < 0.2:
             await db.add_listener("news", lambda *_: None)
         for isolation in random.choices(["read_committed", "serializable"], [3, 1], k=4):
-            with suppress(asyncpg.TransactionRollbackError, asyncpg.LockNotAvailableError):
-                async with db.transaction(isolation=isolation):
-                    for statement in random.sample(STATEMENTS, 3):
-                        await db.fetch(statement.format(random.randint(1, 2)))
+            await transaction(db, isolation)
     finally:
         db.terminate()
 

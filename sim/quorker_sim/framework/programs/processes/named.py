@@ -117,7 +117,7 @@ def commands_of(main: Main) -> list[Command]:
 
 def program_of(host: str, given: Any) -> Main:
     """Return what a host runs at each start. Raises `InvalidInput` if it cannot be found."""
-    if isinstance(given, type) and issubclass(given, Service):
+    if Service in getattr(given, "__mro__", ()):
         raise InvalidInput(f"the program of {host} is a class: write {given.__name__}()")
     if callable(given) or isinstance(given, Service):
         return given  # type: ignore[no-any-return]

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import os
 import re
+import select
 import socket
 import struct
 import tempfile
@@ -25,9 +26,8 @@ from collections.abc import Generator
 from contextlib import ExitStack, suppress
 from functools import cached_property, partial
 from os import read, write  # These names keep the real functions during a run.
-from select import POLLIN, poll
 from selectors import EVENT_READ, EVENT_WRITE
-from typing import Final
+from typing import Any, Final
 
 import trio
 
@@ -43,6 +43,7 @@ from quorker_sim.framework.programs.threading.switching import die
 from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_transport.machine import running_on
 
+_real_poll: Final[Any] = getattr(select, "poll", None)  # Windows has none, but must load this module.
 FOLDER_NAME: Final = "quorker-relay-"
 USABLE_PATH: Final = re.compile(r"[\w/.-]{1,64}", re.ASCII)
 """The whole path of a Unix socket has at most 103 bytes, and libpq splits a host at commas."""
@@ -62,7 +63,7 @@ class Relay(ProgramSocket):
         self.lock = threading.RLock()
         self._untried = [*settings.targets]
         self._peer: Peer | None = None
-        self._far, self._far_number = poll(), -1
+        self._far, self._far_number = _real_poll(), -1
         self._real = ExitStack()
         with on_real_machine():
             os.mkdir(folder, 0o700)
@@ -83,7 +84,7 @@ class Relay(ProgramSocket):
             self._near = self._real.enter_context(self._listener.accept()[0])
             self._near.setblocking(False)
         self._dial_next()
-        self._far.register(descriptor, POLLIN)
+        self._far.register(descriptor, select.POLLIN)
         self._far_number, self.process.descriptors[descriptor] = descriptor, self
 
     def try_next_host(self) -> bool:
@@ -136,7 +137,7 @@ class Relay(ProgramSocket):
             self._end()
 
     def _is_abandoned(self) -> bool:
-        hang_ups = poll()
+        hang_ups = _real_poll()
         hang_ups.register(self._near, 0)
         return bool(hang_ups.poll(0))
 

@@ -64,7 +64,8 @@ REPORT_SECONDS: Final = 5.0
 TEAR_DOWN_SECONDS: Final = 1.0
 LENDERS_SECONDS: Final = 0.1
 """A job that waits for the place that it has lent holds its cancellation back while it has its
-lease. A shutdown tells it this long before it releases that lease."""
+lease. A shutdown tells a trio job this long before it releases that lease. An asyncio job is not
+told: closing its loop cancels it again, which would cut its cleanup short."""
 TURN_SECONDS: Final = 0.002
 """Jobs that never wait run for this long in a row. Then the other tasks of the event loop run."""
 OpenExecutor: TypeAlias = tuple[RunsAttempts, Counter[str]]
@@ -271,7 +272,8 @@ class Worker:
         with trio.move_on_at(release_at - LENDERS_SECONDS):
             await self._wait_idle()
         for job in self._jobs.values():
-            job.lose_lease()
+            if job.on_lost_lease:
+                job.lose_lease()
         with trio.move_on_at(release_at):
             await self._wait_idle()
         for grant in self.running:

@@ -92,6 +92,35 @@ async def test_job_that_has_lent_its_place_stops_with_its_lease(
                 await trio.sleep(0.01)
 
 
+@pytest.mark.slow
+async def test_shutdown_lets_an_asyncio_lender_finish_its_cleanup(app, tmp_path):
+    events, has_borrowed = [], trio.Event()
+    other, limit = type(app)(app.name), Limit(1, group="ledger")
+
+    async def work():
+        has_borrowed.set()
+        await trio.sleep_forever()
+
+    child, _ = (each.task(queue="child", concurrency=limit, runs_in="trio")(work) for each in (app, other))
+
+    @app.task(concurrency=limit, runs_in="asyncio")
+    async def parent():
+        try:
+            await (await child.aenqueue()).aresult()
+        finally:
+            await anyio.sleep(0.5)
+            events.append("cleaned up")
+
+    async with (
+        other.node(tmp_path, workers=1, queues=["child"], shutdown_timeout=0) as member,
+        app.connect(member.address, workers=1, queues=["default"], shutdown_timeout=0),
+    ):
+        await parent.aenqueue()
+        with trio.fail_after(20):
+            await has_borrowed.wait()
+    assert events == ["cleaned up"]
+
+
 async def test_lender_is_cancelled_at_the_moment_when_it_loses_its_lease(
     autojump_clock, monkeypatch, nursery
 ):

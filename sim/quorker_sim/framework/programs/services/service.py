@@ -42,7 +42,7 @@ class Service(ABC):
         """Make what all runs share, unless it exists. This is called before each run."""
 
     @abstractmethod
-    def open(self, host: str, undo: ExitStack) -> Engine[Any]:
+    def open(self, undo: ExitStack) -> Engine[Any]:
         """Return the engine for one run. This is called before the run, and `undo` ends after."""
 
 

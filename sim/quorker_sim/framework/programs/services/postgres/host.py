@@ -95,7 +95,7 @@ class Postgres(Service):
         _run(server, catalog.ADMIN, self._database, [*catalog.removal("template1"), *extensions])
         _run(server, self._user, self._database, ["SET seed = 0", self._sql.sql])
 
-    def open(self, host: str, undo: ExitStack) -> Bridge:
+    def open(self, undo: ExitStack) -> Bridge:
         assert self._prepared is not None
         server = undo.enter_context(open_server(*self._prepared))
         return Bridge(self.port, server, self._database, self._doubts, undo)
@@ -108,7 +108,7 @@ class _InSetup(Service):
         super().__init__(port)
         self._server, self._database = server, database
 
-    def open(self, host: str, undo: ExitStack) -> Bridge:
+    def open(self, undo: ExitStack) -> Bridge:
         bridge = Bridge(self.port, self._server, self._database, {}, undo)
         bridge.has_delays = False
         return bridge

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 import time
 from collections.abc import Iterable
-from typing import Final
+from typing import Any, Final
 
 from quorker_sim.framework.programs.services.postgres.backend import Backend, QueryFailed
 from quorker_sim.framework.programs.services.postgres.server import PATIENCE_SECONDS
@@ -31,7 +31,7 @@ class Monitor:
 
     def has_written(self, backend: Backend) -> bool:
         """Return whether the open transaction has changed or locked a row."""
-        return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).backend_xid") != [(None,)]
+        return self._activity(backend, "backend_xid") != [(None,)]
 
     def park(self, backend: Backend) -> list[int]:
         """Stop a backend that waits for a lock, and return the ids of those that it waits for.
@@ -51,12 +51,15 @@ class Monitor:
         return [pid for (pid,) in holders]
 
     def _is_asleep(self, backend: Backend) -> bool:
-        return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).wait_event_type") == [("Lock",)]
+        return self._activity(backend, "wait_event_type") == [("Lock",)]
 
     def refuse_other_waits(self, backend: Backend) -> None:
-        for (event,) in self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).wait_event"):
+        for (event,) in self._activity(backend, "wait_event"):
             if event in OTHER_WAITS:
                 raise QueryFailed(OTHER_WAITS[event])
+
+    def _activity(self, backend: Backend, column: str) -> list[tuple[Any, ...]]:
+        return self._own.run(f"SELECT (pg_stat_get_activity({backend.pid})).{column}")
 
     def freed(self, pids: Iterable[int]) -> list[int]:
         """Return those of the parked backends that have got their lock, in the same order."""

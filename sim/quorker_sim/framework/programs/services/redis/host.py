@@ -30,7 +30,7 @@ class Redis(Service):
         self._is_durable = durable
         _require_fakeredis()
 
-    def open(self, host: str, undo: ExitStack) -> Engine[Any]:
+    def open(self, undo: ExitStack) -> Engine[Any]:
         from quorker_sim.framework.programs.services.redis import engine, interpreter
 
         undo.enter_context(interpreter.ordering_sets())

@@ -210,6 +210,10 @@ class Deployment:
             run(0.5)  # lets the second one start
             return run(1)
 
+    def run_models(self, kind: str) -> Figures:
+        """Run whole jobs whose argument is a model. The other queues are measured only with JSON."""
+        return self.run_whole(kind) if self._system.module == "on_quorker" else {}
+
     def _warm_up(self) -> None:
         """Run jobs until members move a job to the history for each one that finishes, as they do
         in production. Otherwise a slow round would end before that work begins."""
@@ -290,8 +294,10 @@ WORKLOADS: Final[Mapping[str, Callable[[Deployment], Figures]]] = {
     "callers": partial(Deployment.enqueue, how="concurrently"),
     "drain": partial(Deployment.drain, kind="sync"),
     "asyncio": partial(Deployment.drain, kind="sleep"),
-    "model-5": partial(Deployment.run_whole, kind="order-5"),
-    "model-200": partial(Deployment.run_whole, kind="order-200"),
+    "json-5": partial(Deployment.run_whole, kind="json-5"),
+    "json-200": partial(Deployment.run_whole, kind="json-200"),
+    "model-5": partial(Deployment.run_models, kind="model-5"),
+    "model-200": partial(Deployment.run_models, kind="model-200"),
     "bulk": partial(Deployment.enqueue, how="in_bulk"),
     "start": partial(Deployment.start_ten, kind="hold"),
     "start-fresh": partial(Deployment.start_ten, kind="hold-fresh"),

@@ -28,7 +28,13 @@ TABLES: Final = {
         **{title: f"{workload} cpu_us" for workload, title in _DEPLOYED.items()},
         "sync enqueue": "enqueue cpu_us",
     },
-    "Whole jobs with a pydantic model": {
+    "Whole jobs with the JSON of a pydantic model": {
+        "5 lines /s": "json-5 per_second",
+        "200 lines /s": "json-200 per_second",
+        "5 lines, CPU µs": "json-5 cpu_us",
+        "200 lines, CPU µs": "json-200 cpu_us",
+    },
+    "Whole jobs with the model itself": {
         "5 lines /s": "model-5 per_second",
         "200 lines /s": "model-200 per_second",
         "5 lines, CPU µs": "model-5 cpu_us",
@@ -74,7 +80,11 @@ _OPTIONS: Final = ("timeout, retry and a header", ["no options"])
 RATIOS: Final = (
     *[
         Ratio(f"{title} /s against the fastest peer", f"{workload} per_second", "quorker-3", PEERS)
-        for workload, title in {**_DEPLOYED, "model-5": "5 lines", "model-200": "200 lines"}.items()
+        for workload, title in {
+            **_DEPLOYED,
+            "json-5": "JSON of 5 lines",
+            "json-200": "JSON of 200 lines",
+        }.items()
     ],
     *[
         Ratio(f"CPU with TLS against a secret, {title}", f"{workload} cpu_us", "quorker-3-tls", ["quorker-3"])

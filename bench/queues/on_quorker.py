@@ -24,13 +24,22 @@ def hold(number: int, text: str) -> None:
 
 
 @app.task(queue="order", **OPTIONS)
-def receive(number: int, order: work.Order) -> None:
+def receive_json(number: int, text: str) -> None:
+    work.receive(number, text)
+
+
+@app.task(queue="order", **OPTIONS)
+def receive_model(number: int, order: work.Order) -> None:
     work.finish(number, order)
 
 
 TASKS = {"parked": finish.using(queue="parked"), "sync": finish, "sleep": sleep, "hold": hold}
 TASKS["hold-fresh"] = hold.using(queue="hold-fresh")
-TASKS |= dict.fromkeys(work.ORDERS, receive)
+TASKS |= dict.fromkeys(work.ORDERS, receive_json) | dict.fromkeys(work.MODELS, receive_model)
+
+
+def argument_of(kind):
+    return work.MODELS.get(kind) or work.text_of(kind)
 
 
 async def connect(stack):
@@ -40,14 +49,12 @@ async def connect(stack):
 
 
 def send(kind, number):
-    TASKS[kind].enqueue(number, work.ORDERS.get(kind, work.TEXT))
+    TASKS[kind].enqueue(number, argument_of(kind))
 
 
 async def asend(kind, number):
-    await TASKS[kind].aenqueue(number, work.ORDERS.get(kind, work.TEXT))
+    await TASKS[kind].aenqueue(number, argument_of(kind))
 
 
 async def send_many(kind, numbers):
-    await app.aenqueue_many(
-        [TASKS[kind].call(number, work.ORDERS.get(kind, work.TEXT)) for number in numbers]
-    )
+    await app.aenqueue_many([TASKS[kind].call(number, argument_of(kind)) for number in numbers])

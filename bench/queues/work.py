@@ -2,8 +2,8 @@
 reads.
 
 The kinds of jobs are "parked" (never runs), "sync" (`finish`), "sleep" (`sleep`), "hold", and the
-keys of `ORDERS`. quorker is given an order as a model. The other queues are given its JSON, which
-`receive` validates.
+keys of `ORDERS`. Each queue is given the JSON of an order, which `receive` validates. quorker also
+runs the keys of `MODELS`, for which it is given the same order as a model.
 """
 
 import importlib
@@ -46,7 +46,8 @@ def new_order(size: int) -> Order:
     return Order(id=uuid4(), at=datetime.now(UTC), lines=lines)
 
 
-ORDERS = {f"order-{size}": new_order(size) for size in (5, 200)}
+ORDERS = {f"json-{size}": new_order(size) for size in (5, 200)}
+MODELS = {f"model-{len(order.lines)}": order for order in ORDERS.values()}
 
 
 def text_of(kind: str) -> str:

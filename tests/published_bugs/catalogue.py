@@ -1,11 +1,11 @@
-"""Lists the published bugs, and installs each set of library versions under .cache/."""
+"""Lists the published bugs, and installs each set of library versions under .libraries/."""
 
 import subprocess
 import sys
 from pathlib import Path
 
 HERE = Path(__file__).absolute().parent
-LIBRARIES = HERE.parents[1] / ".cache/libraries"
+LIBRARIES = HERE.parents[1] / ".libraries"  # Building the site empties .cache.
 HANGS = "does not end"
 BUGS = {  # a simulation with packages, the words of its failure, and the same for the fix
     "redis-reply": ("redis_reply redis==4.5.1", "asked for", "redis_reply redis==4.5.5"),

@@ -211,7 +211,7 @@ class Deployment:
             return run(1)
 
     def run_models(self, kind: str) -> Figures:
-        """Run whole jobs whose argument is a model. The other queues are measured only with JSON."""
+        """Run whole jobs whose argument is a model. The other queues only get JSON."""
         return self.run_whole(kind) if self._system.module == "on_quorker" else {}
 
     def _warm_up(self) -> None:

@@ -22,6 +22,7 @@ from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.stories.story import NOTHING, RUN, Detail, EventKind, Story
 from quorker_sim.stories.words import value_words
 from quorker_sim.world.kernel import MS, SimKernel
+from quorker_sim.world.warning import warn
 
 TIMEOUT_MS: Final = 1_000
 PATIENT_MS: Final = 20_000  # the timeout in `setup` and `check`, when no fault strikes
@@ -311,6 +312,11 @@ class SimulatedClient:
         There, `function` can also be "module:function". The client then imports its own copy of the
         module, whose variables last until the client crashes.
         """
+        if any(isinstance(each, ClientCall) for each in args):
+            warn(
+                "an argument of `client.call` is another call, not its result: "
+                "check `call.ok`, and pass `call.value`"
+            )
         if isinstance(function, str):
             from quorker_sim.framework.programs.processes.named import named_function
 

@@ -241,3 +241,11 @@ def test_search_stays_in_its_process_if_an_import_gives_another_simulation(check
     exec("simulation = Simulation(Hosts(Echo), Asks)", names := vars(sys.modules["budget_sim"]))  # noqa: S102
     with pytest.warns(SimulationWarning, match="gives another simulation"):
         assert names["simulation"].search(5, jobs=2).failure.case.seed == 1
+
+
+@pytest.mark.parametrize("is_terminal", [True, False])
+def test_terminal_shows_a_failure_before_it_is_shrunk(checking, capsys, monkeypatch, is_terminal):
+    checking("assert seed != 2")
+    monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
+    assert main(["sim", "test", FILE, "--jobs", "1", "--runs", "3"]) == EXIT_REFUSED
+    assert ("seed 2 fails; shrinking it with up to 3 runs" in capsys.readouterr().err) == is_terminal

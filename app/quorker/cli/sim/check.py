@@ -4,12 +4,13 @@ test`, which runs a user's own simulation."""
 from __future__ import annotations
 
 import shlex
+import sys
 import traceback
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
 
-from quorker.cli.output import print_json, print_result
+from quorker.cli.output import print_json, print_note, print_result
 from quorker.cli.sim.runs import (
     Bug,
     Jobs,
@@ -78,6 +79,7 @@ def run_tests(
                 warn(warning)
             document = _document(found, warnings)
             if found.failure is not None:
+                _announce_shrinking(found.failure, runs)
                 smallest = found.failure.shrink(runs, is_stopped=budget.is_stopped)
                 document["interrupted"] = bool(came)
                 return _report_failure(found.failure, smallest, to, document, output)
@@ -85,6 +87,12 @@ def run_tests(
                 lines = f"interrupted: {found.evidence()}\nto continue, pass --first {first + found.runs}"
                 print_result(output, {**document, "interrupted": True}, *lines.splitlines())
         return _judge_pass(found, document, output)
+
+
+def _announce_shrinking(failure: SimulationRun, runs: int) -> None:
+    """Shrinking can take minutes, so tell a person at a terminal that the search has succeeded."""
+    if sys.stderr.isatty():
+        print_note(f"seed {failure.case.seed} fails; shrinking it with up to {runs} runs, or until Ctrl-C")
 
 
 def _document(found: Search, warnings: list[str]) -> dict[str, object]:

@@ -12,7 +12,7 @@ from hypothesis import Phase, given, settings
 
 from quorker.machines import StateMachine
 from quorker_core.errors import InvalidInput
-from quorker_sim import Linearizable, Programs, Simulation, SimulationWarning, Violation
+from quorker_sim import Linearizable, Programs, Simulation, SimulationWarning, Violation, Workload
 from quorker_sim.cases.case import Fault
 from quorker_sim.cases.fault_table import OF_PAIRS, On, kinds_on
 from quorker_sim.world.kernel import MS
@@ -198,3 +198,15 @@ def test_custom_fault_on_an_unknown_host_is_reported():
         yield cluster.inject("crash", "sever", ms=1)
 
     assert "there is no host 'sever'; one of: server" in str(run_script(script).violation)
+
+
+def test_call_that_is_passed_instead_of_its_value_gets_a_warning():
+    class Guests(Workload):
+        requests = 1
+
+        def request(self, client, draw):
+            room = yield client.call(int, "17")
+            yield client.call(bool, room)
+
+    with pytest.warns(SimulationWarning, match=r"is another call, not its result.*`call\.value`"):
+        Simulation(Programs({"web": idle}), Guests, faults=[]).run(0).check()

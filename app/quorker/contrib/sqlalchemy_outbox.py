@@ -151,7 +151,8 @@ class Outbox(BaseOutbox):
         """Provide the table on the test's connections, unless they belong to the test's event loop.
         A table without a row of a test counts as empty, because this connection may see another
         schema than the one that has inserted the row."""
-        is_of_loop = engine.dialect.is_async and not isinstance(engine.pool, sa.NullPool | sa.StaticPool)
+        shareable = (sa.NullPool, sa.StaticPool) if engine.dialect.name == "sqlite" else sa.NullPool
+        is_of_loop = engine.dialect.is_async and not isinstance(engine.pool, shareable)
         with _on_own_pool(engine) if is_of_loop else _on_same_pool(engine) as execute:
             keys = {key for (key,) in execute(sa.select(self.table.c.row_key))}
             yield _Table(self.table, execute if keys & self._keys_of_tests else lambda _: ())

@@ -1,5 +1,6 @@
 """The relay uses the settings of the program's engine, but not its connections."""
 
+import asyncio
 import os
 import re
 import subprocess
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 import sqlalchemy as sa
+from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorker.contrib.sqlalchemy import Outbox
 
@@ -107,3 +109,22 @@ def test_async_fixture_of_the_manual(tmp_path, request, database):
     )  # fmt: skip
     assert (done.returncode, "1 passed" in done.stdout) == (0, True), done.stdout
     assert not (tmp_path / "real.db").exists()
+
+
+def test_relay_of_a_test_leaves_the_only_connection_of_asyncpg_to_its_loop(app, postgres):
+    @app.task
+    def note(value): ...
+
+    url = f"postgresql+asyncpg://shop@/postgres?host={postgres.directory}"
+    outbox = Outbox(app, create_async_engine(url), sa.MetaData())
+
+    async def add_and_drain(quorker):
+        of_test = create_async_engine(url, poolclass=sa.StaticPool)
+        async with of_test.begin() as connection:
+            await connection.run_sync(outbox.table.create)
+            await outbox.aadd(connection, note, 7)
+        assert await quorker.adrain() == 1
+        await of_test.dispose()
+
+    with app.testing() as quorker:
+        asyncio.run(add_and_drain(quorker))

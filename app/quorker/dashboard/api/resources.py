@@ -11,7 +11,6 @@ from typing import Final, TypeVar
 from quorker.admin import audit, backups, changes, history, reads, rules
 from quorker.admin.kinds import Kind
 from quorker.admin.members import change_member, leaders_view, member_rows, read_workers
-from quorker.admin.retries import retry_page
 from quorker.admin.rows import StoreLimitsRow
 from quorker.admin.text import queue_shares, schedule_words
 from quorker.client.operations import Operation
@@ -56,7 +55,7 @@ batches: Final = partial(_page, "batches", reads.batches)
 held_keys: Final = partial(_page, "keys", rules.held_keys)
 limit_rules: Final = partial(_page, "rules", rules.limit_rules)
 retention_rules: Final = partial(_page, "rules", history.retention_rules)
-retries: Final = partial(_page, "jobs", retry_page)
+retries: Final = partial(_page, "jobs", reads.retry_jobs)
 tasks: Final = partial(_page, "tasks", reads.tasks)
 tenants: Final = partial(_page, "tenants", rules.tenants)
 

@@ -77,6 +77,11 @@ async def test_pages_groups_and_searches_agree_on_what_a_retry_is(open_incident,
             assert text in see((await browser.get(path)).text).text
 
 
+async def test_route_of_retries_has_full_pages_and_includes_postponed_jobs(open_incident):
+    async with open_incident() as (browser, _, _):
+        assert len((await browser.get("/api/v1/retries?limit=16")).json()["jobs"]) == 16
+
+
 @pytest.mark.parametrize("action", ["run", "requeue", "delete", "cancel"])
 async def test_group_and_then_all_retries_are_changed(open_incident, action):
     async with open_incident() as (browser, _, jobs):

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Generator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, ParamSpec, TypeVar, overload
+from threading import current_thread, main_thread
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar, overload
 
 from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -81,13 +82,18 @@ class Outbox(BaseOutbox):
 
     @contextmanager
     def open_table(self) -> Generator[Table]:
-        """Provide the table to a relay. Its connection is not from Django's pool, so it takes none
-        from the views, and closing it replaces a broken one."""
+        """Provide the table to a relay. A new connection is not from Django's pool, so it takes
+        none from the views, and closing it replaces a broken one."""
         table, connection = self._table(), connections[self.name]
-        if self._app.is_under_test and connection.connection is not None:  # This is the test's own.
+        is_open = connection.connection is not None
+        # A test keeps its own connection. Django closes only those of the main thread after tests.
+        is_tests_own = connection.in_atomic_block or (is_open and current_thread() is main_thread())
+        if self._app.is_under_test and is_tests_own:
             yield table
             return
-        settings, connection.settings_dict = connection.settings_dict, without_pool(connection.settings_dict)
+        settings = connection.settings_dict
+        if not is_open and not _pool_supplies_login(settings):
+            connection.settings_dict = without_pool(settings)
         try:
             connection.set_autocommit(True)  # The setting AUTOCOMMIT can turn it off.
             yield table
@@ -107,3 +113,8 @@ class Outbox(BaseOutbox):
         from quorker.contrib.django.outbox.table import Table
 
         return Table(self.name)
+
+
+def _pool_supplies_login(settings: dict[str, Any]) -> bool:
+    pool = settings["OPTIONS"].get("pool")
+    return isinstance(pool, dict) and ("connection_class" in pool or "conninfo" in pool)

@@ -15,7 +15,8 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
-from itertools import count, islice
+from functools import partial
+from itertools import chain, count, islice
 from multiprocessing import get_context, parent_process
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
@@ -64,13 +65,20 @@ class Died(NamedTuple):
 
 
 def map_in_order(
-    work: Callable[[TaskT], AnswerT], tasks: Iterator[TaskT], jobs: int, on_slow: Callable[[TaskT], None]
+    prepare: Callable[[], object],
+    work: Callable[[TaskT], AnswerT],
+    tasks: Iterator[TaskT],
+    jobs: int,
+    on_slow: Callable[[TaskT], None],
 ) -> Generator[AnswerT | Died]:
     """Call `work` in up to `jobs` processes, and yield the answers in the order of the tasks.
-    `on_slow` is called now and then while the next answer takes long. Closing the generator ends
-    the processes."""
-    pool = _Pool(work, tasks, _possible(jobs))
+    Before any task begins, the processes call `prepare` one after the other. `on_slow` is called
+    now and then while the next answer takes long. Closing the generator ends the processes."""
+    first = [*islice(tasks, _possible(jobs))]
+    pool = _Pool(work, chain(first, tasks), len(first))
     try:
+        for pipe in [pool.start(prepare) for _ in first]:
+            _let_prepare(pipe, partial(on_slow, first[0]))
         for number in count():
             pool.assign()
             if number not in pool.tasks:
@@ -78,6 +86,14 @@ def map_in_order(
             yield pool.wait_for(number, on_slow)
     finally:
         pool.close()
+
+
+def _let_prepare(pipe: Connection, on_slow: Callable[[], None]) -> None:
+    with suppress(EOFError, OSError):  # The first task of a dead process reports it.
+        pipe.send(None)
+        while not pipe.poll(SLOW_SECONDS):
+            on_slow()
+        pipe.recv()
 
 
 class _Pool(Generic[TaskT, AnswerT]):
@@ -93,14 +109,16 @@ class _Pool(Generic[TaskT, AnswerT]):
     def assign(self) -> None:
         room = min(self._jobs - len(self._busy), ANSWERS_AHEAD * self._jobs - len(self.tasks))
         for number, task in islice(self._unassigned, room):
-            pipe = next((each for each in self._processes if each not in self._busy), None) or self._start()
+            pipe = next(each for each in self._processes if each not in self._busy)
             self.tasks[number], self._busy[pipe] = task, number
             with suppress(OSError):  # `_receive` reports a dead process.
                 pipe.send(task)
 
-    def _start(self) -> Connection:
+    def start(self, prepare: Callable[[], object]) -> Connection:
         ours, theirs = SPAWN.Pipe()
-        process = SPAWN.Process(target=_end_with_parent, args=(_serve, (self._work, theirs)), daemon=True)
+        process = SPAWN.Process(
+            target=_end_with_parent, args=(_serve, (prepare, self._work, theirs)), daemon=True
+        )
         with theirs, on_interrupt(signal.SIG_IGN):  # The new process then ignores Ctrl-C from its start.
             process.start()
             self._processes[ours] = process
@@ -136,9 +154,12 @@ class _Pool(Generic[TaskT, AnswerT]):
                 process.join()
 
 
-def _serve(work: Callable[[Any], object], pipe: Connection) -> None:
+def _serve(prepare: Callable[[], object], work: Callable[[Any], object], pipe: Connection) -> None:
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     with pipe, suppress(EOFError, ConnectionError):  # The parent has closed the pipe.
+        pipe.recv()
+        prepare()
+        pipe.send(None)
         while True:
             pipe.send(work(pipe.recv()))
 

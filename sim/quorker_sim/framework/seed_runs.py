@@ -3,6 +3,9 @@
 Other processes only save time. Their results count in the order of the seeds, so any number of
 processes finds the same first failure. As soon as a result is not a pass, they all end, and this
 process runs that seed again. A failure or an error thus has its real traceback and history.
+
+Importing a simulation may rebuild a real file that its runs read. So the processes import it one
+after the other, and no seed runs meanwhile.
 """
 
 from __future__ import annotations
@@ -103,8 +106,10 @@ class SeedRuns:
         search, (ahead, left) = self._search, tee(seeds)
         numbered = enumerate(takewhile(lambda _: not self._is_over(), ahead), search.runs)
         tasks = ((seed, search.should_repeat(number)) for number, seed in numbered)
-        work = partial(_answer, self._load, self._simulation.reference, self._simulation.fingerprint)
-        with closing(map_in_order(work, tasks, self._budget.jobs, self._tell_of_slow_run)) as answers:
+        prepare = partial(_prepare, self._load, self._simulation.reference)
+        work = partial(_answer, prepare, self._simulation.fingerprint)
+        answers = map_in_order(prepare, work, tasks, self._budget.jobs, self._tell_of_slow_run)
+        with closing(answers):
             for answer, seed in zip(answers, left, strict=False):  # noqa: B007  # used after the loop
                 if not isinstance(answer, Result) or answer.report.violation is not None:
                     break
@@ -156,8 +161,9 @@ _warnings: list[str] = []  # the texts of `SimulationWarning` from the current r
 
 
 @cache
-def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation:
-    """Import the simulation in another process, and keep its warnings for the parent."""
+def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation | str:
+    """Import the simulation in another process, and keep its warnings for the parent. Return the
+    simulation, or the error of its import."""
     usual = warnings.showwarning
 
     def show(message: Warning | str, category: type[Warning], *place: Any, **more: Any) -> None:
@@ -167,17 +173,21 @@ def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation:
             usual(message, category, *place, **more)
 
     warnings.showwarning = show
-    return load(reference)
+    try:
+        return load(reference)
+    except BaseException as error:  # noqa: BLE001  # The parent reports it.
+        return error_words(error)
 
 
 def _answer(
-    load: Callable[[str], Simulation], reference: str, fingerprint: str, task: tuple[int, bool]
+    prepare: Callable[[], Simulation | str], fingerprint: str, task: tuple[int, bool]
 ) -> Result | str | None:
     """Run a seed in another process. Return its result without users' objects, or its error.
     Return None if the import gives another simulation than the parent's."""
     seed, repeats = task
+    if isinstance(simulation := prepare(), str):
+        return simulation
     try:
-        simulation = _prepare(load, reference)
         if simulation.fingerprint != fingerprint:
             return None
         _warnings.clear()

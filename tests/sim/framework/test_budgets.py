@@ -249,3 +249,33 @@ def test_terminal_shows_a_failure_before_it_is_shrunk(checking, capsys, monkeypa
     monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
     assert main(["sim", "test", FILE, "--jobs", "1", "--runs", "3"]) == EXIT_REFUSED
     assert ("seed 2 fails; shrinking it with up to 3 runs" in capsys.readouterr().err) == is_terminal
+
+
+PREPARES_DATA = """
+def note(event):
+    with open("events", "a") as file:
+        print(event, file=file)
+
+note("import")
+time.sleep(0.5 * is_child)
+note("imported")
+"""
+
+
+@pytest.mark.slow
+def test_no_import_of_the_file_overlaps_another_import_or_a_run(checking, tmp_path):
+    checking("note('run')" + PREPARES_DATA).search(6, jobs=3)
+    events = [event for event, _ in itertools.groupby((tmp_path / "events").read_text().split())]
+    assert events == ["import", "imported", "run", *["import", "imported"] * 3, "run"]
+
+
+@pytest.mark.slow
+def test_search_continues_alone_if_the_file_cannot_be_imported_again(checking):
+    with pytest.warns(SimulationWarning, match="in another it raised .*the port is taken"):
+        assert checking("pass\nif is_child: raise OSError('the port is taken')").search(4, jobs=2).runs == 4
+
+
+@pytest.mark.slow
+def test_process_that_dies_in_its_import_is_an_error(checking):
+    with pytest.raises(QuorkerError, match="ended with exit code 3"):
+        checking("pass\nif is_child: os._exit(3)").search(4, jobs=2)

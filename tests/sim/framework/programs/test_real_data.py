@@ -335,6 +335,14 @@ def test_two_hosts_that_open_one_database_get_a_warning(tmp_path):
     assert "two databases" not in warnings_of(dict.fromkeys(("one", "two"), opening("a")))
 
 
+def test_reading_a_new_database_outside_of_the_data_directory_gives_only_a_warning(tmp_path):
+    def read_all_files():
+        sqlite3.connect(tmp_path / "app.db").close()
+        assert [each.read_bytes() for each in tmp_path.iterdir()] == [b""]
+
+    assert "app.db, which lacks what SQLite has written" in warnings_of({"web": read_all_files})
+
+
 def test_database_follows_the_file_that_the_host_sees(tmp_path):
     def add_table(name):
         with closing(sqlite3.connect(tmp_path / name)) as db:

@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
-from functools import partial
 from itertools import chain, count, islice
 from multiprocessing import get_context, parent_process
 from multiprocessing.connection import Connection, wait
@@ -64,21 +63,33 @@ class Died(NamedTuple):
     exit_code: int | None
 
 
+class Preparation(NamedTuple):
+    """Says what the processes do before the first task, one after the other."""
+
+    call: Callable[[], object]
+    on_slow: Callable[[], None]
+    is_abandoned: Callable[[], bool]
+    starts_together: bool  # A new process imports `__main__` at once, so that must be harmless.
+
+
 def map_in_order(
-    prepare: Callable[[], object],
+    preparation: Preparation,
     work: Callable[[TaskT], AnswerT],
     tasks: Iterator[TaskT],
     jobs: int,
     on_slow: Callable[[TaskT], None],
 ) -> Generator[AnswerT | Died]:
     """Call `work` in up to `jobs` processes, and yield the answers in the order of the tasks.
-    Before any task begins, the processes call `prepare` one after the other. `on_slow` is called
-    now and then while the next answer takes long. Closing the generator ends the processes."""
+    `on_slow` is called now and then while the next answer takes long. Closing the generator ends
+    the processes."""
     first = [*islice(tasks, _possible(jobs))]
     pool = _Pool(work, chain(first, tasks), len(first))
     try:
-        for pipe in [pool.start(prepare) for _ in first]:
-            _let_prepare(pipe, partial(on_slow, first[0]))
+        pipes = (pool.start(preparation.call) for _ in first)
+        for pipe in [*pipes] if preparation.starts_together else pipes:
+            _let_prepare(pipe, preparation.on_slow)
+            if preparation.is_abandoned():
+                return
         for number in count():
             pool.assign()
             if number not in pool.tasks:

@@ -22,7 +22,7 @@ from multiprocessing import current_process
 from typing import TYPE_CHECKING, Any, Final
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.campaign.processes import JOBS_MAX, Died, map_in_order
+from quorker_sim.campaign.processes import JOBS_MAX, Died, Preparation, map_in_order
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.replay import simulation_seed_line
 from quorker_sim.framework.search import Result, Search
@@ -46,6 +46,7 @@ class Budget:
     seconds: float | None = None
     jobs: int = 1
     is_stopped: Callable[[], bool] = lambda: False
+    is_of_command: bool = False  # `__main__` is quorker's command, and not a user's script
 
     def __post_init__(self) -> None:
         if type(self.jobs) is not int or not 1 <= self.jobs <= JOBS_MAX:
@@ -108,7 +109,8 @@ class SeedRuns:
         tasks = ((seed, search.should_repeat(number)) for number, seed in numbered)
         prepare = partial(_prepare, self._load, self._simulation.reference)
         work = partial(_answer, prepare, self._simulation.fingerprint)
-        answers = map_in_order(prepare, work, tasks, self._budget.jobs, self._tell_of_slow_run)
+        imports = Preparation(prepare, self._tell_of_slow_import, self._is_over, self._budget.is_of_command)
+        answers = map_in_order(imports, work, tasks, self._budget.jobs, self._tell_of_slow_run)
         with closing(answers):
             for answer, seed in zip(answers, left, strict=False):  # noqa: B007  # used after the loop
                 if not isinstance(answer, Result) or answer.report.violation is not None:
@@ -126,6 +128,9 @@ class SeedRuns:
         for text in result.warnings:
             warn(text)
         self._search.add(result)
+
+    def _tell_of_slow_import(self) -> None:
+        sys.stderr.write(f"another process is still importing {self._simulation.reference}; try one job\n")
 
     def _tell_of_slow_run(self, task: tuple[int, bool]) -> None:
         sys.stderr.write(f"seed {task[0]} is still running; to see why, run {self._command(task[0])}\n")

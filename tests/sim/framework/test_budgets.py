@@ -192,7 +192,8 @@ def test_failure_of_a_run_that_is_not_deterministic_is_not_lost(checking):
 def test_slow_seed_is_named(checking, monkeypatch, capsys):
     monkeypatch.setattr("quorker_sim.campaign.processes.SLOW_SECONDS", 0.01)
     checking("time.sleep(0.1)").search(2, jobs=2)
-    assert "seed 1 is still running" in capsys.readouterr().err
+    printed = capsys.readouterr().err
+    assert printed.index("is still importing") < printed.index("seed 1 is still running")
 
 
 def test_ctrl_c_keeps_a_failure_without_shrinking_it_further(checking, capsys):
@@ -257,16 +258,17 @@ def note(event):
         print(event, file=file)
 
 note("import")
-time.sleep(0.5 * is_child)
+time.sleep(0.5)
 note("imported")
 """
 
 
 @pytest.mark.slow
 def test_no_import_of_the_file_overlaps_another_import_or_a_run(checking, tmp_path):
-    checking("note('run')" + PREPARES_DATA).search(6, jobs=3)
+    checking("note('run')" + PREPARES_DATA)
+    assert main(["sim", "test", FILE, "--seeds", "6", "--jobs", "3"]) == 0
     events = [event for event, _ in itertools.groupby((tmp_path / "events").read_text().split())]
-    assert events == ["import", "imported", "run", *["import", "imported"] * 3, "run"]
+    assert events[:10] == ["import", "imported", "run", *["import", "imported"] * 3, "run"]
 
 
 @pytest.mark.slow
@@ -279,3 +281,21 @@ def test_search_continues_alone_if_the_file_cannot_be_imported_again(checking):
 def test_process_that_dies_in_its_import_is_an_error(checking):
     with pytest.raises(QuorkerError, match="ended with exit code 3"):
         checking("pass\nif is_child: os._exit(3)").search(4, jobs=2)
+
+
+@pytest.mark.slow
+def test_imports_of_a_script_do_not_overlap(checking, tmp_path):
+    checking("time.sleep(1 if seed == 0 else 0)" + PREPARES_DATA)
+    with open(FILE, "a") as script:
+        script.write("if __name__ == '__main__': simulation.search(6, jobs=3)")
+    subprocess.run([sys.executable, FILE], check=True)
+    events = (tmp_path / "events").read_text().split()
+    assert events == ["import", "imported"] * max(5, len(events) // 2)
+
+
+@pytest.mark.slow
+def test_no_further_import_begins_after_ctrl_c(checking, tmp_path):
+    checking("pass\nif is_child: os.kill(os.getppid(), signal.SIGINT)" + PREPARES_DATA)
+    with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
+        main(["sim", "test", FILE, "--jobs", "3"])
+    assert (tmp_path / "events").read_text().split() == ["import", "imported"] * 2

@@ -73,7 +73,7 @@ def run_tests(
         tested = simulation_at(simulation)
         wanted = seed_range(first, seeds, time, SEEDS if tested.case(first).real else CHEAP_SEEDS)
         with interrupts_wait(once=True) as came:
-            budget = Budget(wanted, time, process_count(jobs), lambda: bool(came))
+            budget = Budget(wanted, time, process_count(jobs), lambda: bool(came), is_of_command=True)
             found = search_within(tested, budget)
             for warning in found.warnings:
                 warn(warning)

@@ -23,7 +23,9 @@ from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.database import HistoryUnavailable
 from quorker_core.history.queries import FIND_QUERY
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.upgrade import finish
 from quorker_jepsen_like.released import python_with
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.clock import wall_ms
@@ -38,6 +40,7 @@ pytestmark = [pytest.mark.trio, pytest.mark.slow]
 async def fill(cluster, args=b""):
     """Return the ids of jobs that are only in the history: not in memory, and not in the log."""
     node = await cluster.elect(1)
+    await node.submit(finish(NEWEST))  # Only the very first leader raises the level without waiting.
     await wait_until(lambda: node.replica.store.at_level.has_history, "the cluster has raised its level")
     await node.submit(c.ConfigureHistory(memory_jobs=0))
     ids = await node.submit(c.EnqueueJobs((c.NewJob("task", args, tags=("tag",)),) * 300))
@@ -281,6 +284,8 @@ async def test_bulk_changes_reach_the_history_and_report_its_failures(tmp_path, 
         assert await run_on(cluster[1], restore_jobs(ids[:10])) == ids[:10]
         with monkeypatch.context() as patch:
             patch.setattr(cluster[1].replica, "has_space", False)
+            # The periodic check of the real disk must not undo that.
+            patch.setattr(type(cluster[1].replica), "disk_space", lambda *_, **__: None)
             with pytest.raises(Rejected, match=r"not_recalled.*nearly full"):
                 await cluster[1].submit(c.DeleteJob(ids[10]))
         monkeypatch.setattr(Archive, "find", fail)

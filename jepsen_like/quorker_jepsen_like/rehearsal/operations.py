@@ -45,6 +45,8 @@ async def upgrade(operator: Operator) -> None:
         await cluster.wait_ready()
         await operator.follow("quorker member ls", says=rf"{cluster.addresses[node]} +\w+ +yes")
 
+    async with cluster.connect() as connection:
+        old_level = (await connection.status()).level  # Not every release has a new level.
     await operator.run("quorker backup before-upgrade.backup", BACKED_UP)
     await operator.follow("quorker upgrade hold")
     for node in cluster.addresses:
@@ -52,7 +54,7 @@ async def upgrade(operator: Operator) -> None:
     await install(3, released)
     await install(3, None)
     await cluster.start_worker()
-    await operator.follow("quorker upgrade status", says=rf"level +{NEWEST - 1}\n")
+    await operator.follow("quorker upgrade status", says=rf"level +{old_level}\n")
     await operator.follow("quorker upgrade release")
     await operator.follow("quorker upgrade finish", says=f"at level {NEWEST}")
     await operator.run(f"{released} -m quorker restore before-upgrade.backup way-back", "member 1 of")

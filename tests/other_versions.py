@@ -15,6 +15,7 @@ import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
+from glob import glob
 from pathlib import Path
 from typing import Final
 
@@ -47,7 +48,7 @@ def lowest_versions(*, only_with_marker: bool) -> list[str]:
 def find_python(version: str) -> str | None:
     """Return the interpreter of this version, from the PATH or from pyenv."""
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    installed = sorted(map(str, pyenv.glob(f"versions/{version}.*/bin/python")))
+    installed = sorted(str(pyenv / each) for each in glob(f"versions/{version}.*/bin/python", root_dir=pyenv))
     for python in (version if "/" in version else f"python{version}", *installed):
         try:
             subprocess.run([python, "-c", ""], check=True, capture_output=True)

@@ -13,6 +13,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from glob import glob
 from pathlib import Path
 from typing import Final
 
@@ -124,8 +125,9 @@ def _candidates(version: str) -> Iterator[str]:
     if on_path is not None:
         yield on_path
     pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
-    for folder in sorted(pyenv.glob(f"{version}.*"), reverse=True):
-        yield str(folder / "bin" / "python")
+    # Unlike `Path.glob`, this skips a folder that belongs to another user.
+    for folder in sorted(glob(f"{version}.*", root_dir=pyenv), reverse=True):
+        yield str(pyenv / folder / "bin" / "python")
 
 
 def _can_run(python: str, code: str = PROBE) -> bool:

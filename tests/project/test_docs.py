@@ -114,7 +114,8 @@ EXTRAS: dict[str, list[str]] = tomllib.loads((ROOT / "pyproject.toml").read_text
 
 
 def test_pip_extras_that_the_docs_mention_exist() -> None:
-    pages = {page: re.findall(r"pip install [^`\n]*\[([\w,]+)\]", page.read_text()) for page in DOCUMENTS}
+    install = re.compile(r"pip install [^`\n]*(?<!psycopg)\[([\w,]+)\]")
+    pages = {page: install.findall(page.read_text()) for page in DOCUMENTS}
     assert pages[ROOT / "README.md"]
     named = {name for found in pages.values() for each in found for name in each.split(",")}
     assert named - EXTRAS.keys() == set()

@@ -7,8 +7,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
-
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 PAGES = {
     "dashboard.md", "filters.md", "limits-and-locks.md", "monitoring.md", "scheduling.md", "tasks.md", "testing.md", "workers.md",
@@ -21,6 +19,7 @@ RUN_ELSEWHERE = {
     "simulation-tutorial.md",
     "state-machines.md",
     "outbox.md",
+    "arguments.md",  # by test_code_in_docs.py
     "your-own-simulation.md", "search.md",
     "simulate-applications.md", "simulate-programs.md", "simulate-protocols.md", "simulate-redis.md",
     "simulate-django.md", "simulate-postgres.md",
@@ -37,6 +36,7 @@ def run_page(page, directory):
     )  # fmt: skip
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", sorted(PAGES))
 def test_code_of_each_docs_page_runs(page, tmp_path):
     ran = run_page(DOCS / page, tmp_path)
@@ -50,6 +50,7 @@ def test_every_page_with_python_is_run():
     } == PAGES | RUN_ELSEWHERE
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("example", "noticed"),
     [

@@ -1,7 +1,7 @@
 """Starts the processes of campaigns and searches, and ends them with their parent.
 
 Only the parent handles Ctrl-C. quorker's own cases run in the standard pool of `open_processes`.
-Users' code may hang or end its process, so it runs in `map_in_order`, which can kill a process, and
+Users' code may hang or end its process, so it runs in a `Pool`, which can kill a process, and
 knows what a dead process was doing.
 """
 
@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Generator, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import contextmanager, suppress
-from itertools import chain, count, islice
+from itertools import count, islice
 from multiprocessing import get_context, parent_process
 from multiprocessing.connection import Connection, wait
 from multiprocessing.process import BaseProcess
@@ -26,6 +26,7 @@ JOBS_MAX: Final = 256
 WINDOWS_JOBS_MAX: Final = 61  # Windows cannot wait for more pipes at once.
 ANSWERS_AHEAD: Final = 100  # for each process, while an earlier answer is missing
 SLOW_SECONDS: Final = 30
+POLL_SECONDS: Final = 0.1
 EXIT_SECONDS: Final = 2  # in which a process can end its task, and delete its temporary files
 TaskT = TypeVar("TaskT")
 AnswerT = TypeVar("AnswerT")
@@ -66,66 +67,65 @@ class Died(NamedTuple):
 class Preparation(NamedTuple):
     """Says what the processes do before the first task, one after the other."""
 
-    call: Callable[[], object]
+    call: Callable[[], str | None]  # returns what went wrong
     on_slow: Callable[[], None]
     is_abandoned: Callable[[], bool]
     starts_together: bool  # A new process imports `__main__` at once, so that must be harmless.
 
 
-def map_in_order(
-    preparation: Preparation,
-    work: Callable[[TaskT], AnswerT],
-    tasks: Iterator[TaskT],
-    jobs: int,
-    on_slow: Callable[[TaskT], None],
-) -> Generator[AnswerT | Died]:
-    """Call `work` in up to `jobs` processes, and yield the answers in the order of the tasks.
-    `on_slow` is called now and then while the next answer takes long. Closing the generator ends
-    the processes."""
-    first = [*islice(tasks, _possible(jobs))]
-    pool = _Pool(work, chain(first, tasks), len(first))
-    try:
-        pipes = (pool.start(preparation.call) for _ in first)
-        for pipe in [*pipes] if preparation.starts_together else pipes:
-            _let_prepare(pipe, preparation.on_slow)
-            if preparation.is_abandoned():
-                return
-        for number in count():
-            pool.assign()
-            if number not in pool.tasks:
-                return
-            yield pool.wait_for(number, on_slow)
-    finally:
-        pool.close()
-
-
-def _let_prepare(pipe: Connection, on_slow: Callable[[], None]) -> None:
-    with suppress(EOFError, OSError):  # The first task of a dead process reports it.
-        pipe.send(None)
-        while not pipe.poll(SLOW_SECONDS):
-            on_slow()
-        pipe.recv()
-
-
-class _Pool(Generic[TaskT, AnswerT]):
+class Pool(Generic[TaskT, AnswerT]):
     """Gives each process one task at a time, over a pipe of its own."""
 
-    def __init__(self, work: Callable[[TaskT], AnswerT], tasks: Iterator[TaskT], jobs: int) -> None:
-        self._work, self._unassigned, self._jobs = work, enumerate(tasks), jobs
-        self.tasks: dict[int, TaskT] = {}  # by their numbers, until their answers are taken
+    def __init__(self, work: Callable[[TaskT], AnswerT], tasks: Iterator[TaskT]) -> None:
+        self._work, self._unassigned = work, enumerate(tasks)
+        self._tasks: dict[int, TaskT] = {}  # by their numbers, until their answers are taken
         self._answers: dict[int, AnswerT | Died] = {}
         self._processes: dict[Connection, BaseProcess] = {}
         self._busy: dict[Connection, int] = {}
 
-    def assign(self) -> None:
-        room = min(self._jobs - len(self._busy), ANSWERS_AHEAD * self._jobs - len(self.tasks))
+    def prepare(self, jobs: int, preparation: Preparation) -> str | Died | None:
+        """Start and prepare up to `jobs` processes, and return the first problem. After a problem
+        or an abandoned preparation, the pool must get no task."""
+        pipes = (self._start(preparation.call) for _ in range(_possible(jobs)))
+        for pipe in [*pipes] if preparation.starts_together else pipes:
+            problem = self._let_prepare(pipe, preparation)
+            if problem is not None or preparation.is_abandoned():
+                return problem
+        return None
+
+    def _let_prepare(self, pipe: Connection, preparation: Preparation) -> str | Died | None:
+        with suppress(OSError):  # `_receive` reports a dead process.
+            pipe.send(None)
+        slow_at = time.monotonic() + SLOW_SECONDS
+        while not wait([pipe], min(POLL_SECONDS, SLOW_SECONDS)):
+            if preparation.is_abandoned():
+                return None
+            if time.monotonic() >= slow_at:
+                preparation.on_slow()
+                slow_at += SLOW_SECONDS
+        problem: str | Died | None = self._receive(pipe)
+        return problem
+
+    def answers(self, on_slow: Callable[[TaskT], None]) -> Iterator[tuple[TaskT, AnswerT | Died]]:
+        """Yield the tasks in their order, each with its answer. `on_slow` is called now and then
+        while the next answer takes long."""
+        for number in count():
+            self._assign()
+            if number not in self._tasks:
+                return
+            self._wait_for(number, on_slow)
+            yield self._tasks.pop(number), self._answers.pop(number)
+
+    def _assign(self) -> None:
+        jobs = len(self._processes)
+        room = min(jobs - len(self._busy), ANSWERS_AHEAD * jobs - len(self._tasks))
         for number, task in islice(self._unassigned, room):
             pipe = next(each for each in self._processes if each not in self._busy)
-            self.tasks[number], self._busy[pipe] = task, number
+            self._tasks[number], self._busy[pipe] = task, number
             with suppress(OSError):  # `_receive` reports a dead process.
                 pipe.send(task)
 
-    def start(self, prepare: Callable[[], object]) -> Connection:
+    def _start(self, prepare: Callable[[], object]) -> Connection:
         ours, theirs = SPAWN.Pipe()
         process = SPAWN.Process(
             target=_end_with_parent, args=(_serve, (prepare, self._work, theirs)), daemon=True
@@ -135,24 +135,21 @@ class _Pool(Generic[TaskT, AnswerT]):
             self._processes[ours] = process
         return ours
 
-    def wait_for(self, number: int, on_slow: Callable[[TaskT], None]) -> AnswerT | Died:
+    def _wait_for(self, number: int, on_slow: Callable[[TaskT], None]) -> None:
         while number not in self._answers:
             if not (ready := wait([*self._busy], SLOW_SECONDS)):
-                on_slow(self.tasks[number])
+                on_slow(self._tasks[number])
             for pipe in [each for each in self._busy if each in ready]:
                 self._answers[self._busy.pop(pipe)] = self._receive(pipe)
             if number not in self._answers:
-                self.assign()
-        del self.tasks[number]
-        return self._answers.pop(number)
+                self._assign()
 
-    def _receive(self, pipe: Connection) -> AnswerT | Died:
+    def _receive(self, pipe: Connection) -> Any:
         try:
-            answer: AnswerT = pipe.recv()
+            return pipe.recv()
         except (EOFError, OSError):
             self._processes[pipe].join(EXIT_SECONDS)
             return Died(self._processes[pipe].exitcode)
-        return answer
 
     def close(self) -> None:
         deadline = time.monotonic() + EXIT_SECONDS
@@ -169,8 +166,7 @@ def _serve(prepare: Callable[[], object], work: Callable[[Any], object], pipe: C
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     with pipe, suppress(EOFError, ConnectionError):  # The parent has closed the pipe.
         pipe.recv()
-        prepare()
-        pipe.send(None)
+        pipe.send(prepare())
         while True:
             pipe.send(work(pipe.recv()))
 

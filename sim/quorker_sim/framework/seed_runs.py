@@ -5,7 +5,8 @@ processes finds the same first failure. As soon as a result is not a pass, they 
 process runs that seed again. A failure or an error thus has its real traceback and history.
 
 Importing a simulation may rebuild a real file that its runs read. So the processes import it one
-after the other, and no seed runs meanwhile.
+after the other, and no seed runs meanwhile. A failed import or the exit of a process may also
+damage that file, so the search never continues after either.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing
 from dataclasses import dataclass, replace
 from functools import cache, partial
-from itertools import chain, takewhile, tee
+from itertools import chain, islice, takewhile
 from multiprocessing import current_process
 from typing import TYPE_CHECKING, Any, Final
 
 from quorker_core.errors import InvalidInput, QuorkerError
-from quorker_sim.campaign.processes import JOBS_MAX, Died, Preparation, map_in_order
+from quorker_sim.campaign.processes import JOBS_MAX, Died, Pool, Preparation
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.replay import simulation_seed_line
 from quorker_sim.framework.search import Result, Search
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
 
 SEEDS_END: Final = 1 << 63
 ALONE_SECONDS: Final = 1.0  # A search that ends sooner would only lose time by starting processes.
+_USE_ONE_JOB: Final = "search in one process, with --jobs 1 or jobs=1"
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,11 +72,12 @@ class SeedRuns:
         self._begun = time.monotonic()
 
     def run(self) -> None:
-        seeds, is_parallel = iter(self._budget.seeds), self._budget.jobs > 1 and self._can_be_parallel()
-        if is_parallel:
+        seeds = iter(self._budget.seeds)
+        if self._budget.jobs > 1 and self._can_be_parallel():
             self._run_here(seeds, lambda: self._is_over() or time.monotonic() - self._begun >= ALONE_SECONDS)
-            seeds = self._run_elsewhere(seeds)
-        if not (is_parallel and self._is_over()):
+            if not self._is_over():
+                self._run_elsewhere(seeds)
+        else:
             self._run_here(seeds, self._is_over)
 
     def _can_be_parallel(self) -> bool:
@@ -84,11 +87,8 @@ class SeedRuns:
             reason = "a daemon process cannot start other processes: search with one job"
         else:
             return True
-        self._warn_of_one_process(reason)
-        return False
-
-    def _warn_of_one_process(self, reason: str) -> None:
         warn(f"the search runs in one process instead of {self._budget.jobs}, because {reason}")
+        return False
 
     def _is_over(self) -> bool:
         seconds = self._budget.seconds
@@ -102,27 +102,35 @@ class SeedRuns:
             if is_over():
                 return
 
-    def _run_elsewhere(self, seeds: Iterator[int]) -> Iterator[int]:
-        """Run seeds in other processes while they pass, and return the seeds that are left."""
-        search, (ahead, left) = self._search, tee(seeds)
-        numbered = enumerate(takewhile(lambda _: not self._is_over(), ahead), search.runs)
+    def _run_elsewhere(self, seeds: Iterator[int]) -> None:
+        """Run seeds in other processes while they pass."""
+        search, first = self._search, [*islice(seeds, self._budget.jobs)]
+        numbered = enumerate(takewhile(lambda _: not self._is_over(), chain(first, seeds)), search.runs)
         tasks = ((seed, search.should_repeat(number)) for number, seed in numbered)
-        prepare = partial(_prepare, self._load, self._simulation.reference)
-        work = partial(_answer, prepare, self._simulation.fingerprint)
-        imports = Preparation(prepare, self._tell_of_slow_import, self._is_over, self._budget.is_of_command)
-        answers = map_in_order(imports, work, tasks, self._budget.jobs, self._tell_of_slow_run)
-        with closing(answers):
-            for answer, seed in zip(answers, left, strict=False):  # noqa: B007  # used after the loop
+        with closing(Pool(partial(_answer, self._load, self._simulation.reference), tasks)) as pool:
+            self._import_in(pool, len(first))
+            for (seed, _), answer in pool.answers(self._tell_of_slow_run):  # noqa: B007  # used after the loop
                 if not isinstance(answer, Result) or answer.report.violation is not None:
                     break
                 self._add_pass(answer)
             else:
-                return left
-        if answer is None:
-            self._warn_of_one_process("an import of its file gives another simulation: assign it only once")
-            return chain([seed], left)
+                return
         self._confirm(seed, answer)
-        return left
+
+    def _import_in(self, pool: Pool[Any, Any], jobs: int) -> None:
+        budget, reference, begun = self._budget, self._simulation.reference, time.monotonic()
+        prepare = partial(_prepare, self._load, reference, self._simulation.fingerprint)
+        imports = Preparation(prepare, self._tell_of_slow_import, self._is_over, budget.is_of_command)
+        problem = pool.prepare(jobs, imports)
+        if isinstance(problem, Died):
+            problem = f"the process ended with exit code {problem.exit_code}"
+        if problem is not None:
+            raise QuorkerError(f"another process cannot import {reference} ({problem}): {_USE_ONE_JOB}")
+        if budget.seconds is not None and (spent := time.monotonic() - begun) > budget.seconds / 2:
+            warn(
+                f"imports in other processes took {spent:.1f} of the search's {budget.seconds:g} seconds, "
+                f"and no seed ran meanwhile: allow more time, or use fewer jobs"
+            )
 
     def _add_pass(self, result: Result) -> None:
         for text in result.warnings:
@@ -147,28 +155,33 @@ class SeedRuns:
                 f"with {self._command(seed)}, or use fewer jobs if memory ran out"
             )
         result = simulation.judge(simulation.case(seed), repeats=True, is_suspect=True)
+        outcome = f"broke {answer.report.violation}" if isinstance(answer, Result) else f"raised {answer}"
         if result.failure is not None:
             self._search.add(result)
+            if isinstance(answer, str) or str(answer.report.violation) != str(result.report.violation):
+                warn(f"seed {seed} fails differently in another process, where it {outcome}: {_USE_ONE_JOB}")
         elif isinstance(answer, Result) and (result.difference or simulation.requires_determinism):
             run = SimulationRun(simulation, answer.report, [])  # A failure by chance must not get lost.
             run.difference = result.difference or "it fails only in another process"
             self._search.add(replace(answer, failure=run, difference=run.difference))
         else:
-            outcome = f"broke {answer.report.violation}" if isinstance(answer, Result) else f"raised {answer}"
-            warn(
-                f"seed {seed} passes twice in this process, but in another it {outcome}. The search continues "
-                f"in one process. Look for real files or ports that runs share, `random`, or the order of a set"
+            raise QuorkerError(
+                f"seed {seed} passes twice in this process, but in another it {outcome}. Look for real files "
+                f"or ports that the processes share, `random`, or the order of a set, or {_USE_ONE_JOB}"
             )
-            self._search.add(result)
 
 
 _warnings: list[str] = []  # the texts of `SimulationWarning` from the current run of another process
 
 
 @cache
-def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation | str:
-    """Import the simulation in another process, and keep its warnings for the parent. Return the
-    simulation, or the error of its import."""
+def _imported(load: Callable[[str], Simulation], reference: str) -> Simulation:
+    return load(reference)
+
+
+def _prepare(load: Callable[[str], Simulation], reference: str, fingerprint: str) -> str | None:
+    """Import the simulation in another process, and keep its warnings for the parent. Return what
+    went wrong."""
     usual = warnings.showwarning
 
     def show(message: Warning | str, category: type[Warning], *place: Any, **more: Any) -> None:
@@ -179,22 +192,16 @@ def _prepare(load: Callable[[str], Simulation], reference: str) -> Simulation | 
 
     warnings.showwarning = show
     try:
-        return load(reference)
+        is_same = _imported(load, reference).fingerprint == fingerprint
     except BaseException as error:  # noqa: BLE001  # The parent reports it.
         return error_words(error)
+    return None if is_same else "the import gives another simulation, so assign the variable only once"
 
 
-def _answer(
-    prepare: Callable[[], Simulation | str], fingerprint: str, task: tuple[int, bool]
-) -> Result | str | None:
-    """Run a seed in another process. Return its result without users' objects, or its error.
-    Return None if the import gives another simulation than the parent's."""
-    seed, repeats = task
-    if isinstance(simulation := prepare(), str):
-        return simulation
+def _answer(load: Callable[[str], Simulation], reference: str, task: tuple[int, bool]) -> Result | str:
+    """Run a seed in another process. Return its result without users' objects, or its error."""
+    simulation, (seed, repeats) = _imported(load, reference), task
     try:
-        if simulation.fingerprint != fingerprint:
-            return None
         _warnings.clear()
         result = simulation.judge(simulation.case(seed), repeats=repeats)
     except BaseException as error:  # noqa: BLE001  # The parent raises it, by running the seed again.

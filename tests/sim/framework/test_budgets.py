@@ -103,7 +103,7 @@ def test_command_refuses_an_impossible_budget(given, capsys):
 @pytest.mark.parametrize(
     ("kind", "count"), [("machine", 1000), ("hosts", 1000), ("app", 100), ("programs", 100)]
 )
-def test_command_gives_cheap_simulations_more_seeds_and_uses_all_cores(kind, count, checking, monkeypatch):
+def test_command_gives_cheap_simulations_more_seeds_and_cores_on_request(kind, count, checking, monkeypatch):
     budgets = []
 
     def note(_, budget):
@@ -114,10 +114,10 @@ def test_command_gives_cheap_simulations_more_seeds_and_uses_all_cores(kind, cou
     monkeypatch.setattr("quorker.cli.sim.check.search_within", note)
     monkeypatch.setattr("quorker.cli.sim.runs.usable_cpus", lambda: 6)
     main(["sim", "test", FILE, "--first", "5"])
-    main(["sim", "test", FILE, "--time", "2m", "--jobs", "3"])
+    main(["sim", "test", FILE, "--time", "2m", "--jobs", "0"])
     assert [(each.seeds, each.seconds, each.jobs) for each in budgets] == [
-        (range(5, 5 + count), None, 6),
-        (range(1 << 63), 120, 3),
+        (range(5, 5 + count), None, 1),
+        (range(1 << 63), 120, 6),
     ]
 
 
@@ -170,11 +170,27 @@ def test_error_of_another_process_is_raised_here(checking):
 
 
 @pytest.mark.slow
-def test_search_continues_alone_if_only_other_processes_fail(checking):
-    simulation = checking("assert not is_child, 'the file is locked'", "assert seed != 6")
-    with pytest.warns(SimulationWarning, match="seed 1 passes twice .* the file is locked"):
-        search = simulation.search(9, jobs=2)
-    assert (search.runs, search.failure.case.seed) == (7, 6)
+@pytest.mark.parametrize("error", ["AssertionError", "SystemExit"])
+def test_search_has_no_verdict_if_only_other_processes_fail(checking, error):
+    with pytest.raises(QuorkerError, match=r"seed 1 passes twice .*the file is locked.*--jobs 1"):
+        checking(f"if is_child: raise {error}('the file is locked')").search(9, jobs=2)
+
+
+CLEANS_UP = """
+import atexit
+data = pathlib.Path("data")
+data.write_text("3")
+if is_child: atexit.register(data.unlink, missing_ok=True)
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("jobs", [[], ["--jobs", "2"]])
+@pytest.mark.parametrize("guard", ["", "if data.exists(): "])
+def test_cleanup_at_the_exit_of_another_process_does_not_hide_a_failure(checking, capsys, guard, jobs):
+    checking(f"{guard}assert seed != int(data.read_text()), 'PLANTED'.lower()" + CLEANS_UP)
+    assert main(["sim", "test", FILE, "--seeds", "9", "--runs", "2", *jobs]) == EXIT_REFUSED
+    assert "planted" in "".join(capsys.readouterr())
 
 
 @pytest.mark.slow
@@ -237,11 +253,11 @@ def test_printed_command_shows_a_difference_between_runs_again(checking, capsys)
 
 
 @pytest.mark.slow
-def test_search_stays_in_its_process_if_an_import_gives_another_simulation(checking):
+def test_import_that_gives_another_simulation_is_an_error(checking):
     checking("assert is_child or seed != 1")
     exec("simulation = Simulation(Hosts(Echo), Asks)", names := vars(sys.modules["budget_sim"]))  # noqa: S102
-    with pytest.warns(SimulationWarning, match="gives another simulation"):
-        assert names["simulation"].search(5, jobs=2).failure.case.seed == 1
+    with pytest.raises(QuorkerError, match="gives another simulation"):
+        names["simulation"].search(5, jobs=2)
 
 
 @pytest.mark.parametrize("is_terminal", [True, False])
@@ -272,14 +288,14 @@ def test_no_import_of_the_file_overlaps_another_import_or_a_run(checking, tmp_pa
 
 
 @pytest.mark.slow
-def test_search_continues_alone_if_the_file_cannot_be_imported_again(checking):
-    with pytest.warns(SimulationWarning, match="in another it raised .*the port is taken"):
-        assert checking("pass\nif is_child: raise OSError('the port is taken')").search(4, jobs=2).runs == 4
+def test_file_that_cannot_be_imported_again_is_an_error(checking):
+    with pytest.raises(QuorkerError, match=r"cannot import .*the port is taken.*--jobs 1"):
+        checking("pass\nif is_child: raise OSError('the port is taken')").search(4, jobs=2)
 
 
 @pytest.mark.slow
 def test_process_that_dies_in_its_import_is_an_error(checking):
-    with pytest.raises(QuorkerError, match="ended with exit code 3"):
+    with pytest.raises(QuorkerError, match=r"cannot import .*ended with exit code 3"):
         checking("pass\nif is_child: os._exit(3)").search(4, jobs=2)
 
 
@@ -298,4 +314,19 @@ def test_no_further_import_begins_after_ctrl_c(checking, tmp_path):
     checking("pass\nif is_child: os.kill(os.getppid(), signal.SIGINT)" + PREPARES_DATA)
     with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
         main(["sim", "test", FILE, "--jobs", "3"])
-    assert (tmp_path / "events").read_text().split() == ["import", "imported"] * 2
+    assert (tmp_path / "events").read_text().split().count("import") == 2
+
+
+@pytest.mark.slow
+def test_ctrl_c_ends_an_import_that_hangs(checking, capsys):
+    checking("pass\nif is_child: os.kill(os.getppid(), signal.SIGINT); wait_for('ever')")
+    with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
+        main(["sim", "test", FILE, "--jobs", "2"])
+    assert "to continue, pass --first 1" in capsys.readouterr().out
+
+
+@pytest.mark.slow
+def test_time_limit_ends_an_import_that_hangs_with_a_warning(checking, monkeypatch):
+    monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count().__next__))
+    with pytest.warns(SimulationWarning, match="imports .* of the search's 30 seconds"):
+        assert checking("pass\nwait_for('ever')").search(time=30, jobs=2).runs == 1

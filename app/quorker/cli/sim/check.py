@@ -54,7 +54,7 @@ def run_tests(
     ] = None,
     time: Time = None,
     first: Annotated[int, option("The first seed.")] = 0,
-    jobs: Jobs = 0,
+    jobs: Jobs = 1,
     runs: Annotated[int, option("Maximum number of runs for shrinking.")] = SHRINK_RUNS,
     to: Annotated[Path, option("Scenario file for the shrunk run.")] = Path("shrunk.toml"),
     output: Output = "table",

@@ -91,9 +91,11 @@ class SeedRuns:
         return False
 
     def _is_over(self) -> bool:
+        return self._is_late() or self._search.failure is not None or self._budget.is_stopped()
+
+    def _is_late(self) -> bool:
         seconds = self._budget.seconds
-        is_late = seconds is not None and time.monotonic() - self._begun >= seconds
-        return self._search.failure is not None or is_late or self._budget.is_stopped()
+        return seconds is not None and time.monotonic() - self._begun >= seconds
 
     def _run_here(self, seeds: Iterator[int], is_over: Callable[[], bool]) -> None:
         simulation, search = self._simulation, self._search
@@ -126,7 +128,12 @@ class SeedRuns:
             problem = f"the process ended with exit code {problem.exit_code}"
         if problem is not None:
             raise QuorkerError(f"another process cannot import {reference} ({problem}): {_USE_ONE_JOB}")
-        if budget.seconds is not None and (spent := time.monotonic() - begun) > budget.seconds / 2:
+        if self._is_late():
+            warn(
+                "the search's time ran out during the imports in other processes, so they ran no seed, and a "
+                "file that an import writes may be incomplete: allow more time, or use fewer jobs"
+            )
+        elif budget.seconds is not None and (spent := time.monotonic() - begun) > budget.seconds / 2:
             warn(
                 f"imports in other processes took {spent:.1f} of the search's {budget.seconds:g} seconds, "
                 f"and no seed ran meanwhile: allow more time, or use fewer jobs"
@@ -158,7 +165,7 @@ class SeedRuns:
         outcome = f"broke {answer.report.violation}" if isinstance(answer, Result) else f"raised {answer}"
         if result.failure is not None:
             self._search.add(result)
-            if isinstance(answer, str) or str(answer.report.violation) != str(result.report.violation):
+            if isinstance(answer, str) or _broken_oracle(answer) != _broken_oracle(result):
                 warn(f"seed {seed} fails differently in another process, where it {outcome}: {_USE_ONE_JOB}")
         elif isinstance(answer, Result) and (result.difference or simulation.requires_determinism):
             run = SimulationRun(simulation, answer.report, [])  # A failure by chance must not get lost.
@@ -169,6 +176,11 @@ class SeedRuns:
                 f"seed {seed} passes twice in this process, but in another it {outcome}. Look for real files "
                 f"or ports that the processes share, `random`, or the order of a set, or {_USE_ONE_JOB}"
             )
+
+
+def _broken_oracle(result: Result) -> str | None:
+    """Identify a failure without its message, which may show an address or the order of a set."""
+    return None if (violation := result.report.violation) is None else violation.oracle
 
 
 _warnings: list[str] = []  # the texts of `SimulationWarning` from the current run of another process

@@ -328,5 +328,19 @@ def test_ctrl_c_ends_an_import_that_hangs(checking, capsys):
 @pytest.mark.slow
 def test_time_limit_ends_an_import_that_hangs_with_a_warning(checking, monkeypatch):
     monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count().__next__))
-    with pytest.warns(SimulationWarning, match="imports .* of the search's 30 seconds"):
+    with pytest.warns(SimulationWarning, match="time ran out during the imports"):
         assert checking("pass\nwait_for('ever')").search(time=30, jobs=2).runs == 1
+
+
+@pytest.mark.slow
+def test_imports_that_take_most_of_the_time_give_a_warning(checking, monkeypatch):
+    monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=lambda: 20 * os.path.exists("imported")))
+    simulation = checking("pass\nif is_child: pathlib.Path('imported').touch()")
+    with pytest.warns(SimulationWarning, match="took 20.0 of the search's 30 seconds"):
+        assert simulation.search(4, time=30, jobs=2).runs == 4
+
+
+@pytest.mark.slow
+@pytest.mark.filterwarnings("error::quorker_sim.SimulationWarning")
+def test_message_of_a_failure_may_differ_between_processes(checking):
+    assert checking("assert seed != 2, os.getpid()").search(4, jobs=2).failure.case.seed == 2

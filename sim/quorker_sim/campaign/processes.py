@@ -97,7 +97,7 @@ class Pool(Generic[TaskT, AnswerT]):
         with suppress(OSError):  # `_receive` reports a dead process.
             pipe.send(None)
         slow_at = time.monotonic() + SLOW_SECONDS
-        while not wait([pipe], min(POLL_SECONDS, SLOW_SECONDS)):
+        while not wait([pipe], POLL_SECONDS):
             if preparation.is_abandoned():
                 return None
             if time.monotonic() >= slow_at:

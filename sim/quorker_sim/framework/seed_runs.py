@@ -128,14 +128,18 @@ class SeedRuns:
             problem = f"the process ended with exit code {problem.exit_code}"
         if problem is not None:
             raise QuorkerError(f"another process cannot import {reference} ({problem}): {_USE_ONE_JOB}")
+        self._warn_of_slow_imports(time.monotonic() - begun)
+
+    def _warn_of_slow_imports(self, spent: float) -> None:
+        seconds = self._budget.seconds
         if self._is_late():
             warn(
                 "the search's time ran out during the imports in other processes, so they ran no seed, and a "
                 "file that an import writes may be incomplete: allow more time, or use fewer jobs"
             )
-        elif budget.seconds is not None and (spent := time.monotonic() - begun) > budget.seconds / 2:
+        elif seconds is not None and spent > seconds / 2:
             warn(
-                f"imports in other processes took {spent:.1f} of the search's {budget.seconds:g} seconds, "
+                f"imports in other processes took {spent:.1f} of the search's {seconds:g} seconds, "
                 f"and no seed ran meanwhile: allow more time, or use fewer jobs"
             )
 

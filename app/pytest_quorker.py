@@ -72,7 +72,7 @@ def quorker_start() -> datetime | None:
 
 @pytest.fixture
 def quorker(quorker_app: App, quorker_start: datetime | None) -> Iterator[AppUnderTest]:
-    """The app with an empty in-memory job store and a manual clock. See docs/testing.md."""
+    """The app with an empty in-memory job store and a manual clock. See docs/jobs/testing.md."""
     with quorker_app.testing(start=quorker_start) as under_test:
         yield under_test
 

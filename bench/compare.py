@@ -2,7 +2,7 @@
 
     python bench/compare.py --rounds 1 --systems quorker-3 celery --workloads enqueue drain
 
-docs/benchmarks.md describes the workloads. `store` and `trio` measure only quorker, whatever
+bench/README.md describes the workloads. `store` and `trio` measure only quorker, whatever
 `--systems` says. It needs Linux. Exit code 1 means a regression against the last release.
 """
 

@@ -1,4 +1,4 @@
-# Rules for Prometheus. docs/monitoring.md explains the metrics, and how to try these rules.
+# Rules for Prometheus. docs/operate/monitoring.md explains the metrics, and how to try these rules.
 #
 # Give each cluster its own `job`, and let that name contain "quorker": rules never mix two jobs.
 # `max` and not `sum`: at a change of leader, two members may show the same queues for one scrape.
@@ -84,7 +84,7 @@ groups:
           summary: In queue {{ $labels.queue }}, {{ humanizePercentage $value }} of the jobs have
             failed for 10 minutes.
           runbook: Read the errors with `quorker job ls --state failed`, correct the cause, then
-            requeue the jobs. See docs/monitoring.md#find-jobs
+            requeue the jobs. See docs/operate/monitoring.md#find-jobs
 
       - alert: QuorkerTaskKeepsFailing
         expr: |
@@ -123,7 +123,7 @@ groups:
           summary: Processes of the worker {{ $labels.instance }} crashed within the last 10
             minutes.
           runbook: Read its log for the task and exit code. Exit code -9 often means too little
-            memory. See docs/monitoring.md#read-the-log
+            memory. See docs/operate/monitoring.md#read-the-log
 
   - name: quorker-members
     rules:
@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: The leader changed {{ humanize $value }} times within the last 15 minutes.
           runbook: Look for a slow disk, a throttled processor or a bad network. See
-            docs/monitoring.md#export-metrics
+            docs/operate/monitoring.md#export-metrics
 
       - alert: QuorkerWritesSlow
         expr: |
@@ -182,7 +182,7 @@ groups:
           summary: For 10 minutes, one write in a hundred at {{ $labels.instance }} has taken
             {{ humanizeDuration $value }} or more.
           runbook: Compare the disks and event loops of the members. A majority is as slow as its
-            slowest. See docs/monitoring.md#export-metrics
+            slowest. See docs/operate/monitoring.md#export-metrics
 
       - alert: QuorkerDiskSlow
         expr: max by (job, instance) (quorker_findings{code="disk_slow"}) > 0
@@ -264,7 +264,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The cluster has run for over a day, and has never recorded a backup.
-          runbook: Schedule backups. See docs/operations.md#schedule-and-monitor-backups
+          runbook: Schedule backups. See docs/operate/members.md#schedule-and-monitor-backups
 
       # The findings that no other rule covers.
       - alert: QuorkerFinding
@@ -321,7 +321,7 @@ groups:
           summary: Member {{ $labels.instance }} has refused connections within the last 10 minutes
             ({{ $labels.reason }}).
           runbook: Its log names the address and the cause, such as another secret or cluster name.
-            See docs/operations.md#security
+            See docs/operate/members.md#security
 
   - name: quorker-processes
     rules:
@@ -345,7 +345,7 @@ groups:
           summary: For 10 minutes, the event loop of {{ $labels.instance }} has often been
             {{ humanizeDuration $value }} late.
           runbook: Look for async tasks that compute or block, and for a limit on the processor. See
-            docs/monitoring.md#export-metrics
+            docs/operate/monitoring.md#export-metrics
 
       - alert: QuorkerOutboxLate
         expr: max by (job, outbox) (quorker_outbox_oldest_row_age_seconds) > 60
@@ -353,7 +353,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: For 5 minutes, rows of the outbox {{ $labels.outbox }} have waited more than a minute.
-          runbook: The log of the workers says why. See docs/outbox.md#rows-wait-in-the-outbox
+          runbook: The log of the workers says why. See docs/frameworks/outbox.md#rows-wait-in-the-outbox
 
       - alert: QuorkerOutboxUnread
         expr: time() - max by (job, outbox) (quorker_outbox_last_check_timestamp_seconds) > 60
@@ -362,14 +362,14 @@ groups:
         annotations:
           summary: No worker has read the outbox {{ $labels.outbox }} for more than 5 minutes.
           runbook: Check that the workers reach the database, and that the table exists. See
-            docs/outbox.md#rows-wait-in-the-outbox
+            docs/frameworks/outbox.md#rows-wait-in-the-outbox
 
       - alert: QuorkerOutboxRowSetAside
         expr: max by (job, outbox) (quorker_outbox_set_aside_rows) > 0
         labels: {severity: warning}
         annotations:
           summary: The outbox {{ $labels.outbox }} has {{ $value }} rows that cannot become jobs.
-          runbook: Read their column `problem`. See docs/outbox.md#a-row-is-set-aside
+          runbook: Read their column `problem`. See docs/frameworks/outbox.md#a-row-is-set-aside
 
       - alert: QuorkerVersionsDiffer
         expr: count by (job) (group by (job, version) (quorker_build_info)) > 1
@@ -377,4 +377,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Members and workers have run {{ $value }} versions for an hour.
-          runbook: Finish the upgrade. See docs/operations.md#upgrade
+          runbook: Finish the upgrade. See docs/operate/members.md#upgrade

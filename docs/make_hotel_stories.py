@@ -1,4 +1,4 @@
-"""Searches the bugs of examples/hotel, and writes their stories into simulate-django.md.
+"""Searches the bugs of examples/hotel, and writes their stories into simulate/tutorial-web.md.
 
 Run `python docs/make_hotel_stories.py`, and then check the text beside each story. As arguments,
 the script takes the simulations to search instead of both.
@@ -11,7 +11,7 @@ from pathlib import Path
 
 from quorker_sim.framework.simulation import simulation_at
 
-PAGE = Path(__file__).resolve().with_name("simulate-django.md")
+PAGE = Path(__file__).resolve().parent / "simulate/tutorial-web.md"
 LEFT_OUT = re.compile(r"ms  \w+ +(->|<-|prints:|logs:|is leader|gets its clock)|SAVEPOINT")
 
 

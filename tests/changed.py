@@ -26,7 +26,7 @@ SOURCE_ROOTS = ("core", "transport", "sim", "app", "jepsen_like")
 ALSO = {
     "*.py": ["project/test_tidy.py", "project/test_names.py"],
     "*.md": ["project/test_names.py"],
-    "docs/recipes/*": ["project/test_guide.py"],
+    "docs/*.md": ["project/test_guide.py"],
     "notebooks/*": ["project/test_notebooks.py"],
     "deploy/*": ["deploy/*"],
     "examples/*": ["e2e/examples/*"],

@@ -1,4 +1,4 @@
-"""Runs your own state machine on quorker's Raft. See docs/state-machines.md.
+"""Runs your own state machine on quorker's Raft. See docs/simulate/state-machines.md.
 
 `open_member` and `connect` take `async with` on asyncio and trio, and `with` in sync code.
 """

@@ -34,10 +34,7 @@ SEARCH_LIBRARIES = {
 INDEX_TERMS = DOCS / "site/index_terms.toml"
 PLAYGROUND = run_path(str(DOCS / "make_playground.py"))
 NO_PLAYGROUND = "**This site was built without the npm package Pyodide, which the playground needs.**"
-NOT_SEARCHED = {  # old versions, and internals
-    "project/CHANGELOG.md", "architecture.md", "reading-guide.md", "how-quorker-is-tested.md", "chaos.md",
-    "extend-the-simulator.md",
-}  # fmt: skip
+NOT_SEARCHED = ("project/CHANGELOG.md", "internals/")
 FRAME = re.compile(r"<!-- frame: (\S+) -->")
 ZENSICAL = [sys.executable, "-m", "zensical"]
 BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
@@ -45,10 +42,10 @@ BUILD = [*ZENSICAL, "build", "--clean", "--strict"]
 
 def page_for_theme(name: str, markdown: str, navigation: list[str]) -> str:
     """Add frames, scripts and front matter. Only the pages of the navigation can be searched."""
-    settings = [] if name in navigation and name not in NOT_SEARCHED else ["search: {exclude: true}"]
+    settings = [] if name in navigation and not name.startswith(NOT_SEARCHED) else ["search: {exclude: true}"]
     if MERMAID.exists() and "```mermaid" in markdown:
         markdown += f'\n\n<script src="{"../" * name.count("/")}site/mermaid.js"></script>\n'
-    if name == "playground.md" and not PLAYGROUND["PYODIDE"].exists():
+    if name == "simulate/playground.md" and not PLAYGROUND["PYODIDE"].exists():
         markdown = FRAME.sub(NO_PLAYGROUND, markdown)
     if FRAME.search(markdown):
         settings.append("hide: [toc]")

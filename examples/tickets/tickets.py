@@ -1,6 +1,6 @@
 """A replicated ticket counter with a bug: `quorker sim test examples/tickets/tickets.py` finds it.
 
-docs/simulation-tutorial.md explains the code and fixes the bug.
+docs/simulate/tutorial-raft.md explains the code and fixes the bug.
 """
 
 from quorker.machines import StateMachine

@@ -49,7 +49,7 @@ class Comparison:
     def differs(self, page, row, *, redis, quorker):
         def check(program):
             assert self._run(program) == [redis, quorker]
-            assert f"\n| {row} |" in (ROOT / "docs" / page).read_text()
+            assert f"\n| {row} |" in (ROOT / "docs/frameworks" / page).read_text()
 
         return check
 

@@ -65,7 +65,7 @@ class Careless(KeyValue):
 
 
 def test_manual_shows_the_tested_example():
-    page = (ROOT / "docs/state-machines.md").read_text()
+    page = (ROOT / "docs/simulate/state-machines.md").read_text()
     shown = re.findall(r"^```python\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)
     assert shown[0] == (EXAMPLE / "key_value.py").read_text().split("\n", 2)[2]
 

@@ -16,7 +16,7 @@ from tests.applications.catalogue import APPLICATIONS
 from tests.published_bugs.catalogue import installed
 
 HERE = Path(__file__).absolute().parent
-PAGE = HERE.parents[1] / "docs/simulate-applications.md"
+PAGE = HERE.parents[1] / "docs/simulate/applications.md"
 SEEDS = 20
 
 

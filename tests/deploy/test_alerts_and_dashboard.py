@@ -105,7 +105,7 @@ def test_panels_have_their_own_ids_and_positions():
 @pytest.mark.parametrize("rule", ALERTS, ids=lambda rule: rule["alert"])
 def test_alert_says_what_to_do(rule):
     assert rule["labels"]["severity"] in ("warning", "critical")
-    page, anchor = re.findall(r"See (docs/\w+\.md)#(.+)$", rule["annotations"]["runbook"])[0]
+    page, anchor = re.findall(r"See (docs/[\w/-]+\.md)#(.+)$", rule["annotations"]["runbook"])[0]
     headings = re.findall(r"^#+ (.*)$", (ROOT / page).read_text(), re.MULTILINE)
     anchors = set(codes_in(rule)) if anchor == "{{ $labels.code }}" else {anchor}
     assert anchors <= {re.sub(r"[^\w -]", "", heading).lower().replace(" ", "-") for heading in headings}
@@ -145,8 +145,8 @@ def test_each_alert_is_tested():
 
 
 def test_each_metric_with_a_documented_warning_sign_has_an_alert():
-    """The warning signs are in the last column of the tables in docs/monitoring.md."""
-    text = (ROOT / "docs/monitoring.md").read_text()
+    """The warning signs are in the last column of the tables in docs/operate/monitoring.md."""
+    text = (ROOT / "docs/operate/monitoring.md").read_text()
     rows = [line.split("|")[1:-1] for line in text.splitlines() if line.startswith("| `quorker_")]
     watched = {metric.name for rule in ALERTS for metric, _ in metrics_in(rule["expr"])}
     worrying = {name for names, *_, worry in rows if worry.strip() for name in re.findall(r"`(\w+)`", names)}

@@ -97,7 +97,7 @@ def test_pods_have_restricted_security_settings_and_empty_members_rejoin(overlay
 
 
 def test_documented_kustomization_deploys_another_app(tmp_path):
-    page = (ROOT / "docs/kubernetes.md").read_text()
+    page = (ROOT / "docs/operate/kubernetes.md").read_text()
     text = re.search(r"```yaml\n(resources:.*?)```", page, re.DOTALL).group(1)
     folder = os.path.relpath(DEPLOY, tmp_path)
     (tmp_path / "kustomization.yaml").write_text(text.replace("quorker/deploy", folder))
@@ -163,9 +163,9 @@ def test_documented_memory_rule_covers_the_benchmarks_and_the_manifest_follows_i
     def needed_mib(store_mib):
         return 2 * store_mib + 512
 
-    guide = " ".join((ROOT / "docs/operations.md").read_text().replace(",", "").split())
+    guide = " ".join((ROOT / "docs/operate/members.md").read_text().replace(",", "").split())
     assert "twice the store's memory limit plus 512 MiB" in guide
-    measurements = (ROOT / "docs/benchmarks.md").read_text().replace(",", "")
+    measurements = (ROOT / "bench/README.md").read_text().replace(",", "")
     rows = re.findall(r"\| (\d+) MiB[ a-z]*\| (\d+) MiB \| (\d+) MiB \|", measurements)
     peaks = {int(store): max(map(int, measured)) for store, *measured in rows}
     default_mib = DEFAULT_LIMITS.max_state_bytes >> 20

@@ -1,4 +1,4 @@
-"""Boots a machine that was set up with the commands of docs/systemd.md, and starts its services."""
+"""Boots a machine that was set up with the commands of docs/operate/systemd.md, and starts its services."""
 
 import os
 import re
@@ -9,7 +9,7 @@ from containers import Container, Network, Settings, image
 
 from quorker_jepsen_like.waiting import until
 
-PAGE = Path(__file__).parents[2] / "docs/systemd.md"
+PAGE = Path(__file__).parents[2] / "docs/operate/systemd.md"
 
 
 class Machine(Container):

@@ -1,4 +1,4 @@
-"""Each row of docs/limits.md has a test that reaches it, and states the numbers of the code."""
+"""Each row of docs/reference/limits.md has a test that reaches it, and states the numbers of the code."""
 
 import importlib
 import re
@@ -40,7 +40,7 @@ def declared():
     return [each for test in tests for each in getattr(test, "limits", ())]
 
 
-ROWS = rows_of((ROOT / "docs/limits.md").read_text())
+ROWS = rows_of((ROOT / "docs/reference/limits.md").read_text())
 
 
 @pytest.mark.parametrize(("row", "limit"), ROWS, ids=[row for row, _ in ROWS])

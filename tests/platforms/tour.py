@@ -1,4 +1,4 @@
-"""Does what docs/topologies.md promises for this system, and exits with 1 if a step fails.
+"""Does what docs/operate/plan.md promises for this system, and exits with 1 if a step fails.
 
     python tests/platforms/tour.py [ADDRESS]
 

@@ -1,4 +1,4 @@
-"""The code of the README and of docs/simulation.md runs, and all command lines in the docs are
+"""The code of the README and of docs/simulate/fuzz.md runs, and all command lines in the docs are
 valid.
 
 Other pages: `tests/project/test_guide.py`, `test_command_guide.py`, `test_frameworks.py`.
@@ -26,11 +26,12 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft.log import RaftLog
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 from quorker_sim.mutants.mutant import Mutant, always, bug, instead, planted
+from tests.support import manual
 from tests.support.postgres import needs_postgres
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
+PAGES = [ROOT / "README.md", *manual.PAGES]
 
 
 def blocks(page: Path, language: str) -> list[str]:
@@ -58,7 +59,7 @@ def test_recipe_that_sends_a_model_as_json_runs(tmp_path):
     class Order(BaseModel):
         lines: list[str]
 
-    (recipe,) = blocks(ROOT / "docs/arguments.md", "python")
+    (recipe,) = blocks(ROOT / "docs/jobs/arguments.md", "python")
     (tmp_path / "shop.py").write_text(recipe)
     app = App("shop")
     names = {"app": app, "Order": Order, "order": Order(lines=["tea", "cup"])}
@@ -131,7 +132,7 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
 
 def test_code_of_the_simulation_page_runs() -> None:
     """The comments in the code show what the calls return."""
-    text = blocks(ROOT / "docs/simulation.md", "python")[0]
+    text = blocks(ROOT / "docs/simulate/fuzz.md", "python")[0]
     names: dict[str, Any] = {}
     exec(text, names)  # noqa: S102  # the code comes from our own docs
     assert repr(names["r"].at("430ms").leader) in text
@@ -139,7 +140,7 @@ def test_code_of_the_simulation_page_runs() -> None:
 
 
 def test_planted_bug_of_the_simulation_page_is_found() -> None:
-    text = blocks(ROOT / "docs/extend-the-simulator.md", "python")[0]
+    text = blocks(ROOT / "docs/internals/extend-the-simulator.md", "python")[0]
     mutant = eval(
         text, {"bug": bug, "instead": instead, "RaftLog": RaftLog, "always": always}
     )  # the code comes from our own docs

@@ -28,9 +28,9 @@ pytestmark = pytest.mark.slow
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 SESSIONS = (
-    DOCS / "cli.md",
-    DOCS / "operations.md",
-    DOCS / "tutorial.md",
+    DOCS / "operate/find-jobs.md",
+    DOCS / "operate/members.md",
+    DOCS / "start/tutorial.md",
     Path(__file__).with_name("command_session.md"),
 )
 BLOCK = re.compile(r"^```(python|toml|console)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -200,9 +200,9 @@ def play(session: Session, language: str, block: str) -> int:
 
 
 def prepare(session: Session, page: Path) -> None:
-    """The tutorial begins in a clone, other pages may use the `tasks.py` of docs/cli.md."""
+    """The tutorial begins in a clone, other pages may use the `tasks.py` of docs/operate/find-jobs.md."""
     if page.name != "tutorial.md":
-        play(session, *BLOCK.findall((DOCS / "cli.md").read_text())[0])
+        play(session, *BLOCK.findall((DOCS / "operate/find-jobs.md").read_text())[0])
         return
     clone = session.directory / "path/to/quorker"
     for name in ("core", "transport", "sim", "app", "jepsen_like", "examples"):
@@ -220,8 +220,8 @@ def test_shell_session_in_the_docs_runs_as_printed(page, tmp_path):
     session = Session(tmp_path)
     prepare(session, page)
     guide = page.read_text()
-    if page.name == "cli.md":  # the configuration file needs the member that this page starts
-        guide += (DOCS / "settings.md").read_text()
+    if page.name == "find-jobs.md":  # the configuration file needs the member that this page starts
+        guide += (DOCS / "reference/settings.md").read_text()
     try:
         counted = sum(play(session, language, block) for language, block in BLOCK.findall(guide))
     finally:

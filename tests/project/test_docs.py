@@ -14,18 +14,20 @@ import quorker
 import quorker_sim
 from quorker_core.version import VERSION
 from quorker_sim.cases.expansion import PROFILES
+from tests.support import manual
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENTS = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md"))]
+DOCUMENTS = [ROOT / "README.md", *manual.PAGES_AND_DECISIONS]
 LISTS = sorted((ROOT / "tests").glob("*.toml"))
 NAMED_TEST = re.compile(r"[`\"](tests/(?:\w+/)*test_\w+\.py)(?:::(\w+))?[`\"]")
 LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
-ARCHITECTURE = ROOT / "docs/architecture.md"
+ARCHITECTURE = ROOT / "docs/internals/architecture.md"
 FOR_CONTRIBUTORS = [
-    *(ROOT / "docs" / f"{name}.md" for name in ("architecture", "benchmarks", "contributing", "simulation")),
-    ROOT / "docs/how-quorker-is-tested.md",
-    ROOT / "docs/extend-the-simulator.md",
-    ROOT / "docs/performance.md",
+    *(ROOT / f"docs/internals/{name}.md" for name in ("architecture", "contributing", "testing")),
+    ROOT / "docs/internals/extend-the-simulator.md",
+    ROOT / "bench/README.md",
+    ROOT / "docs/simulate/fuzz.md",
+    ROOT / "docs/reference/performance.md",
     *sorted((ROOT / "docs/decisions").glob("*.md")),
 ]
 NAMED_FILE = re.compile(r"`((?:[\w.-]+/)*[\w-]+\.(?:py|toml|txt)|(?:[\w.-]+/)+)`")
@@ -78,7 +80,7 @@ def test_architecture_names_functions_that_exist():
 
 
 def test_each_guarantee_has_tests() -> None:
-    promises = PROMISE.findall((ROOT / "docs/guarantees.md").read_text())
+    promises = PROMISE.findall((ROOT / "docs/reference/guarantees.md").read_text())
     lists = tomllib.loads((ROOT / "tests/guarantees.toml").read_text())
     assert promises == list(lists["promises"])
     assert len(promises) > 15
@@ -86,7 +88,7 @@ def test_each_guarantee_has_tests() -> None:
 
 
 def test_each_guarantee_has_a_command_that_tests_it() -> None:
-    page = (ROOT / "docs/guarantees.md").read_text()
+    page = (ROOT / "docs/reference/guarantees.md").read_text()
     named = " ".join(re.findall(r"^\| ([^|]+) \| `", page, re.MULTILINE))
     assert sorted(re.findall(r"[A-Z]\d+", named)) == sorted(PROMISE.findall(page))
     assert {*",".join(re.findall(r"--profile ([\w,-]+)", page)).split(",")} <= {*PROFILES}
@@ -132,7 +134,7 @@ def test_every_extra_is_used_by_the_source(extra: str) -> None:
 
 
 def reference_entries(pages="*"):
-    text = "".join(page.read_text() for page in ROOT.glob(f"docs/reference/{pages}.md"))
+    text = "".join(page.read_text() for page in ROOT.glob(f"docs/reference/python/{pages}.md"))
     return set(re.findall(r"^::: (\S+)", text, re.MULTILINE))
 
 
@@ -175,10 +177,10 @@ def test_reference_describes_every_name_and_long_parameter_list():
 @pytest.mark.slow
 def test_site_rewrites_only_links_to_existing_files_outside_docs(monkeypatch):
     with_site_links = runpy.run_path(str(ROOT / "docs/site/pages.py"))["with_site_links"]
-    kept = "[a](../tasks.md#retries) [b](../../missing.py) [c](https://example.com)\n```\n[d](../../LICENSE)\n```\n"
+    kept = "[a](../jobs/tasks.md#retries) [b](../../missing.py) [c](https://example.com)\n```\n[d](../../LICENSE)\n```\n"
     monkeypatch.setattr(
         Path, "read_text", lambda *_, **__: kept + "[e](../../Makefile) [f](../../notebooks/#top)"
     )
-    text, targets = with_site_links(ROOT / "docs/recipes/page.md")
+    text, targets = with_site_links(ROOT / "docs/start/page.md")
     assert text == kept + "[e](../project/Makefile.md) [f](../project/notebooks/README.md#top)"
-    assert targets == {ROOT / "docs/tasks.md", ROOT / "Makefile", ROOT / "notebooks/README.md"}
+    assert targets == {ROOT / "docs/jobs/tasks.md", ROOT / "Makefile", ROOT / "notebooks/README.md"}

@@ -7,25 +7,56 @@ from pathlib import Path
 
 import pytest
 
-DOCS = Path(__file__).resolve().parents[2] / "docs"
+from tests.support import manual
+from tests.support.manual import DOCS
+
 PAGES = {
-    "dashboard.md", "filters.md", "limits-and-locks.md", "monitoring.md", "scheduling.md", "tasks.md", "testing.md", "workers.md",
-    "workflows.md", "steps.md", "concepts.md", "storage-api.md",
-    "tenants.md", "ordering.md", "debounce.md", "large-values.md",
-    *(f"recipes/{path.name}" for path in DOCS.glob("recipes/*.md")),
-}  # fmt: skip
+    "jobs/debounce.md",
+    "jobs/filters.md",
+    "jobs/large-values.md",
+    "jobs/limits-and-locks.md",
+    "jobs/ordering.md",
+    "jobs/retries.md",
+    "jobs/schedules.md",
+    "jobs/steps.md",
+    "jobs/tasks.md",
+    "jobs/tenants.md",
+    "jobs/testing.md",
+    "jobs/workers.md",
+    "jobs/workflows.md",
+    "operate/dashboard.md",
+    "operate/failure-alerts.md",
+    "operate/monitoring.md",
+    "operate/sentry.md",
+    "operate/two-clusters.md",
+    "reference/storage-api.md",
+    "start/concepts.md",
+}
 RUN_ELSEWHERE = {
-    "pictures.md", "measure-a-run.md", "extend-the-simulator.md",
-    "simulation-tutorial.md",
-    "state-machines.md",
-    "outbox.md",
-    "arguments.md",  # by test_code_in_docs.py
-    "your-own-simulation.md", "search.md",
-    "simulate-applications.md", "simulate-programs.md", "simulate-protocols.md", "simulate-redis.md",
-    "simulate-django.md", "simulate-postgres.md",
-    "real-bugs.md",  # by the campaign `published-bugs`, which installs its library
-    "celery.md", "cli.md", "django.md", "dramatiq.md", "tutorial.md", "frameworks.md", "simulation.md",
-}  # fmt: skip
+    "frameworks/celery.md",
+    "frameworks/django.md",
+    "frameworks/dramatiq.md",
+    "frameworks/fastapi-flask.md",
+    "frameworks/outbox.md",
+    "internals/extend-the-simulator.md",
+    "jobs/arguments.md",  # by test_code_in_docs.py
+    "operate/find-jobs.md",
+    "simulate/applications.md",
+    "simulate/databases.md",
+    "simulate/fuzz.md",
+    "simulate/measure.md",
+    "simulate/pictures.md",
+    "simulate/programs.md",
+    "simulate/protocols.md",
+    "simulate/real-bugs.md",  # by the campaign `published-bugs`, which installs its library
+    "simulate/redis.md",
+    "simulate/search.md",
+    "simulate/state-machines.md",
+    "simulate/tutorial-raft.md",
+    "simulate/tutorial-web.md",
+    "simulate/workloads.md",
+    "start/tutorial.md",
+}
 
 
 def run_page(page, directory):
@@ -44,9 +75,8 @@ def test_code_of_each_docs_page_runs(page, tmp_path):
 
 
 def test_every_page_with_python_is_run():
-    pages = [*DOCS.glob("*.md"), *DOCS.glob("recipes/*.md")]
     assert {
-        str(path.relative_to(DOCS)) for path in pages if "\n```python\n" in path.read_text()
+        str(path.relative_to(DOCS)) for path in manual.PAGES if "\n```python\n" in path.read_text()
     } == PAGES | RUN_ELSEWHERE
 
 

@@ -20,6 +20,7 @@ from quorker.body_scope import DurableCalls
 from quorker.cli import celery_words
 from quorker.cli.program import program
 from quorker.testing import AppUnderTest, survives
+from tests.support import manual
 
 pytestmark = pytest.mark.slow
 
@@ -27,7 +28,7 @@ ROOT = Path(__file__).resolve().parents[2]
 SOURCES = [
     path for part in ("app", "core", "transport", "sim") for path in sorted((ROOT / part).rglob("*.py"))
 ]
-DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted((ROOT / "docs").rglob("*.md"))]
+DOCUMENTS = [*sorted(ROOT.glob("*.md")), *manual.PAGES_AND_DECISIONS]
 MATERIAL = [path for path in sorted((ROOT / "deploy").rglob("*")) if path.is_file()]
 
 COMMAND = re.compile(r"(`|\$ |^)?\bquorker (\w[^`\n|&;#]*)", re.MULTILINE)

@@ -106,7 +106,9 @@ def test_stored_outputs_are_small_and_name_no_local_path(path: Path) -> None:
 
 
 def test_notebooks_import_only_names_of_the_reference() -> None:
-    reference = "".join(page.read_text() for page in NOTEBOOKS[0].parents[1].glob("docs/reference/*.md"))
+    reference = "".join(
+        page.read_text() for page in NOTEBOOKS[0].parents[1].glob("docs/reference/python/*.md")
+    )
     code = "\n".join(cell.source for path in NOTEBOOKS for cell in code_of(read(path)))
     imports = re.findall(r"from (quorker\S*) import (.*)", code)
     names = {f"{module}.{name}" for module, names in imports for name in names.split(", ")}

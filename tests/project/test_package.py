@@ -7,6 +7,8 @@ from zipfile import ZipFile
 
 import pytest
 
+from tests.support import manual
+
 ROOT = Path(__file__).resolve().parents[2]
 EXTRAS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
 IN_BRACKETS = re.compile(r"(?:quorker|[\"/]\.\.?)\[([\w,-]+)\]")
@@ -27,8 +29,8 @@ USED_BY = {
 """For each extra, a pattern of commands and code that fail without it."""
 PAGES = [
     page
-    for page in sorted([ROOT / "README.md", *ROOT.glob("docs/*.md"), *ROOT.glob("examples/*/README.md")])
-    if INSTALLS.search(page.read_text()) and page.name not in ("contributing.md", "extras.md")
+    for page in sorted([ROOT / "README.md", *manual.PAGES, *ROOT.glob("examples/*/README.md")])
+    if INSTALLS.search(page.read_text()) and page.name not in ("contributing.md", "install.md")
 ]
 
 

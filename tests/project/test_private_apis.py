@@ -1,4 +1,4 @@
-"""`docs/private-apis.md` lists every use of a private API, and each use checks its assumption."""
+"""`tests/project/private-apis.md` lists every use of a private API, and each use checks its assumption."""
 
 import ast
 import re
@@ -11,7 +11,7 @@ import pytest
 pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs/private-apis.md").read_text()
+PAGE = (ROOT / "tests/project/private-apis.md").read_text()
 ROWS = re.findall(r"^\| `([\w/]+\.py)` \|(.*)\| *(.*?) \|$", PAGE, re.MULTILINE)
 SOURCES = [
     path

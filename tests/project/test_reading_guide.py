@@ -15,7 +15,7 @@ from quorker_sim.oracles.checks import Oracles
 from quorker_sim.runs.cluster import run_case
 
 ROOT = Path(__file__).parents[2]
-GUIDE = (ROOT / "docs/reading-guide.md").read_text()
+GUIDE = (ROOT / "docs/internals/reading-guide.md").read_text()
 PACKAGES = (ROOT / "core/quorker_core", ROOT / "sim/quorker_sim")
 NAMED = set(re.findall(r"`([\w./-]+)`", GUIDE))
 PARTS = re.findall(r"^## (\d)\. .*? \(([\d,]+) lines.*?\n(.*?)(?=^##)", GUIDE, re.MULTILINE | re.DOTALL)

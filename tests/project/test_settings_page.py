@@ -1,4 +1,4 @@
-"""docs/settings.md has a table row for every setting."""
+"""docs/reference/settings.md has a table row for every setting."""
 
 import inspect
 import re
@@ -11,7 +11,7 @@ import pytest
 from quorker import App
 from quorker.cli.program import program
 
-PAGE = Path(__file__).resolve().parents[2] / "docs/settings.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/settings.md"
 
 
 def documented_names():

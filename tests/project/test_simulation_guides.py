@@ -41,14 +41,14 @@ def run_guide(page, folder):
 @pytest.mark.parametrize(
     "page",
     [
-        "simulation-tutorial.md",
-        "your-own-simulation.md",
-        "search.md",
-        "pictures.md",
-        "simulate-programs.md",
-        "simulate-applications.md",
-        "simulate-protocols.md",
-        "simulate-redis.md",
+        "simulate/tutorial-raft.md",
+        "simulate/workloads.md",
+        "simulate/search.md",
+        "simulate/pictures.md",
+        "simulate/programs.md",
+        "simulate/applications.md",
+        "simulate/protocols.md",
+        "simulate/redis.md",
     ],
 )
 def test_guide_runs_as_printed(page, tmp_path):

@@ -12,7 +12,7 @@ FILE = re.compile(r"`([\w/]+\.py)`")
 
 def rows() -> list[list[list[str]]]:
     """Return the simulated and the real files of each row of the table."""
-    table = (ROOT / "docs/extend-the-simulator.md").read_text().split(HEADER)[1].split("\n\n")[0]
+    table = (ROOT / "docs/internals/extend-the-simulator.md").read_text().split(HEADER)[1].split("\n\n")[0]
     return [[FILE.findall(cell) for cell in line.split("|")[1:3]] for line in table.splitlines()]
 
 

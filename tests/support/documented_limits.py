@@ -1,4 +1,4 @@
-"""Connects the rows of docs/limits.md with the tests that reach them."""
+"""Connects the rows of docs/reference/limits.md with the tests that reach them."""
 
 import sys
 from collections import Counter

@@ -2,7 +2,7 @@
 
 Any release may change a private API, and the feature that relies on it would then fail without a
 sign. So each use has a check, which runs once in a process and logs a warning if it fails.
-`docs/private-apis.md` lists the uses.
+`tests/project/private-apis.md` lists the uses.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ only afterwards. A member whose disk has lost data may have broken such promises
 it from voting until it has caught up.
 
 Where the paper leaves a choice, the design follows etcd's Raft library
-(https://github.com/etcd-io/raft). docs/reading-guide.md lists what comes from there.
+(https://github.com/etcd-io/raft). docs/internals/reading-guide.md lists what comes from there.
 
 Section numbers refer to the Raft paper, or to Diego Ongaro's dissertation where the text says so.
 To follow one entry, read `proposals.propose`, and then `append`, `on_append_entries`, `on_response`

@@ -74,7 +74,7 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: "1", memory: 512Mi}
-            # A member that catches up holds the store twice: see docs/operations.md#memory.
+            # A member that catches up holds the store twice: see docs/operate/members.md#memory.
             limits: {memory: 4Gi}  # no limit of the processor: it delays heartbeats
           securityContext:
             allowPrivilegeEscalation: false

@@ -44,9 +44,9 @@ _ALL: Final = [each for module in (commands, routes, runbook, operations) for ea
 PROCEDURES: Final = (*_FIRST, *(each for each in _ALL if each not in (*_FIRST, *_LAST)), *_LAST)
 
 NOT_PROCEDURES: Final = {
-    "operations.md#operations": "It only links to other pages.",
-    "operations.md#run-it-as-a-service": "The campaign deploy-test runs the files of deploy/.",
-    "operations.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
+    "operate/members.md#operations": "It only links to other pages.",
+    "operate/members.md#run-it-as-a-service": "The campaign deploy-test runs the files of deploy/.",
+    "operate/members.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
     "runbook.md#snapshot_failing": "The remedy is a change of a state machine's code.",
     "runbook.md#migration_failed": "The remedy is a change of a state machine's code.",
     "runbook.md#state_large": "The remedy is a change of a state machine's data.",

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeAlias
 
-PAGES: Final = ("operations.md", "runbook.md")
+PAGES: Final = ("operate/members.md", "runbook.md")
 PIECE: Final = re.compile(
     r"^ *```(?P<language>\w*)\n(?P<block>(?s:.*?))^ *```$|^#+ (?P<heading>.+)$|`(?P<code>[^`]+)`|\w",
     re.MULTILINE,

@@ -1,4 +1,4 @@
-"""Carries out the procedures of docs/operations.md, and the runbook's sections that lead there."""
+"""Carries out the procedures of docs/operate/members.md, and the runbook's sections that lead there."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from quorker_jepsen_like.released import python_with
 from quorker_transport.client.client import open_client
 
 EXIT_DAMAGED: Final = 3
-ADDING: Final = "operations.md#add-a-member-node-server-to-the-cluster"
+ADDING: Final = "operate/members.md#add-a-member-node-server-to-the-cluster"
 BACKED_UP: Final = r"backup as of log index \d+"
 
 
@@ -31,8 +31,8 @@ BACKED_UP: Final = r"backup as of log index \d+"
 
 
 @procedure(
-    "operations.md#update-quorker-to-a-new-version-without-downtime",
-    "operations.md#roll-back-an-upgrade-downgrade",
+    "operate/members.md#update-quorker-to-a-new-version-without-downtime",
+    "operate/members.md#roll-back-an-upgrade-downgrade",
 )
 async def upgrade(operator: Operator) -> None:
     """Upgrade the members and the worker from the last release, which has aged the cluster."""
@@ -64,7 +64,7 @@ async def upgrade(operator: Operator) -> None:
 # Members ----------------------------------------------------------------------------------------
 
 
-@procedure("operations.md#move-a-member-to-a-new-ip-address-or-host-or-change-the-leader")
+@procedure("operate/members.md#move-a-member-to-a-new-ip-address-or-host-or-change-the-leader")
 async def move_member(operator: Operator) -> None:
     cluster = operator.cluster
     await cluster.stop(2)
@@ -79,8 +79,8 @@ async def move_member(operator: Operator) -> None:
 
 @procedure(
     ADDING,
-    "operations.md#remove-or-replace-a-dead-member",
-    "operations.md#rules-for-changing-members",
+    "operate/members.md#remove-or-replace-a-dead-member",
+    "operate/members.md#rules-for-changing-members",
     "runbook.md#member_unreachable",
     "runbook.md#member_behind",
     short=True,
@@ -125,7 +125,7 @@ async def lose_majority_for_a_while(operator: Operator) -> None:
 # Damaged data -----------------------------------------------------------------------------------
 
 
-@procedure("operations.md#repair-damaged-data", "operations.md#a-corrupt-log-or-snapshot")
+@procedure("operate/members.md#repair-damaged-data", "operate/members.md#a-corrupt-log-or-snapshot")
 async def repair_corruption(operator: Operator) -> None:
     cluster = operator.cluster
     for node, folder in ((1, "wal"), (2, "snap")):
@@ -148,7 +148,7 @@ def _damage(path: Path) -> None:
 
 
 @procedure(
-    "operations.md#a-replaced-disk-or-a-lost-identity",
+    "operate/members.md#a-replaced-disk-or-a-lost-identity",
     "runbook.md#member_rejoining",
     "runbook.md#members_disagree",
 )
@@ -166,7 +166,7 @@ async def replace_disk(operator: Operator) -> None:
     await operator.check_data(3)
 
 
-@procedure("operations.md#a-second-or-a-replaced-cluster", "runbook.md#second_cluster")
+@procedure("operate/members.md#a-second-or-a-replaced-cluster", "runbook.md#second_cluster")
 async def end_second_cluster(operator: Operator) -> None:
     """Let a member begin a cluster of its own on a new disk, and bring it back."""
     cluster = operator.cluster
@@ -185,7 +185,7 @@ async def end_second_cluster(operator: Operator) -> None:
     await operator.check_data(3)
 
 
-@procedure("operations.md#where-jobs-are-stored-on-disk")
+@procedure("operate/members.md#where-jobs-are-stored-on-disk")
 async def copy_directory(operator: Operator) -> None:
     """Start a copy of a directory by mistake, and then restore it."""
     cluster = operator.cluster
@@ -204,7 +204,7 @@ async def copy_directory(operator: Operator) -> None:
     await operator.check_data(3)
 
 
-@procedure("operations.md#make-a-staging-cluster")
+@procedure("operate/members.md#make-a-staging-cluster")
 async def make_staging_cluster(operator: Operator) -> None:
     cluster = operator.cluster
     address, key = cluster.hosts[8], cluster.directory / "staging.key"
@@ -227,7 +227,7 @@ async def make_staging_cluster(operator: Operator) -> None:
 # Backups ----------------------------------------------------------------------------------------
 
 
-@procedure("operations.md#schedule-and-monitor-backups", "runbook.md#backup_old")
+@procedure("operate/members.md#schedule-and-monitor-backups", "runbook.md#backup_old")
 async def renew_old_backup(operator: Operator) -> None:
     await operator.run("quorker backup nightly.backup --no-history --warn-after 1s", BACKED_UP)
     await operator.wait_finding("backup_old")
@@ -236,13 +236,13 @@ async def renew_old_backup(operator: Operator) -> None:
     await operator.follow("quorker status", says="backup .* ago")
 
 
-@procedure("operations.md#compress-or-upload-a-backup-through-a-pipe")
+@procedure("operate/members.md#compress-or-upload-a-backup-through-a-pipe")
 async def back_up_through_pipe(operator: Operator) -> None:
     await operator.follow("quorker backup -", says=BACKED_UP)
     await operator.follow("gunzip", says=r"history +[\d,]{4,} finished jobs")
 
 
-@procedure("operations.md#make-a-backup", "operations.md#restore-from-a-backup", short=True)
+@procedure("operate/members.md#make-a-backup", "operate/members.md#restore-from-a-backup", short=True)
 async def back_up_and_restore(operator: Operator) -> None:
     """Restore three members, while the worker and the clients keep running."""
     cluster = operator.cluster
@@ -271,8 +271,8 @@ async def _give_up_members(operator: Operator) -> None:
 
 
 @procedure(
-    "operations.md#back-up-the-directory-of-a-stopped-member",
-    "operations.md#restore-without-starting-jobs",
+    "operate/members.md#back-up-the-directory-of-a-stopped-member",
+    "operate/members.md#restore-without-starting-jobs",
     "runbook.md#restore_paused",
 )
 async def restore_paused(operator: Operator) -> None:
@@ -298,7 +298,7 @@ async def restore_paused(operator: Operator) -> None:
     await operator.check_data(1)
 
 
-@procedure("operations.md#disaster-recovery-recover-from-a-lost-majority", ADDING)
+@procedure("operate/members.md#disaster-recovery-recover-from-a-lost-majority", ADDING)
 async def recover_from_lost_majority(operator: Operator) -> None:
     cluster = operator.cluster
     with operator.load.may_lose_jobs():
@@ -320,9 +320,9 @@ async def recover_from_lost_majority(operator: Operator) -> None:
 
 
 @procedure(
-    "operations.md#secure-the-cluster-with-a-shared-secret",
-    "operations.md#enable-tls-to-encrypt-the-traffic",
-    "operations.md#rotate-the-secret-or-certificates",
+    "operate/members.md#secure-the-cluster-with-a-shared-secret",
+    "operate/members.md#enable-tls-to-encrypt-the-traffic",
+    "operate/members.md#rotate-the-secret-or-certificates",
 )
 async def rotate_credentials(operator: Operator) -> None:
     cluster = operator.cluster
@@ -371,14 +371,14 @@ async def renew_certificate(operator: Operator) -> None:
 # Settings and debugging -------------------------------------------------------------------------
 
 
-@procedure("operations.md#how-much-ram-a-member-needs", short=True)
+@procedure("operate/members.md#how-much-ram-a-member-needs", short=True)
 async def lower_memory_limit(operator: Operator) -> None:
     await operator.follow("quorker store set", "1000")
     await operator.run("quorker store show", "1000 MiB")
     await operator.run("quorker store set --max-mib 1536")
 
 
-@procedure("operations.md#record-a-member")
+@procedure("operate/members.md#record-a-member")
 async def record_members(operator: Operator) -> None:
     cluster = operator.cluster
     await cluster.stop_all()

@@ -23,8 +23,9 @@ from starlette.testclient import TestClient
 from quorker import App, NotConnected
 from quorker.contrib.flask import init_flask
 from quorker.contrib.per_process_connection import PerProcessConnection
+from tests.support.manual import DOCS
 
-GUIDES = [Path(__file__).resolve().parents[3] / "docs" / name for name in ("frameworks.md", "django.md")]
+GUIDES = [DOCS / "frameworks/fastapi-flask.md", DOCS / "frameworks/django.md"]
 FILE = re.compile(r"^```python\n# ([\w/]+\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
 ASGI = """
@@ -220,6 +221,7 @@ django.setup()
 from datetime import timedelta
 
 import pytest
+from tests.support.manual import DOCS
 from django.utils import timezone
 from django_tasks import task_backends
 from django_tasks.exceptions import InvalidTaskError, TaskResultDoesNotExist, TaskResultMismatch
@@ -593,7 +595,7 @@ def test_async_task_of_the_guide_uses_the_orm(project_without_cluster):
 )
 def test_guides_keep_every_test_away_from_the_real_cluster(project_without_cluster, command, code, printed):
     fixture = (project_without_cluster / "shop/conftest.py").read_text()
-    assert fixture in GUIDES[0].with_name("testing.md").read_text()
+    assert fixture in (DOCS / "jobs/testing.md").read_text()
     ran = subprocess.run(
         [sys.executable, "-m", *command.split()],
         cwd=project_without_cluster, capture_output=True, text=True, check=False, timeout=180,

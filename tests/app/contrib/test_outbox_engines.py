@@ -96,7 +96,7 @@ def test_a_test_with_its_own_search_path_leaves_the_real_rows(app, engine, scope
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
 def test_async_fixture_of_the_manual(tmp_path, request, database):
-    page = (Path(__file__).parents[3] / "docs/outbox.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/frameworks/outbox.md").read_text()
     for name, code in re.findall(r"(?s)```python\n# (\S+\.py)\n(.*?)```", page):
         (tmp_path / name).write_text(code)
     variables = {"DATABASE_URL": f"sqlite+aiosqlite:///{tmp_path}/real.db"}

@@ -25,7 +25,7 @@ from quorker_jepsen_like.enqueues import read_jobs
 from quorker_transport.client.client import open_client
 from quorker_transport.directory.disk import read_lock
 
-GUIDE: Final = Path(__file__).resolve().parents[3] / "docs/frameworks.md"
+GUIDE: Final = Path(__file__).resolve().parents[3] / "docs/frameworks/fastapi-flask.md"
 FILE: Final = re.compile(r"^```python\n# (\w+_app\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 PATIENCE: Final = 120.0
 WORKERS: Final = 4

@@ -17,7 +17,7 @@ from starlette.testclient import TestClient
 from quorker.dashboard import asgi
 from quorker_core.errors import InvalidInput
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/dashboard.md"
+GUIDE = Path(__file__).resolve().parents[3] / "docs/operate/dashboard.md"
 HERE = ("127.0.0.1", 50000)
 OWN = {"Sec-Fetch-Site": "same-origin"}
 

@@ -22,7 +22,7 @@ from quorker.dashboard import asgi
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import poll
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/dashboard.md"
+GUIDE = Path(__file__).resolve().parents[3] / "docs/operate/dashboard.md"
 NGINX = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
 NGINX_CONFIG = """
 daemon off; master_process off; pid nginx.pid; error_log stderr;

@@ -17,7 +17,7 @@ from quorker.contrib.flask import dashboard
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import until
 
-GUIDE = Path(__file__).resolve().parents[3] / "docs/dashboard.md"
+GUIDE = Path(__file__).resolve().parents[3] / "docs/operate/dashboard.md"
 FILE = re.compile(r"^```python\n# ([\w/]+\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 FLASK = """
 from flask import request, session

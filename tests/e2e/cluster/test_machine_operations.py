@@ -1,4 +1,4 @@
-"""docs/state-machines.md on real processes: the lock service under TLS and load, through a deploy,
+"""docs/simulate/state-machines.md on real processes: the lock service under TLS and load, through a deploy,
 a divergence and the loss of two disks."""
 
 import asyncio

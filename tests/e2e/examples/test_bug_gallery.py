@@ -1,4 +1,4 @@
-"""The search finds the bugs of the gallery about as often as docs/bug-gallery.md says.
+"""The search finds the bugs of the gallery about as often as docs/simulate/bugs-found.md says.
 
 A change to the drawing of faults gives these tests new samples, so their bounds come from
 statistics. A bug must fail twice within the seeds in which the table expects 15 failures. The
@@ -45,7 +45,7 @@ def gallery(monkeypatch):
 
 
 def documented_rates():
-    rows = ROW.findall((ROOT / "docs/bug-gallery.md").read_text())
+    rows = ROW.findall((ROOT / "docs/simulate/bugs-found.md").read_text())
     return {f"{module}:{name}": int(failures) / int(seeds) for module, name, failures, seeds in rows}
 
 
@@ -69,7 +69,7 @@ def test_bugs_are_found_at_their_rates_and_correct_versions_pass(gallery, kind):
 
 
 def test_commands_of_the_page_run_as_printed(tmp_path):
-    run_guide("bug-gallery.md", shutil.copytree(GALLERY, tmp_path / "gallery"))
+    run_guide("simulate/bugs-found.md", shutil.copytree(GALLERY, tmp_path / "gallery"))
 
 
 def story_of(simulation):

@@ -12,7 +12,7 @@ from tests.e2e.examples.database_bugs import BUGS, EXAMPLES
 from tests.project.test_simulation_guides import BLOCK, FreshSession, play
 from tests.support.postgres import needs_postgres
 
-PAGE = (EXAMPLES.parent / "docs/simulate-django.md").read_text()
+PAGE = (EXAMPLES.parent / "docs/simulate/tutorial-web.md").read_text()
 
 
 def python(*arguments):

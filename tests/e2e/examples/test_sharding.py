@@ -14,7 +14,7 @@ from quorker import App, InvalidInput, NotApplied, Unknown
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import until
 
-PAGE = Path(__file__).parents[3] / "docs/recipes/sharding.md"
+PAGE = Path(__file__).parents[3] / "docs/operate/two-clusters.md"
 PATIENCE_SECONDS = 120
 
 

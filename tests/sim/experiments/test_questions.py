@@ -13,7 +13,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Run, Simulation, SimulationRun, SimulationWarning, Workload, run
 from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 
-PAGE = Path(__file__).resolve().parents[3] / "docs/measure-a-run.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/simulate/measure.md"
 INCIDENTS = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
 ONE_JOB = """
 jobs = { clients = 2, colocated = 0, reliable = true }

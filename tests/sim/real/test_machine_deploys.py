@@ -1,7 +1,7 @@
 """Seeds draw sequences of deploys of a state machine, on real members in virtual time.
 
 No acknowledged answer may change, the state must pass through every version, and each step that
-"Change the code" in docs/state-machines.md describes must work.
+"Change the code" in docs/simulate/state-machines.md describes must work.
 """
 
 import itertools

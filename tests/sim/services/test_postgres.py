@@ -166,7 +166,7 @@ def test_the_story_shows_binary_values_and_keeps_text_harmless():
 
 @pytest.mark.slow
 def test_the_manual_finds_its_lost_update():
-    page, names = (Path(__file__).parents[3] / "docs/simulate-postgres.md").read_text(), {}
+    page, names = (Path(__file__).parents[3] / "docs/simulate/databases.md").read_text(), {}
     exec(page.split("```python\n")[1].partition("```")[0], names)  # noqa: S102
     assert "a like is lost" in str(names["simulation"].search(range(100)).failure.violation)
 

@@ -43,7 +43,7 @@ _REJOIN: Final = (
     "which waits until the others are a majority. If its volume is only not mounted, mount it and start as "
     "usual. With --rejoin-if-empty, a member on an empty directory rejoins by itself"
 )
-_IF_PUT_BACK: Final = 'If this copy has replaced the original, follow "A replaced disk or a lost identity" in docs/operations.md'
+_IF_PUT_BACK: Final = 'If this copy has replaced the original, follow "A replaced disk or a lost identity" in docs/operate/members.md'
 _VALUE: Final = re.compile("([0-9a-f]{32}):([0-9]{1,18})")  # strict, because any client can write this value
 
 

@@ -25,7 +25,7 @@ def save_and_explain(verdict: Diverged, replica: Replica, config: NodeConfig) ->
     if verdict.theirs:
         return (
             f"{problem}. The majority continues. Fix the cause, and replace this member's data as "
-            '"Members that differ" in docs/state-machines.md describes'
+            '"Members that differ" in docs/simulate/state-machines.md describes'
         )
     path = config.data_dir / f"diverged-{verdict.index}.backup"
     try:

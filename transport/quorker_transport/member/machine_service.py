@@ -69,7 +69,7 @@ class MachineService:
             return
         hosted, node = self._store.hosted, self._replica.node_id
         if self._difference:
-            remedy = 'see "Members that differ" in docs/state-machines.md'
+            remedy = 'see "Members that differ" in docs/simulate/state-machines.md'
             yield MEMBERS_DISAGREE.found(f"{self._difference}. {USUAL_CAUSES}", remedy=remedy)
         if hosted.save_error:
             summary = f"member {node} cannot save a snapshot, so its log keeps growing"

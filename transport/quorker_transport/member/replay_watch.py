@@ -48,7 +48,7 @@ class ReplayWatch:
             raise ReplayDiffers(
                 f"{self._check.alarm}. Either {store.hosted.name}.apply was changed without a new "
                 "code_version, or it is not deterministic. Keep this directory, and start the member with "
-                'the code that it had before. See "Change the code" in docs/state-machines.md'
+                'the code that it had before. See "Change the code" in docs/simulate/state-machines.md'
             )
 
     def tick(self) -> None:

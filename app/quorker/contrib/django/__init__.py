@@ -1,5 +1,5 @@
 """The integration with Django: a backend for Django's tasks, `enqueue_on_commit`, and the command
-`manage.py quorker`. docs/django.md describes how to use it."""
+`manage.py quorker`. docs/frameworks/django.md describes how to use it."""
 
 from quorker.contrib.django.backend import QuorkerBackend, as_app_task
 from quorker.contrib.django.first_request import start_after_first_request

@@ -120,7 +120,7 @@ def test_tasks_run_in_the_solo_and_threads_pools(app, pool):
 
 
 def test_documented_urls_select_the_broker_and_the_backend():
-    page = (ROOT / "docs/celery.md").read_text()
+    page = (ROOT / "docs/frameworks/celery.md").read_text()
     names = {}
     exec(page.partition("```python\n")[2].partition("```")[0], names)  # noqa: S102  # the code comes from our own docs
     app = names["app"]

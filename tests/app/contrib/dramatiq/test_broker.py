@@ -108,7 +108,7 @@ def test_stopping_worker_returns_messages_that_it_has_not_started(broker, workin
 
 
 def test_code_of_the_docs_runs(address, working):
-    page = (ROOT / "docs/dramatiq.md").read_text()
+    page = (ROOT / "docs/frameworks/dramatiq.md").read_text()
     names = {"__name__": "actors"}
     for code in re.findall(r"```python\n(.*?)```", page, re.DOTALL):
         code = re.sub(r"10\.0\.0\.1:7701(,.*:7701)?", address, code)

@@ -1,4 +1,4 @@
-"""The clients in docs/api.md run as written."""
+"""The clients in docs/reference/http-api.md run as written."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import trio
 
-PAGE = (Path(__file__).parents[4] / "docs/api.md").read_text()
+PAGE = (Path(__file__).parents[4] / "docs/reference/http-api.md").read_text()
 ADDRESS = "http://127.0.0.1:7790"
 
 

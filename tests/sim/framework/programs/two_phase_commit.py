@@ -1,4 +1,4 @@
-"""A two-phase commit on asyncio streams. It uses only what docs/simulate-programs.md describes.
+"""A two-phase commit on asyncio streams. It uses only what docs/simulate/programs.md describes.
 
 The planted bug: a participant that has voted yes aborts by itself if no decision arrives in time.
 """

@@ -87,7 +87,7 @@ class OutboxTests(TestCase):
             outbox.add(mail, b"\xff")
 
     def test_code_of_the_manual_runs(self):
-        page = (Path(__file__).parents[5] / "docs/outbox.md").read_text()
+        page = (Path(__file__).parents[5] / "docs/frameworks/outbox.md").read_text()
         exec(re.findall(r"(?s)```python\n(.*?)```", page)[0], names := {"__name__": __name__})  # noqa: S102
         names["check_out"](Mock(id=7))
         assert [(job.task, job.args) for job in self.quorker.jobs()] == [("send_invoice", (7,))]

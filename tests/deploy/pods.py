@@ -153,7 +153,8 @@ class Cluster:
         self._numbers = count(1)
 
     def secret(self, volume, group):
-        """A folder with the secret that `kubectl create secret` made in docs/operate/kubernetes.md."""
+        """A folder with the secret that `kubectl create secret` made in
+        docs/operate/kubernetes.md."""
         folder = self.folder / f"secret-{volume['secretName']}"
         folder.mkdir(exist_ok=True)
         file = folder / "secret"

@@ -1,4 +1,5 @@
-"""Boots a machine that was set up with the commands of docs/operate/systemd.md, and starts its services."""
+"""Boots a machine that was set up with the commands of docs/operate/systemd.md, and starts its
+services."""
 
 import os
 import re

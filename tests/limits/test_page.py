@@ -1,4 +1,5 @@
-"""Each row of docs/reference/limits.md has a test that reaches it, and states the numbers of the code."""
+"""Each row of docs/reference/limits.md has a test that reaches it, and states the numbers of the
+code."""
 
 import importlib
 import re

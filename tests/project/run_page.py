@@ -1,4 +1,5 @@
-"""Runs the Python of a documentation page in the working directory: `run_page.py docs/jobs/tasks.md`.
+"""Runs the Python of a documentation page in the working directory: `run_page.py
+docs/jobs/tasks.md`.
 
 Blocks with definitions form a module, which can import itself as `tasks`. Tests in it get an
 `app.testing()`, unless they take nothing. Those marked `# fails` do, as the page shows. Other

@@ -200,7 +200,8 @@ def play(session: Session, language: str, block: str) -> int:
 
 
 def prepare(session: Session, page: Path) -> None:
-    """The tutorial begins in a clone, other pages may use the `tasks.py` of docs/operate/find-jobs.md."""
+    """The tutorial begins in a clone, other pages may use the `tasks.py` of
+    docs/operate/find-jobs.md."""
     if page.name != "tutorial.md":
         play(session, *BLOCK.findall((DOCS / "operate/find-jobs.md").read_text())[0])
         return

@@ -1,4 +1,5 @@
-"""`tests/project/private-apis.md` lists every use of a private API, and each use checks its assumption."""
+"""`tests/project/private-apis.md` lists every use of a private API, and each use checks its
+assumption."""
 
 import ast
 import re

@@ -16,17 +16,15 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 CONFIGURATION = (ROOT / "mkdocs.yml").read_text()
 NAVIGATION = set(re.findall(r"[\w./-]+\.md$", CONFIGURATION, re.MULTILINE))
-FOR_CONTRIBUTORS = (
-    "benchmarks.md",
-    "contributing.md",
-    "private-apis.md",
-    "decisions/",
-)
+FORWARDING = ("monitoring.md", "operations.md", "outbox.md", "state-machines.md")
+"""Released messages, alerts and manifests name these paths, which a redirect of the site cannot
+keep."""
+NOT_IN_NAVIGATION = ("decisions/", *FORWARDING)
 
 
 def test_every_page_for_users_is_in_the_navigation():
     pages = [page.relative_to(ROOT / "docs").as_posix() for page in (ROOT / "docs").rglob("*.md")]
-    assert [page for page in pages if (page in NAVIGATION) == page.startswith(FOR_CONTRIBUTORS)] == []
+    assert [page for page in pages if (page in NAVIGATION) == page.startswith(NOT_IN_NAVIGATION)] == []
 
 
 def anchors_of(page):
@@ -37,7 +35,7 @@ def anchors_of(page):
 
 def test_search_index_terms_point_to_existing_sections_of_searchable_pages(script):
     terms = tomllib.loads(script["INDEX_TERMS"].read_text())
-    assert set(terms) - (NAVIGATION - script["NOT_SEARCHED"]) == set()
+    assert [page for page in terms if page not in NAVIGATION or page.startswith(script["NOT_SEARCHED"])] == []
     assert [(page, key) for page in terms for key in set(terms[page]) - anchors_of(page) - {"top"}] == []
 
 
@@ -105,15 +103,15 @@ async def test_site_search_answers_a_question_using_only_the_pages_for_users(scr
     [
         ("monitoring.md", "export-metrics find-jobs read-the-log"),
         ("operations.md", "find-the-problem full-disk memory run-it-as-a-service security"),
-        ("operations.md", "the-data-directory upgrade"),
+        ("operations.md", "schedule-and-monitor-backups the-data-directory upgrade"),
+        ("outbox.md", "a-row-is-set-aside rows-wait-in-the-outbox"),
         ("troubleshooting.md", "a-job-ran-twice a-member-is-down-exits-or-does-not-start"),
-        ("troubleshooting.md", "a-worker-or-command-cannot-connect"),
+        ("troubleshooting.md", "a-task-keeps-failing a-worker-or-command-cannot-connect"),
     ],
 )
 def test_anchors_that_alerts_and_manifests_name_exist(page, anchors):
     """Users keep the copies of these files that came with a release."""
-    present = anchors_of(page) | set(re.findall(r'<a id="(.*?)">', (ROOT / "docs" / page).read_text()))
-    assert set(anchors.split()) - present == set()
+    assert set(anchors.split()) - anchors_of(page) == set()
 
 
 PAGE_IN_CODE = re.compile(r'(?:"([A-Z][^"\n]+)" in )?docs/([\w/-]+\.md)(?:#([\w-]+))?')
@@ -121,12 +119,14 @@ RUNBOOK_LINK = re.compile(r"()\b((?:runbook|operations)\.md)#([\w-]+)")
 
 
 def code_of(wheel):
-    """Return the Python code of a released wheel, or without a wheel that of today."""
+    """Return the Python code of a released wheel, or without a wheel that of today. The
+    rehearsal names sections only to read them, in the checkout of its own version."""
     if wheel is None:
         parts = ("app", "core", "sim", "transport")
         return [path.read_text() for part in parts for path in (ROOT / part).rglob("*.py")]
     with zipfile.ZipFile(wheel) as archive:
-        return [archive.read(name).decode() for name in archive.namelist() if name.endswith(".py")]
+        names = [name for name in archive.namelist() if name.endswith(".py") and "/rehearsal/" not in name]
+        return [archive.read(name).decode() for name in names]
 
 
 @pytest.mark.parametrize(
@@ -141,7 +141,8 @@ def test_pages_and_sections_that_messages_and_docstrings_name_exist(wheel):
     assert links
     for title, name, anchor in links:
         page = redirects.get(name, name)
+        page = re.sub("^project/", "../", page)  # The site has the files outside docs/ there.
         text = (ROOT / "docs" / page).read_text()
         top = text.partition("\n")[0].removeprefix("# ").lower()
         assert f"# {title}" in text, (page, title)
-        assert anchor in {"", top, *anchors_of(page), *re.findall(r'<a id="(.*?)">', text)}, page
+        assert anchor in {"", top, *anchors_of(page)}, page

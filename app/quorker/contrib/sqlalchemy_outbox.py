@@ -1,4 +1,5 @@
-"""Implements the transactional outbox for SQLAlchemy. docs/frameworks/outbox.md describes how to use it."""
+"""Implements the transactional outbox for SQLAlchemy. docs/frameworks/outbox.md describes how to
+use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Carries out the procedures of docs/operate/members.md, and the runbook's sections that lead there."""
+"""Carries out the procedures of docs/operate/members.md, and the runbook's sections that lead
+there."""
 
 from __future__ import annotations
 

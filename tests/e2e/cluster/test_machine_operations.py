@@ -1,5 +1,5 @@
-"""docs/simulate/state-machines.md on real processes: the lock service under TLS and load, through a deploy,
-a divergence and the loss of two disks."""
+"""docs/simulate/state-machines.md on real processes: the lock service under TLS and load, through a
+deploy, a divergence and the loss of two disks."""
 
 import asyncio
 import itertools

@@ -322,8 +322,9 @@ def oracles_in(path: Path) -> set[str]:
 @pytest.mark.slow
 def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None:
     """Those of other protocols are the assertions of their users. The rules for users' state
-    machines are described in docs/simulate/state-machines.md, and `runs/test_machines.py` breaks each.
-    Those for users' programs are in docs/reference/simulator-limits.md, and `programs/` breaks each."""
+    machines are described in docs/simulate/state-machines.md, and `runs/test_machines.py` breaks
+    each. Those for users' programs are in docs/reference/simulator-limits.md, and `programs/`
+    breaks each."""
     ours = set((ROOT / "sim/quorker_sim").rglob("*.py")) - set((ROOT / "sim/quorker_sim/protocol").iterdir())
     ours -= {
         ROOT / "sim/quorker_sim/oracles/machines.py",

@@ -83,6 +83,16 @@ def test_installed_package_runs_first_job_and_is_typed(python, tmp_path):
     run(sys.executable, "-m", "pyright", "--pythonpath", python, *files, cwd=tmp_path)
 
 
+def test_package_has_the_documented_campaigns_and_none_that_needs_a_checkout(python):
+    (folder,) = python.parents[1].glob("lib/*/site-packages/quorker_jepsen_like")
+    installed = {path.stem for path in folder.iterdir()}
+    left_out = {path.stem for path in (ROOT / "jepsen_like" / folder.name).glob("[!_]*")} - installed
+    assert left_out == {"busy_members", "fleet", "random_histories", "rehearsal", "soak"}
+    imports = re.compile(rf"quorker_jepsen_like(\.| import .*)({'|'.join(left_out)})\b")
+    sources = folder.parent.glob("quorker*/**/*.py")
+    assert [path for path in sources if imports.search(path.read_text())] == []
+
+
 def test_package_has_its_notice_and_a_description_that_works_on_pypi(python):
     (folder,) = python.parents[1].glob("lib/*/site-packages/quorker-*.dist-info")
     assert sorted(path.name for path in (folder / "licenses").iterdir()) == ["LICENSE", "NOTICE"]

@@ -20,6 +20,7 @@ from hypothesis import HealthCheck, given, settings, strategies
 
 from quorker_core import self_checks
 from tests.support.chromium import open_chromium
+from tests.support.markers import is_slow_as_a_whole
 
 __all__ = ["open_chromium"]
 
@@ -85,7 +86,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         "slow and not sim_self_test and not extended": b"mark.slow" not in source,
         "extended": b"mark.extended" not in source,
         "sim_self_test": b"mark.sim_self_test" not in source,
-        "not slow": b"\npytestmark = pytest.mark.slow\n" in source,
+        "not slow": is_slow_as_a_whole(source),
     }
     return is_deselected.get(config.option.markexpr) or None
 

@@ -1,5 +1,5 @@
-# Runs .ci/run, the extended tests and the simulator's self-tests on Linux, and a short tour of what the
-# manual promises for macOS and Windows.
+# Runs the parts of .ci/run, the extended tests and the simulator's self-tests side by side on Linux, and a
+# short tour of what the manual promises for macOS and Windows.
 name: CI
 
 on:
@@ -12,8 +12,12 @@ permissions:
 
 jobs:
   linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [quick, app, sim, rest]
     runs-on: ubuntu-latest
-    timeout-minutes: 60
+    timeout-minutes: 45
     steps:
       - uses: actions/checkout@v5
         with:
@@ -24,7 +28,7 @@ jobs:
           python-version: |
             3.15
             3.11
-      - run: .ci/run
+      - run: .ci/run ${{ matrix.part }}
 
   campaigns:
     strategy:

@@ -31,6 +31,8 @@ from quorker_core.jobs.commands.bounds import CALLBACKS_MAX, JOBS_PER_COMMAND_MA
 from quorker_core.session_terms import GROUP_BYTES_MAX
 from quorker_jepsen_like.processes import ProcessCluster, process_cluster
 
+pytestmark = pytest.mark.slow
+
 NOBODY = "0" * 13
 app = App("batches")
 
@@ -94,7 +96,6 @@ def known_jobs() -> int:
 # ------------------------------------------------------------------ making
 
 
-@pytest.mark.slow
 def test_batch_enqueues_its_jobs_and_callbacks_when_the_with_block_ends(working: None) -> None:
     with app.batch("import", then=report) as batch:
         jobs = [double.using(batch=batch).enqueue(x) for x in range(3)]
@@ -357,7 +358,6 @@ def wait_until_gone(batch: Batch) -> None:
 # ------------------------------------------------------------------ joining and waiting
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("task", [spread, spread_from_a_process])
 def test_running_job_can_add_jobs_to_its_batch(working: None, task: Any) -> None:
     with app.batch("import", then=report) as batch:
@@ -434,7 +434,6 @@ async def leader_dies_between(cluster: ProcessCluster) -> None:
         assert [await job.aresult(timeout=30) for job in jobs] == list(range(20))
 
 
-@pytest.mark.slow
 def test_batch_survives_the_death_of_the_leader(tmp_path: Path) -> None:
     async def main() -> None:
         async with process_cluster(tmp_path, options=("--workers", "0")) as cluster:

@@ -21,6 +21,8 @@ from quorker_transport.client.client import open_client
 from quorker_transport.hangfire_api.storage import StorageConnection
 from tests.support.virtual_members import virtual_members
 
+pytestmark = pytest.mark.slow
+
 
 class CancelAt(trio.abc.Instrument):
     """Cancels a scope before the step of any task that has this number."""

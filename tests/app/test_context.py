@@ -19,6 +19,8 @@ from quorker_core.jobs.commands.catalogue import WriteJournal
 from quorker_core.jobs.commands.job_log import CHARS_MAX, LINE_CHARS_MAX, LINES_MAX
 from quorker_transport.member.memory import MemoryStore
 
+pytestmark = pytest.mark.slow
+
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 
@@ -219,7 +221,6 @@ async def test_job_without_log_lines_sends_no_log_command(
     assert written == []
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_tasks_in_threads_and_worker_processes_can_log_and_report_progress(
     app: App, serve: Serve, sync_functions: Any

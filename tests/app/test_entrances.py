@@ -23,6 +23,8 @@ from quorker.outbox import KEY_PREFIX
 from quorker.task_options import RecurringOptions, TaskOptions, UsingOptions
 from quorker.values import differences
 
+pytestmark = pytest.mark.slow
+
 JOB_ID, TEMPLATE = "0000000000001", "{user}"
 OWN = {
     "queue": "mail", "priority": 5, "timeout": 60, "retry": Retry(max=3), "retention": 60, "unique": "own",

@@ -38,6 +38,8 @@ from quorker_core.errors import ConfigurationError, InvalidInput
 from quorker_core.jobs.commands.catalogue import NewJob
 from quorker_transport.member.memory import MemoryStore
 
+pytestmark = pytest.mark.slow
+
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 

@@ -29,6 +29,8 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import HEADERS_MAX, JOBS_PER_COMMAND_MAX
 from quorker_core.session_terms import GROUP_BYTES_MAX
 
+pytestmark = pytest.mark.slow
+
 Members = Callable[..., AbstractAsyncContextManager[None]]
 
 NOBODY = "0" * 13
@@ -152,7 +154,6 @@ def test_then_method_enqueues_a_continuation(idle: None) -> None:
 # ------------------------------------------------------------------ headers and tags
 
 
-@pytest.mark.slow
 def test_task_can_read_the_headers_of_its_job(working: None) -> None:
     given = {"trace": "00-ab", "tenant": "7"}
     assert headers.using(headers=given).enqueue().result(timeout=30) == given

@@ -26,6 +26,8 @@ from quorker.options import WorkerSettings
 from quorker_core.errors import InvalidInput
 from quorker_transport.member.memory import MemoryStore
 
+pytestmark = pytest.mark.slow
+
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 Members = Callable[..., AbstractAsyncContextManager[None]]
 PATIENCE_SECONDS = 60

@@ -29,6 +29,8 @@ from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.replay_watch import ReplayDiffers
 from quorker_transport.member.start import open_node
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 EXAMPLE = ROOT / "examples/key_value"
 FILES = ("key_value.py", "serve.py", "client.py")
@@ -70,7 +72,6 @@ def test_manual_shows_the_tested_example():
     assert shown[0] == (EXAMPLE / "key_value.py").read_text().split("\n", 2)[2]
 
 
-@pytest.mark.slow
 def test_example_runs_on_three_processes_and_survives_a_kill(tmp_path):
     addresses = free_addresses(3)
     for name in FILES:
@@ -108,7 +109,6 @@ async def test_state_is_restored_from_the_snapshot_and_the_log_after_a_restart(t
         assert await member.read("large") == {1: [large, float("inf")]}
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_new_member_gets_the_state_as_a_snapshot(tmp_path):
     first, second = free_addresses(2)
@@ -275,7 +275,6 @@ async def test_exception_in_restore_raises_machine_error_and_leaves_the_data_usa
         assert await member.read("key") == 19
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_member_stops_if_its_results_differ_from_the_results_of_the_majority(tmp_path):
     class Odd(KeyValue):
@@ -367,7 +366,6 @@ def test_backup_of_a_stopped_member_restores_the_state(tmp_path, settings):
             assert member.read("list") == [*range(length)]
 
 
-@pytest.mark.slow
 def test_one_restore_gives_its_state_to_members_that_start_empty(tmp_path):
     members = dict(enumerate(free_addresses(3), 1))
     with open_member(KeyValue, tmp_path / "old", **SMALL) as member:
@@ -408,7 +406,6 @@ def test_member_whose_replay_differs_never_starts_and_the_old_code_still_does(tm
         assert member.submit(["append", "list", 0]) == 21
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_member_stops_if_a_trial_damages_its_state_and_continues_after_the_remedy(tmp_path):
     row = {}  # like a database that all instances use
@@ -453,7 +450,6 @@ async def test_member_stops_if_a_trial_damages_its_state_and_continues_after_the
     assert await deploy(Currencies, 2) == {"amount": 5, "currency": "EUR"}
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_new_version_takes_over_behind_a_snapshot_that_the_old_code_refuses(tmp_path):
     class Second(Negates):

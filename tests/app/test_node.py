@@ -18,6 +18,8 @@ from quorker import App, cli
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError, IdentityMismatch, InvalidInput, NotApplied
 
+pytestmark = pytest.mark.slow
+
 
 def make_app() -> App:
     app = App("test")
@@ -143,13 +145,11 @@ def run_script(tmp_path: Path, guard: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-@pytest.mark.slow
 def test_script_runs_sync_tasks(tmp_path: Path) -> None:
     ran = run_script(tmp_path, 'if __name__ == "__main__":')
     assert (ran.returncode, ran.stdout) == (0, "49\nOSError on purpose\n"), ran.stderr
 
 
-@pytest.mark.slow
 def test_script_without_a_main_guard_is_explained(tmp_path: Path) -> None:
     ran = run_script(tmp_path, "if True:")
     assert ran.returncode != 0
@@ -164,7 +164,6 @@ def test_ended_jobs_are_evicted_from_a_full_store(tmp_path: Path) -> None:
         assert [double(app).enqueue(x).result() for x in range(20)] == [2 * x for x in range(20)]
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_node_works_while_all_threads_of_trio_are_busy(tmp_path: Path, nursery: trio.Nursery) -> None:
     app, release = App("test"), threading.Event()
@@ -189,7 +188,6 @@ def own_process() -> int:
     return os.getpid()
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_node_opens_and_starts_processes_while_all_threads_of_trio_are_busy(tmp_path: Path) -> None:
     app, limiter = App("test"), trio.to_thread.current_default_thread_limiter()

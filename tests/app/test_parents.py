@@ -23,6 +23,8 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker.testing import AppUnderTest
 from quorker_core.errors import InvalidInput
 
+pytestmark = pytest.mark.slow
+
 Members = Callable[[Mapping[int, App], Mapping[int, str]], AbstractAsyncContextManager[None]]
 GIFT = {"rows": [1, 2]}
 
@@ -198,7 +200,6 @@ def test_jobs_of_a_large_batch_are_listed_in_the_order_of_enqueueing(
     assert batch.members(state=["Deleted", "Failed"]) == [jobs[7]]
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_parent_result_works_in_every_kind_of_task(tasks: App, members: Members) -> None:
     """The test runs on three members, in each kind of worker."""

@@ -22,6 +22,8 @@ from quorker_core.jobs.schedules.commands import SetRecurring
 from quorker_transport.connection import Connection
 from quorker_transport.member.memory import FIRST_WT, MemoryConnection, MemoryStore
 
+pytestmark = pytest.mark.slow
+
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 BERLIN = ZoneInfo("Europe/Berlin")
 HOUR_MS = 3_600_000
@@ -410,7 +412,6 @@ async def test_next_run_times_follow_daylight_saving_time(app: App, serve: Serve
         assert await app.schedules.anext("tick", 1) == [at(0, 1) + timedelta(seconds=30)]
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_list_reads_all_pages(app: App, serve: Serve) -> None:
     note, _ = note_in(app)

@@ -16,6 +16,8 @@ from quorker.values.failure import Failure, failure_from_wire, failure_to_wire, 
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import packb, unpackb
 
+pytestmark = pytest.mark.slow
+
 
 def waits(quorker: AppUnderTest, app: App, retry: Retry, filters: list[Filter] | None = None) -> list[float]:
     """Return the seconds before each retry of a job that always fails."""

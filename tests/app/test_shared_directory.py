@@ -17,7 +17,7 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.errors import ConfigurationError
 from quorker_jepsen_like.waiting import poll, wait_until
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 PATIENCE = 60
 
 

@@ -56,6 +56,8 @@ from quorker_jepsen_like.waiting import poll, until
 from quorker_transport.member.node import Node
 from tests.support.local_cluster import written
 
+pytestmark = pytest.mark.slow
+
 PATIENCE_SECONDS = 60
 NOBODY = "0" * 13
 ADDRESSES = dict(enumerate(free_addresses(3), 1))
@@ -213,7 +215,6 @@ def hear(count: int = 1) -> list[Any]:
 # ------------------------------------------------------------------ tasks and callers
 
 
-@pytest.mark.slow
 def test_tasks_of_every_kind_run_in_one_cluster() -> None:
     on_trio, thread, process = double.enqueue(21), in_thread.enqueue(), app.tasks["whoami"].enqueue()
     assert on_trio.result() == 42
@@ -224,7 +225,6 @@ def test_tasks_of_every_kind_run_in_one_cluster() -> None:
     assert pid != os.getpid()
 
 
-@pytest.mark.slow
 def test_object_arguments_and_results_keep_their_class_in_a_worker_process() -> None:
     sync_functions = importlib.import_module("sync_functions")
     visit = sync_functions.Visit("ann", datetime(2027, 1, 1, tzinfo=UTC))
@@ -313,7 +313,6 @@ def test_job_can_delay_itself() -> None:
     assert hear(3) == [1, 1, 1]
 
 
-@pytest.mark.slow
 def test_computing_process_is_killed_at_its_timeout() -> None:
     with pytest.raises(JobFailed, match="Timeout"):
         app.tasks["busy"].using(timeout=0.5, retry=NO_RETRY).enqueue(600).result()

@@ -17,6 +17,8 @@ from quorker.cli.node import NodeOptions
 from quorker.cli.worker import WorkerOptions
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 DEPLOY = ROOT / "deploy"
 DOCKERFILES = [*ROOT.glob("deploy/*Dockerfile"), *ROOT.glob("examples/*/Dockerfile")]
@@ -61,13 +63,11 @@ def test_dockerfile_is_valid(path):
     assert output_of(BIN / "hadolint", path) == (0, "")
 
 
-@pytest.mark.slow
 def test_compose_files_are_valid():
     code, said = output_of(BIN / "check-jsonschema", "--builtin-schema", "vendor.compose-spec", *COMPOSE)
     assert code == 0, said
 
 
-@pytest.mark.slow
 def test_manifests_are_valid(tmp_path):
     """The validator is slow, so an object that several overlays share is checked only once."""
     objects = {each.strip() for overlay in OVERLAYS for each in rendered(overlay).split("\n---\n")}
@@ -114,7 +114,6 @@ def test_documented_kustomization_deploys_another_app(tmp_path):
     assert {"name": "QUORKER_APP", "value": "mine.tasks:app"} in worker["env"]
 
 
-@pytest.mark.slow
 def test_plain_manifests_are_valid_without_kubectl():
     base = DEPLOY / "kubernetes/base"
     code, said = output_of(

@@ -28,6 +28,8 @@ from quorker_sim.framework.linearizability.histories import (
 from quorker_sim.framework.linearizability.search import FencedLock, Model, Register, TextMap, Verdict, judge
 from tests.support.transcript.vectors import VECTORS_VARIABLE, vectors_root
 
+pytestmark = pytest.mark.slow
+
 GOOD, BAD = Verdict.LINEARIZABLE, Verdict.NOT_LINEARIZABLE
 HISTORIES: Final = 800  # random histories for each model
 States: TypeAlias = Callable[[Any, Operation], Iterator[Any]]
@@ -292,7 +294,6 @@ def test_history_of_50_concurrent_clients_is_checked_within_50000_search_steps(n
     assert judge(with_old_answer(history), model, steps_max=50_000).verdict is BAD
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("order", ORDERS)
 def test_history_may_write_the_same_value_twice(order: str) -> None:
     assert judge(busy_history(LiveRegister(values=5), 1, order), Register()).verdict is GOOD

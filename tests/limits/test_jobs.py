@@ -18,6 +18,8 @@ from quorker_core.jobs.steps.commands import STEP_BYTES_MAX, STEP_RECORDS_MAX, U
 from quorker_core.session_terms import GROUP_BYTES_MAX
 from tests.support.documented_limits import reaches
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 24 * 3600 * 1000
 JOBS_MAX = bounds.JOBS_PER_COMMAND_MAX
 
@@ -63,7 +65,7 @@ def as_argument(value, bytes_max):
     [
         payload.PAYLOAD_BYTES_MAX,
         bounds.WIDE_PAYLOAD_MAX,
-        pytest.param(LARGE_BYTES_MAX, marks=pytest.mark.slow),
+        LARGE_BYTES_MAX,
     ],
 )
 def test_size_of_arguments_and_results(limit, tmp_path):
@@ -219,7 +221,6 @@ def test_filter_cannot_add_more_headers_than_fit(app):
 
 @reaches("Retries", bounds.RETRIES_MAX)
 @reaches("State changes of a job", STATES_MAX)
-@pytest.mark.slow
 def test_retries(app, quorker, caplog):
     caplog.set_level("CRITICAL", "quorker")
 
@@ -283,7 +284,6 @@ def chain_of(task, count, value=None):
 
 
 @reaches("Jobs in a chain", JOBS_MAX, GROUP_BYTES_MAX)
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "size"), [(JOBS_MAX, 0), (16, GROUP_BYTES_MAX // 16 - 100)])
 def test_chain(echo, quorker, count, size):
     last = chain_of(echo, count, bytes(size)).enqueue()
@@ -318,7 +318,6 @@ def test_callbacks(app, echo, quorker):
 
 
 @reaches("Direct continuations that are restored with a deleted job", JOBS_MAX)
-@pytest.mark.slow
 def test_restored_continuations(app, echo, quorker):
     parent = echo.enqueue()
     app.enqueue_many([echo.using(after=parent)] * (JOBS_MAX + 1))
@@ -330,7 +329,6 @@ def test_restored_continuations(app, echo, quorker):
 
 
 @reaches("Step records of a durable job", STEP_RECORDS_MAX, STEP_BYTES_MAX)
-@pytest.mark.slow
 @pytest.mark.parametrize(("count", "size"), [(STEP_RECORDS_MAX, 0), (128, STEP_BYTES_MAX // 128)])
 def test_step_records(app, quorker, count, size):
     @app.step
@@ -351,7 +349,6 @@ def test_step_records(app, quorker, count, size):
 
 
 @reaches("Unread signals of a durable job", UNREAD_SIGNALS_MAX, payload.PAYLOAD_BYTES_MAX)
-@pytest.mark.slow
 def test_unread_signals(app, quorker):
     @app.task(durable=True)
     async def flow():

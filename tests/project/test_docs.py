@@ -100,10 +100,6 @@ def test_relative_links_in_the_docs_point_to_existing_files(document: Path) -> N
     assert [target for target in targets if not (document.parent / target).exists()] == []
 
 
-def test_ci_runs_the_quick_and_the_slow_tests() -> None:
-    assert "\nmake test\nmake test-slow\n" in (ROOT / ".ci/run").read_text()
-
-
 def test_code_and_changelog_name_the_next_release() -> None:
     version = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
     assert version == VERSION

@@ -12,6 +12,8 @@ import pytest
 
 from quorker_transport import memory_pauses
 
+pytestmark = pytest.mark.slow
+
 CHUNKS = [bytes([number]) for number in range(3 * memory_pauses.CHUNKS_BETWEEN_FREEZES)]
 
 
@@ -39,7 +41,6 @@ def test_garbage_collector_of_an_application_is_unchanged() -> None:
 
 
 @pytest.mark.usefixtures("unfrozen")
-@pytest.mark.slow
 def test_garbage_collector_freezes_new_objects_while_a_snapshot_loads() -> None:
     memory_pauses.tune_gc()
     before = gc.get_freeze_count()

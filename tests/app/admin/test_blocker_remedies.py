@@ -22,6 +22,8 @@ from quorker_core.jobs.queries.rows import BlockerCode
 from quorker_transport.member.memory import MemoryStore
 from tests.support.remedies import commands_in, effects, state_of
 
+pytestmark = pytest.mark.slow
+
 HOUR_MS = 3600 * 1000
 CHANGED = "changed"
 NO_RETRY = c.RetryPolicy(0)

@@ -35,7 +35,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.queries.rows import JobSummaryRow, RetryRow
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 LATER_MS = 3_600_000
 NOW = 1_800_000_000_000

@@ -19,7 +19,7 @@ from quorker_transport.client.client import Client
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 JOBS = 200  # more than a pipe holds, and more than one chunk of the backup
 

@@ -25,6 +25,8 @@ from quorker_transport.member.unfinished_restore import UNFINISHED, is_unfinishe
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def file(tmp_path):

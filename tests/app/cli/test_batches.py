@@ -13,6 +13,8 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_USAGE
 from quorker_jepsen_like.commands import Quorker, Ran
 
+pytestmark = pytest.mark.slow
+
 NOBODY = "0" * 13
 app = App("batch-commands")
 
@@ -69,7 +71,6 @@ def test_batches_are_listed_in_pages_newest_first(quorker: Quorker) -> None:
     assert json.loads(lines[0])["id"] == ids[0]
 
 
-@pytest.mark.slow
 def test_batch_is_shown_with_its_callbacks(quorker: Quorker) -> None:
     batch_id = make("shown", 2)
     found = json.loads(quorker("batch", "show", batch_id, "-o", "json").out)

@@ -11,6 +11,8 @@ from quorker.cli.program import program
 from quorker.cli.values import read_members, read_queues, read_workers
 from quorker_core.errors import ConfigurationError
 
+pytestmark = pytest.mark.slow
+
 COMMANDS = {"node": ["node"], "worker": ["worker", "tasks:app"], "client": ["status"]}
 CHOICES = {"profile": '"fast"', "log_level": '"debug"', "log_format": '"json"', "output": '"json"'}
 
@@ -30,7 +32,6 @@ def options_from(tmp_path, monkeypatch):
     return parse
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("table", COMMANDS)
 def test_every_key_of_the_configuration_file_changes_its_option(options_from, table):
     defaults = options_from(table, "")

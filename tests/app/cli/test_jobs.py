@@ -34,6 +34,8 @@ from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 from pathlib import Path
 import trio
@@ -133,7 +135,6 @@ def states(quorker: Quorker, *ids: str) -> list[str]:
 # Looking ------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_jobs_are_listed_as_table_and_json(quorker: Quorker) -> None:
     ids = waiting(quorker, "forms")
     table = ok(quorker("job", "ls", "--tag", "forms"))
@@ -226,7 +227,6 @@ def test_dry_run_by_id_changes_nothing(quorker: Quorker) -> None:
 # Changing what matches ----------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_changing_all_matching_jobs_needs_the_yes_option(quorker: Quorker) -> None:
     ids = failed(quorker, "bulk", 3)
     which = ("job", "requeue", "--state", "failed", "--tag", "bulk")
@@ -254,7 +254,6 @@ def test_cancel_by_filter_works_without_the_state_option(quorker: Quorker) -> No
     assert sorted(row["state"] for row in rows) == ["Deleted"] * 3 + ["Failed"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("answer", "code", "state"), [("y", EXIT_OK, "Deleted"), ("n", EXIT_REFUSED, "Scheduled")]
 )
@@ -276,7 +275,6 @@ def test_confirmation_is_asked_on_the_terminal_before_changes(
     assert states(quorker, *ids) == [state] * 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -338,7 +336,6 @@ def queue_row(quorker: Quorker, name: str) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.slow
 def test_paused_queue_keeps_its_jobs(quorker: Quorker) -> None:
     pause = ("queue", "pause", "mail", "--reason", "smtp down", "--author", "ann")
     assert ok(quorker(*pause)) == "QUEUE  OUTCOME\nmail   paused\n"
@@ -367,7 +364,6 @@ def test_pausing_a_queue_without_jobs_prints_a_note(quorker: Quorker) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_longer_option_lists_only_jobs_that_have_run_for_that_long(quorker: Quorker) -> None:
     long = enqueue(quorker, "hold", "long")
     until(lambda: states(quorker, long) == ["Processing"])
@@ -377,7 +373,6 @@ def test_longer_option_lists_only_jobs_that_have_run_for_that_long(quorker: Quor
     ok(quorker("job", "cancel", long))
 
 
-@pytest.mark.slow
 def test_purge_deletes_the_waiting_jobs_of_one_queue(quorker: Quorker) -> None:
     def unserved(queue: str, *options: str) -> str:
         ran = quorker("job", "enqueue", "send", "1", "--queue", queue, "-o", "json", *options)
@@ -407,7 +402,6 @@ def test_purge_refuses_states_in_which_jobs_do_not_wait(quorker: Quorker) -> Non
     assert "--state: Failed jobs do not wait in a queue: write Enqueued, Scheduled, Awaiting" in ran.err
 
 
-@pytest.mark.slow
 def test_enqueueing_to_a_queue_without_workers_prints_a_note(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "send", "1", "--queue", "mial")
     assert "quorker: no worker takes jobs from queue 'mial': the job waits until one does\n" in ran.err
@@ -454,7 +448,6 @@ def test_locks_are_listed_with_their_holders(quorker: Quorker, node: Node) -> No
 # Following ----------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_tail_exits_after_the_requested_number_of_changes(quorker: Quorker) -> None:
     process = subprocess.Popen(
         [*COMMAND, "tail", "--state", "scheduled", "--count", "2", "-o", "jsonl"],
@@ -469,7 +462,6 @@ def test_tail_exits_after_the_requested_number_of_changes(quorker: Quorker) -> N
     assert shown == [(ids[0], "Scheduled", [0]), (ids[1], "Scheduled", [1])]
 
 
-@pytest.mark.slow
 def test_ctrl_c_ends_tail_quietly(quorker: Quorker) -> None:
     process = subprocess.Popen([*COMMAND, "tail"], stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     assert process.stderr is not None
@@ -486,7 +478,6 @@ def test_tail_without_a_cluster_is_exit_code_4(quorker: Quorker) -> None:
 # What shells expect -------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "command",
     [
@@ -514,7 +505,6 @@ def completed(script: Path, *words: str) -> list[str]:
     return ran.stdout.split()
 
 
-@pytest.mark.slow
 def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path: Path) -> None:
     script = tmp_path / "completion.bash"
     script.write_text(ok(quorker("completion", "bash")))
@@ -526,7 +516,6 @@ def test_bash_completes_commands_options_and_choices(quorker: Quorker, tmp_path:
     assert completed(script, "quorker", "node", "--log-level", "") == ["debug", "info", "warning", "error"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shell", ["zsh", "fish"])
 def test_zsh_and_fish_have_a_completion_script(quorker: Quorker, shell: str) -> None:
     shown = ok(quorker("completion", shell))
@@ -577,7 +566,6 @@ def test_help_groups_the_commands(quorker):
     )
 
 
-@pytest.mark.slow
 def test_restore_undoes_a_delete(quorker):
     first = enqueue(quorker, "send", "1", "--delay", "30d", "--tag", "undone")
     enqueue(quorker, "send", "2", "--after", first, "--tag", "undone")

@@ -15,6 +15,8 @@ from quorker_core.member.last_backup import WARN_AFTER_MS, LastBackup, last_back
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 async def node(tmp_path, monkeypatch):

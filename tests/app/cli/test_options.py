@@ -12,6 +12,8 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_NO_QUORUM, EXIT_OK, EXIT_USAGE
 from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 
+pytestmark = pytest.mark.slow
+
 NOWHERE = "127.0.0.1:1"
 
 
@@ -70,7 +72,6 @@ def test_paths_in_the_file_are_relative_to_it(
     assert (ran.code, "the secret has 9 bytes" in ran.err) == (EXIT_USAGE, True)
 
 
-@pytest.mark.slow
 def test_unix_sockets_in_the_file_are_relative_to_it(
     quorker: Quorker, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -28,6 +28,8 @@ from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 from quorker_transport.connection import QueryResult
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 from quorker import App, NO_RETRY, Retry, current_job
 app = App("shop")
@@ -114,7 +116,6 @@ def as_json(ran: Ran) -> Any:
     return json.loads(ok(ran))
 
 
-@pytest.mark.slow
 def test_status_shows_the_member_its_leader_and_its_log(quorker: Quorker) -> None:
     shown = ok(quorker("status"))
     assert re.search(r"^member   1 \(leader, term \d+\)$", shown, re.MULTILINE)
@@ -136,7 +137,6 @@ def test_enqueue_with_wait_prints_the_result(quorker: Quorker) -> None:
     assert re.fullmatch(JOB_ID.pattern + r"  succeeded: '42 hello'\n", shown)
 
 
-@pytest.mark.slow
 def test_enqueue_parses_each_argument_as_json_or_else_as_text(quorker: Quorker) -> None:
     ran = quorker("job", "enqueue", "thumbnails", "/a b.png", "[64, 128]", "--wait", "30", "-o", "json")
     found = json.loads(ok(ran))
@@ -181,7 +181,6 @@ def test_options_of_enqueue_override_those_of_the_task(quorker: Quorker, more: t
     ok(quorker("job", "delete", job_id))
 
 
-@pytest.mark.slow
 def test_job_shows_that_it_waits_for_its_limit(quorker: Quorker) -> None:
     """The first job uses up the rate of one an hour."""
     ok(quorker("job", "enqueue", "hourly", "--app", "shop:app", "--wait", "30"))
@@ -321,7 +320,6 @@ def test_dropped_log_lines_are_counted(quorker: Quorker) -> None:
     assert (ran.err, ran.out.count("\n")) == ("quorker: 3 older lines are gone\n", 200)
 
 
-@pytest.mark.slow
 def test_worker_is_paused_and_resumed(quorker: Quorker) -> None:
     (server,) = until(lambda: as_json(quorker("workers", "ls", "-o", "json")), "the workers have reported")
     name = server["name"]
@@ -339,7 +337,6 @@ def test_worker_is_paused_and_resumed(quorker: Quorker) -> None:
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "said"),
     [
@@ -503,7 +500,6 @@ def test_help_names_the_variables_and_the_exit_codes(quorker: Quorker) -> None:
     assert "Exit codes: 0 ok, 1 refused" in ok(quorker("--help"))
 
 
-@pytest.mark.slow
 def test_node_command_refuses_a_data_directory_that_another_process_uses(
     quorker: Quorker, node: str, tmp_path: Path
 ) -> None:

@@ -22,6 +22,8 @@ from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 from quorker import App, NO_RETRY
 app = App("shop")
@@ -117,7 +119,6 @@ def rows(ran: Ran) -> list[list[str]]:
     return [re.split(r" {2,}", line) for line in ok(ran).splitlines()]
 
 
-@pytest.mark.slow
 def test_ls_lists_recurring_jobs(quorker: Quorker) -> None:
     heads, everything, europe, tidy = rows(quorker("ls"))
     assert heads == ["RECURRING", "WHEN", "NEXT", "FIRED", "STATE", "CALL"]
@@ -318,7 +319,6 @@ def test_client_declares_its_schedules_only_if_it_runs_jobs(quorker: Quorker, no
         until(lambda: ids_at(node.address) == [*IDS, "yearly"])
 
 
-@pytest.mark.slow
 def test_prune_removes_what_the_code_no_longer_declares(quorker: Quorker) -> None:
     assert ok(quorker("prune", "--app", "shop:app", "--yes")) == "no recurring job matches\n"
     *table, last = ok(quorker("prune", "--app", "fewer:app", "--dry-run")).splitlines()

@@ -11,6 +11,8 @@ import quorker
 from quorker import public_names
 from quorker.cli.program import PARTS
 
+pytestmark = pytest.mark.slow
+
 NEEDED = {
     *(
         "quorker",
@@ -47,13 +49,11 @@ def test_command_list_shows_the_summary_from_the_help_of_each_command(name):
     assert summary == " ".join(text.strip().partition("\n\n")[0].split())
 
 
-@pytest.mark.slow
 def test_python_dash_m_quorker_runs_the_command_line():
     done = python("-m", "quorker", "flower")
     assert (done.returncode, "write `quorker dashboard`" in done.stderr) == (2, True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("app_first", [False, True])
 def test_command_hides_its_modules_from_the_garbage_collector_but_never_an_app(app_first):
     before = "from quorker import App; app = App('shop')" if app_first else "pass"
@@ -69,7 +69,6 @@ def test_lazily_imported_package_exposes_its_public_names_and_submodules():
     assert not hasattr(quorker, "Missing")
 
 
-@pytest.mark.slow
 def test_members_and_workers_take_their_version_from_the_code_and_not_from_the_package_metadata():
     """The metadata changes when quorker is upgraded under a running process."""
     modules = "quorker.cli.node, quorker_transport.member.start, quorker.worker.worker"

@@ -12,6 +12,8 @@ from quorker.cli.program import exit_code_of
 from quorker.filters import CallHooks, call_hooks, call_hooks_blocking
 from quorker_jepsen_like.commands import COMMAND
 
+pytestmark = pytest.mark.slow
+
 SHOP = """
 import cyclopts, trio
 from quorker import App
@@ -101,7 +103,6 @@ def test_error_of_a_process_hook_is_logged_with_its_traceback(monkeypatch, caplo
     assert "in open_database" in caplog.text
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("error", "use", "code"),
     [

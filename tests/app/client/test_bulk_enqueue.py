@@ -30,6 +30,8 @@ from quorker.client.large_batches import GATE_MINUTES
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, EnqueueUnique, Transaction
 
+pytestmark = pytest.mark.slow
+
 app = App("fan-out")
 ran = []
 
@@ -402,7 +404,6 @@ def test_drain_allows_more_attempts_when_many_jobs_are_enqueued_together(quorker
     assert len(app.results(app.enqueue_many(double.call(x) for x in range(20)))) == 20
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_sync_task_in_a_worker_process_can_enqueue_many_jobs_and_read_their_results(members):
     addresses = dict(enumerate(free_addresses(3), 1))

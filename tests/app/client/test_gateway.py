@@ -16,6 +16,8 @@ from quorker_jepsen_like.waiting import until
 from quorker_transport.client import following
 from tests.support.local_cluster import local_cluster
 
+pytestmark = pytest.mark.slow
+
 app = App("crossing")
 
 

@@ -32,6 +32,8 @@ from quorker_core.jobs.commands.catalogue import NewJob, SetLimits
 from quorker_core.jobs.commands.new_job import RetentionByEnd, RetryPolicy, StartOptions
 from quorker_core.jobs.records.limits import StoreLimits
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def engine(tmp_path):

@@ -16,6 +16,8 @@ from quorker.errors import NotConnected
 from quorker.worker import relay
 from quorker_core.errors import Busy, NotApplied, OutOfSpace, Rejected, Unknown
 
+pytestmark = pytest.mark.slow
+
 STATEMENTS = "summary", "read", "delete", "set_aside"
 CALLS_MAX = 200
 

@@ -13,6 +13,8 @@ from starlette.testclient import TestClient
 from quorker.contrib.flask import dashboard
 from quorker.dashboard import asgi, forms
 
+pytestmark = pytest.mark.slow
+
 OWN = {"Sec-Fetch-Site": "same-origin"}
 FORM = {"args": "[8]", "kwargs": '{"name": "a+b&c"}'}
 EDITED = (8,), {"name": "a+b&c"}
@@ -162,7 +164,6 @@ def main():
 """
 
 
-@pytest.mark.slow
 def test_forms_work_in_django_with_django_tasks(tmp_path):
     (tmp_path / "project.py").write_text(DJANGO_PROJECT)
     command = [sys.executable, "-c", "import project; project.main()"]

@@ -16,7 +16,7 @@ from quorker.dashboard.job_actions import ACTIONS
 from quorker_core.jobs.commands.catalogue import CompleteJob, FailJob, FetchJobs
 from quorker_transport.clock import wall_ms
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 OWN = {"Sec-Fetch-Site": "same-origin"}
 HUGE = "9" * 400
 TERMS = [
@@ -58,7 +58,6 @@ async def confirmation(browser, see, action, **query):
     return {attrs["name"]: attrs["value"] for _, attrs in page.tags if attrs.get("type") == "hidden"}
 
 
-@pytest.mark.slow
 async def test_bulk_actions_of_pages_and_api_change_only_jobs_that_the_same_search_lists(
     shop, open_dashboard, see
 ):
@@ -87,7 +86,6 @@ async def test_bulk_actions_of_pages_and_api_change_only_jobs_that_the_same_sear
     assert changes >= 10
 
 
-@pytest.mark.slow
 async def test_bulk_commands_change_only_jobs_that_job_ls_lists_with_the_same_filters(shop, tmp_path, capsys):
     chance, changes = random.Random(35), 0
     async with shop.node(tmp_path, listen="127.0.0.1:0", profile="fast", workers=0) as node:
@@ -166,7 +164,6 @@ async def test_bulk_request_with_a_missing_or_invalid_search_changes_nothing(sho
         assert await states(shop) == before
 
 
-@pytest.mark.slow
 async def test_searches_refuse_parameters_that_they_would_ignore(open_dashboard):
     async with open_dashboard(workers=0) as browser:
         for path in ("jobs?", "jobs.csv?", "jobs.jsonl?", "counts?by=task&"):

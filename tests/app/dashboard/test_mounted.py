@@ -17,6 +17,8 @@ from starlette.testclient import TestClient
 from quorker.dashboard import asgi
 from quorker_core.errors import InvalidInput
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).resolve().parents[3] / "docs/operate/dashboard.md"
 HERE = ("127.0.0.1", 50000)
 OWN = {"Sec-Fetch-Site": "same-origin"}
@@ -39,7 +41,6 @@ def mount(shop, tmp_path):
     return mounting
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_pages_use_the_connection_of_the_app(shop, mount, see, backend):
     with browse(mount(), backend) as browser:

@@ -22,6 +22,8 @@ from quorker.dashboard import asgi
 from quorker.members.loopback_addresses import free_addresses
 from quorker_jepsen_like.waiting import poll
 
+pytestmark = pytest.mark.slow
+
 GUIDE = Path(__file__).resolve().parents[3] / "docs/operate/dashboard.md"
 NGINX = shutil.which("nginx", path=f"{os.environ['PATH']}:/usr/sbin")
 NGINX_CONFIG = """
@@ -58,7 +60,6 @@ async def refusal(browser, path, headers):
         return (await answer.aread()).decode()
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_forwarded_requests_are_refused_with_the_remedy(shop, open_dashboard):
     async with open_dashboard(workers=0) as browser:
@@ -146,7 +147,6 @@ async def nginx(directory, location):
             await process.wait()
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(NGINX is None, reason="needs nginx")
 @pytest.mark.parametrize("prefix", ["/jobs", ""], ids=["keeps the prefix", "removes the prefix"])
 @pytest.mark.trio

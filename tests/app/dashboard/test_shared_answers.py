@@ -7,6 +7,8 @@ import trio
 
 from quorker.dashboard import shared_answers
 
+pytestmark = pytest.mark.slow
+
 LIVE = {"X-Live": "1"}
 
 

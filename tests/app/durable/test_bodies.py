@@ -29,6 +29,8 @@ from quorker import (
 )
 from quorker.testing.memory_gateway import MemoryGateway
 
+pytestmark = pytest.mark.slow
+
 LOOPS = pytest.mark.parametrize("loop", ["asyncio", "trio"])
 
 
@@ -198,7 +200,6 @@ def test_durable_job_can_signal_and_cancel_children_and_read_its_parents_result(
     assert parent.then(flow).result() == ["hello", True, False]
 
 
-@pytest.mark.slow
 def test_worker_with_one_slot_finishes_workflows_with_200_levels_or_1000_child_jobs(app, tmp_path):
     @app.task(durable=True, runs_in="trio")
     async def nest(depth):

@@ -9,6 +9,8 @@ from quorker import current_job
 from quorker.client.operations import run_sync
 from quorker.client.step_records import read_steps
 
+pytestmark = pytest.mark.slow
+
 NOON = datetime(2027, 1, 2, 12)
 
 

@@ -7,6 +7,8 @@ import pytest
 
 from quorker import NO_RETRY, Filter, InvalidInput, JobFailed, JobPending, Retry, StepFailed, current_job
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def ship(app, calls):

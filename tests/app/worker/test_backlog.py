@@ -14,7 +14,7 @@ from quorker_core.jobs.commands.catalogue import STRICT_ORDER, PrefetchJobs
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.client.session_driver import JobReceiver
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 @pytest.fixture(autouse=True)
@@ -141,7 +141,6 @@ async def test_worker_never_runs_more_jobs_than_it_has_slots(app, tmp_path):
     assert max(counts) == 3
 
 
-@pytest.mark.slow
 async def test_each_sync_job_starts_once_even_if_other_jobs_crash_their_process_or_are_cancelled(
     tmp_path, monkeypatch
 ):

@@ -30,7 +30,7 @@ from quorker.worker.watchdog import LeaseOver
 from quorker_core.jobs.commands.new_job import JobGrant, grant_to_wire
 
 FUNCTIONS = Path(__file__).with_name("sync_functions.py")
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 notes: list[Notes] = []
 
 
@@ -97,7 +97,6 @@ async def test_worker_process_returns_results_and_is_reused() -> None:
         assert await result(pool, call("whoami")) == one  # the same process
 
 
-@pytest.mark.slow
 async def test_process_settings_that_a_job_changed_are_restored_before_the_next_job(tmp_path: Path) -> None:
     async with open_child_pool(1) as pool:
         before = await result(pool, call("surroundings"))
@@ -106,7 +105,6 @@ async def test_process_settings_that_a_job_changed_are_restored_before_the_next_
         assert await result(pool, call("surroundings")) == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["session", "connection", "atomic", "autocommit"])
 async def test_transaction_that_a_job_leaves_open_is_rolled_back(how: str) -> None:
     def there(qualname: str, *args: object) -> ChildCall:
@@ -119,7 +117,6 @@ async def test_transaction_that_a_job_leaves_open_is_rolled_back(how: str) -> No
         assert not any((await result(pool, there("open_transactions"))).values())
 
 
-@pytest.mark.slow
 async def test_process_that_a_job_changed_permanently_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -158,7 +155,6 @@ async def test_exception_of_a_task_is_returned_as_a_failure_with_its_types_and_t
         assert await result(pool, call("add", 1, 1)) == 2
 
 
-@pytest.mark.slow
 async def test_results_that_cannot_be_stored_are_failures() -> None:
     async with open_child_pool(2) as pool:
         failed = await failure(pool, call("give_back_an_object"))
@@ -177,7 +173,6 @@ async def test_job_fails_if_its_function_or_module_does_not_exist() -> None:
         assert (await failure(pool, lost)).kind == "ModuleNotFoundError"
 
 
-@pytest.mark.slow
 async def test_death_of_the_process_is_a_failure_with_its_cause() -> None:
     async with open_child_pool(2) as pool:
         failed = await failure(pool, call("crash"))
@@ -200,7 +195,6 @@ async def test_subprocesses_of_a_task_are_killed_when_its_worker_process_dies(al
     await alive.wait_gone()
 
 
-@pytest.mark.slow
 async def test_prints_go_to_stderr_and_stdin_is_empty(capfd) -> None:
     async with open_child_pool(2) as pool:
         assert await result(pool, call("print_and_read")) == ""
@@ -209,7 +203,6 @@ async def test_prints_go_to_stderr_and_stdin_is_empty(capfd) -> None:
     assert err == "x" * 200_000 + "\n\\udc80\nstraight to the descriptor\n"
 
 
-@pytest.mark.slow
 async def test_stdout_that_a_module_takes_at_its_import_is_the_real_one(capfd, tmp_path, monkeypatch):
     monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     modules = {
@@ -225,7 +218,6 @@ async def test_stdout_that_a_module_takes_at_its_import_is_the_real_one(capfd, t
         assert capfd.readouterr() == ("logged\nrewrapped\n", "printed\n")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("function", ["hang", "hang_with_a_program"])
 async def test_cancelling_a_job_kills_its_worker_process_and_the_subprocesses_of_the_task(
     alive: Alive, function: str
@@ -239,7 +231,6 @@ async def test_cancelling_a_job_kills_its_worker_process_and_the_subprocesses_of
         assert await result(pool, call("add", 1, 1)) == 2
 
 
-@pytest.mark.slow
 async def test_busy_worker_process_dies_with_its_node(alive: Alive) -> None:
     """The node is a separate process, killed with SIGKILL."""
     node = (
@@ -290,7 +281,6 @@ async def test_closing_the_pool_leaves_no_process() -> None:
         os.kill(pid, 0)
 
 
-@pytest.mark.slow
 async def test_process_that_starts_while_the_pool_closes_is_ended(monkeypatch: pytest.MonkeyPatch) -> None:
     """The first process takes a second to exit, and the second one starts meanwhile."""
     started: list[trio.Process] = []
@@ -309,7 +299,6 @@ async def test_process_that_starts_while_the_pool_closes_is_ended(monkeypatch: p
     assert all(process.returncode is not None for process in started)
 
 
-@pytest.mark.slow
 async def test_burst_of_short_jobs_reuses_a_few_worker_processes() -> None:
     pids: set[int] = set()
 
@@ -324,7 +313,6 @@ async def test_burst_of_short_jobs_reuses_a_few_worker_processes() -> None:
     assert len(pids) < 10
 
 
-@pytest.mark.slow
 async def test_pool_still_works_after_a_wait_for_a_free_process_is_cancelled(alive: Alive) -> None:
     async with open_child_pool(1) as pool:
         async with trio.open_nursery() as nursery:
@@ -414,7 +402,6 @@ async def test_forked_processes_end_with_their_worker_process(alive: Alive) -> N
         await alive.wait_gone()
 
 
-@pytest.mark.slow
 async def test_forked_process_cannot_reach_the_store() -> None:
     async with open_child_pool(1) as pool:
         with trio.fail_after(60):
@@ -446,7 +433,6 @@ async def test_thread_that_outlives_its_job_does_not_take_messages_meant_for_the
         assert await result(pool, call("hear_left_thread"), echo) == ["the job", "the thread"]
 
 
-@pytest.mark.slow
 async def test_job_finishes_even_if_a_thread_that_it_started_still_waits_for_a_reply() -> None:
     asked = trio.Event()
 
@@ -468,7 +454,6 @@ async def lose(pool: ChildPool, alive: Alive) -> None:
         await pool.run(call("hold_interpreter", alive.path, 600), no_requests, notes.append)
 
 
-@pytest.mark.slow
 async def test_task_stuck_in_c_code_is_killed_when_its_lease_ends(alive: Alive) -> None:
     lease_seconds = math.inf
     async with open_child_pool(1, lambda: lease_seconds) as pool, trio.open_nursery() as nursery:
@@ -502,7 +487,6 @@ async def test_import_of_a_task_is_killed_when_its_lease_ends(tmp_path: Path) ->
             await pool.run(hanging, no_requests, notes.append)
 
 
-@pytest.mark.slow
 async def test_task_in_a_worker_process_keeps_running_while_its_lease_is_renewed(alive: Alive) -> None:
     """Each renewal lasts half as long as the function."""
     async with open_child_pool(1, lambda: 1.5) as pool, trio.open_nursery() as nursery:
@@ -510,7 +494,6 @@ async def test_task_in_a_worker_process_keeps_running_while_its_lease_is_renewed
         assert await result(pool, call("hold_interpreter", alive.path, 3)) == "done"
 
 
-@pytest.mark.slow
 async def test_timeout_is_not_reported_as_lack_of_memory(alive: Alive) -> None:
     async with open_child_pool(1) as pool, trio.open_nursery() as nursery:
         nursery.start_soon(alive.wait_started)
@@ -522,7 +505,6 @@ async def test_timeout_is_not_reported_as_lack_of_memory(alive: Alive) -> None:
         await alive.wait_gone()
 
 
-@pytest.mark.slow
 async def test_job_waits_while_its_module_is_being_edited(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -538,7 +520,6 @@ async def test_job_waits_while_its_module_is_being_edited(
         assert (await failure(pool, wanted)).kind == "SyntaxError", "it was like that when the node began"
 
 
-@pytest.mark.slow
 async def test_import_time_does_not_count_for_the_timeout(tmp_path: Path) -> None:
     """The import counted for the task's timeout. The task was killed while it imported, and each
     retry imported it from the start again."""
@@ -549,7 +530,6 @@ async def test_import_time_does_not_count_for_the_timeout(tmp_path: Path) -> Non
         assert await result(pool, instant) == 1
 
 
-@pytest.mark.slow
 async def test_killed_watchdog_is_replaced(alive: Alive) -> None:
     lease_seconds = math.inf
     async with open_child_pool(1, lambda: lease_seconds) as pool, trio.open_nursery() as nursery:

@@ -11,7 +11,7 @@ from pydantic import BaseModel, model_validator
 from quorker import NO_RETRY, App, Filter, JobFailed, current_job
 from quorker_jepsen_like.waiting import wait_until
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 class Turns(trio.abc.Instrument):

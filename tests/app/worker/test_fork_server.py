@@ -12,6 +12,8 @@ from quorker_core.errors import InvalidInput
 from tests.app.worker.test_app_loading import run_project
 from tests.app.worker.test_children import FUNCTIONS, call, failure, no_requests, result
 
+pytestmark = pytest.mark.slow
+
 TASKS = """
 import os, random, signal, time
 from quorker import App, NO_RETRY
@@ -57,7 +59,6 @@ print(json.dumps(seen))
 """
 
 
-@pytest.mark.slow
 def test_app_is_imported_once_for_each_fork_server(tmp_path):
     seen, log = run_project(tmp_path, {"tasks.py": TASKS, "main.py": MAIN})
     first, second, third = (each["imported_in"] for each in seen)
@@ -76,7 +77,6 @@ async def test_forked_process_behaves_like_a_new_interpreter():
         assert set(await result(pool, call("outlive_sigterm"))) == {-15}
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_module_that_cannot_be_preloaded_stops_no_other_task(caplog):
     async with open_child_pool(1, preload=Preload([ModuleLocation("no_such_module")], no_requests)) as pool:

@@ -24,7 +24,7 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.memory import MemoryStore
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 
@@ -170,7 +170,6 @@ async def test_hanging_threads_do_not_block_other_threads(app: App, serve: Serve
         end.set()
 
 
-@pytest.mark.slow
 async def test_task_that_ignores_cancellation_does_not_delay_shutdown(
     app: App, serve: Serve, autojump_clock: trio.abc.Clock, caplog: pytest.LogCaptureFixture
 ) -> None:

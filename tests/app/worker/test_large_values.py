@@ -23,6 +23,8 @@ from quorker_core.jobs.history.moving import MOVE_EVERY
 from quorker_core.jobs.store import JobStore
 from quorker_transport.member.job_history import HistoryService
 
+pytestmark = pytest.mark.slow
+
 LARGE = b"x" * 100_000
 HOUR_MS = 3_600_000
 
@@ -71,7 +73,6 @@ def sweep(app, grace_ms=0):
         run_sync(app, "", large_values.sweep(app.large_values, grace_ms))
 
 
-@pytest.mark.slow
 def test_large_values_reach_worker_processes_and_asyncio_tasks_and_stay_in_the_history(
     app, task, folder, tmp_path, monkeypatch
 ):
@@ -203,7 +204,6 @@ def test_restored_cluster_reads_but_never_removes_files_from_before_the_restore(
     assert files(folder) == former
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("keeps_name", [False, True], ids=["this version", "as 0.3.0"])
 def test_each_restored_cluster_writes_large_values_to_its_own_directory(
     app, task, folder, tmp_path, monkeypatch, keeps_name

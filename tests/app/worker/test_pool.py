@@ -20,7 +20,7 @@ from quorker.worker.pool import Preload, open_child_pool
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_jepsen_like.waiting import wait_until
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 FUNCTIONS = str(Path(__file__).with_name("short_functions.py"))
 PRELOAD = Preload([ModuleLocation("short_functions", FUNCTIONS)], None)
 
@@ -77,7 +77,6 @@ def only_the_bell_wakes(monkeypatch, run_seconds):
     monkeypatch.setattr("quorker.worker.children.GATHER_SECONDS", 600)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("preload", [None, PRELOAD], ids=["fresh", "forked"])
 async def test_outcomes_gather_until_the_process_has_more_to_say(tmp_path, only_the_bell_wakes, preload):
     ends = {"": 3, "log": 3, "ask": 3, "large": 3, "fail": "ValueError", "die": "WorkerProcessDied"}
@@ -114,7 +113,6 @@ async def test_gathered_outcomes_do_not_wait_for_the_end_of_the_run(tmp_path, ru
     assert slot.outcomes == [0, 1, 2, 3, 4]
 
 
-@pytest.mark.slow
 async def test_each_job_of_a_run_is_counted_with_its_own_duration(tmp_path, monkeypatch, only_the_bell_wakes):
     for name in ("SHORT_SECONDS", "WINDOW_SECONDS", "HOLD_SECONDS"):
         monkeypatch.setattr(f"quorker.worker.backlog.{name}", 600)
@@ -174,7 +172,6 @@ async def test_timeout_fails_only_the_running_job_and_not_the_jobs_sent_to_the_p
     assert (slot.outcomes, slot.held) == (["JobTimeout"], [1, 2])
 
 
-@pytest.mark.slow
 async def test_each_job_runs_once_however_short_the_time_slice_of_the_worker_process(tmp_path, run_seconds):
     slot = Slot(tmp_path, [""] * 400)
     async with open_child_pool(1) as pool:

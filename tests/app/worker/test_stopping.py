@@ -16,7 +16,7 @@ import trio
 from quorker import NO_RETRY, App, JobFailed, JobHandle, OpenConnection, Step, current_job
 from quorker.testing import AppUnderTest
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 PATIENCE_SECONDS = 60
 
@@ -107,7 +107,6 @@ async def test_exception_raised_after_the_timeout_is_reported_instead_of_the_tim
             await (await work.aenqueue()).aresult()
 
 
-@pytest.mark.slow
 async def test_job_fails_even_if_its_worker_process_returns_just_after_the_timeout(
     app: App, serve: Serve, sync_functions: Any
 ) -> None:
@@ -151,7 +150,6 @@ async def test_step_that_ends_early_at_a_shutdown_is_not_recorded(app: App, serv
 
 
 @pytest.mark.parametrize("runs_in", ["thread", "process"])
-@pytest.mark.slow
 async def test_step_that_ends_early_at_the_timeout_of_its_job_is_not_recorded(
     app: App, serve: Serve, sync_functions: Any, monkeypatch: pytest.MonkeyPatch, runs_in: Any
 ) -> None:

@@ -29,7 +29,7 @@ from quorker.options import WorkerSettings
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, OpenSession, ReplaceSessions
 from quorker_transport.member.memory import MemoryStore
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 Serve = Callable[..., AbstractAsyncContextManager[OpenConnection]]
 
 
@@ -271,7 +271,6 @@ async def test_error_during_timeout_cleanup_is_a_failure(
             await (await clean_up_badly.aenqueue()).aresult()
 
 
-@pytest.mark.slow
 async def test_worker_process_is_killed_at_the_timeout(app: App, serve: Serve, sync_functions: Any) -> None:
     register: Any = app.task
     busy = register(timeout=0.2, retry=NO_RETRY)(sync_functions.busy)

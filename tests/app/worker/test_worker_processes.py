@@ -20,7 +20,7 @@ from quorker_jepsen_like.waiting import until
 from tests.app.worker import test_children
 from tests.app.worker.test_children import Alive, failure, no_requests, result
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 def call(qualname, *args):
@@ -50,7 +50,6 @@ async def test_cleanup_after_a_job_keeps_settings_made_by_a_module_that_the_job_
         assert [await result(pool, call("read_settings")) for _ in range(2)] == [kept, kept]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("max_age", "is_reused"), [(0, False), (None, True)])
 async def test_django_connection_is_closed_when_dead_or_too_old(tmp_path, monkeypatch, max_age, is_reused):
     monkeypatch.chdir(tmp_path)
@@ -61,7 +60,6 @@ async def test_django_connection_is_closed_when_dead_or_too_old(tmp_path, monkey
     assert were_open == [False, is_reused, False]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("leaves_thread", [False, True])
 async def test_atexit_handlers_run_before_a_worker_process_ends(tmp_path, leaves_thread):
     async with open_child_pool(1) as pool:
@@ -76,7 +74,6 @@ async def test_exit_handler_that_hangs_is_killed_with_a_warning(monkeypatch, cap
     assert "atexit handlers took over 0.05 s" in caplog.text
 
 
-@pytest.mark.slow
 async def test_idle_worker_process_is_ended_after_the_idle_time_limit(monkeypatch):
     monkeypatch.setattr("quorker.worker.pool.IDLE_SECONDS_MAX", 0.05)
     async with open_child_pool(1) as pool:
@@ -93,7 +90,6 @@ async def test_idle_worker_process_is_kept_on_request(monkeypatch):
         assert await result(pool, call("process_id")) == first
 
 
-@pytest.mark.slow
 @pytest.mark.linux
 async def test_memory_limit_that_is_too_low_for_a_single_job_causes_only_one_warning(caplog):
     async with open_child_pool(1, limits=ProcessLimits(memory_mib=1)) as pool:
@@ -111,7 +107,6 @@ async def test_forking_twice_in_a_task_closes_none_of_its_files_and_blocks_no_si
 
 @pytest.mark.linux
 @pytest.mark.parametrize("end", ["cancelled", "watchdog", "died"])
-@pytest.mark.slow
 async def test_subprocesses_in_their_own_process_group_or_session_end_with_the_job(tmp_path, end):
     alive, lease_seconds = Alive(tmp_path / "alive"), 600
 
@@ -134,7 +129,6 @@ async def test_subprocesses_in_their_own_process_group_or_session_end_with_the_j
 
 
 @pytest.mark.linux
-@pytest.mark.slow
 async def test_each_way_for_a_process_to_die_has_a_message(capfd):
     unnamed = signal.SIGRTMIN + 3
     async with open_child_pool(1) as pool:

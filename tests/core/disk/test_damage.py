@@ -22,6 +22,8 @@ from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import StorageLedger, StoredData, held_by
 from tests.core.disk.witness import Witness
 
+pytestmark = pytest.mark.slow
+
 Image = dict[str, bytes | None]
 SEGMENT: Final = 1024
 MEMBERS: Final = ConfState((1, 2, 3))
@@ -143,7 +145,6 @@ def test_undamaged_directory_recovers_all_acknowledged_data(
     assert outcome(sealed_case.image) == sealed_case.acknowledged
 
 
-@pytest.mark.slow
 def test_flipped_bit_in_an_older_segment_is_reported_as_corruption(case: Case) -> None:
     """The bit may be in the header, in a record, or in the zeros after the records."""
     assert len(case.segments) > 1
@@ -151,7 +152,6 @@ def test_flipped_bit_in_an_older_segment_is_reported_as_corruption(case: Case) -
         assert {outcome(image) for _, image in case.flipped(path)} == {CORRUPT}
 
 
-@pytest.mark.slow
 def test_flipped_bit_loses_at_most_the_last_written_batch(case: Case) -> None:
     """A flip before the last batch is corruption. A flip inside it drops the batch or is
     corruption. A flip after it loses nothing."""
@@ -165,7 +165,6 @@ def test_flipped_bit_loses_at_most_the_last_written_batch(case: Case) -> None:
     assert found["behind"] == {case.acknowledged}
 
 
-@pytest.mark.slow
 def test_flipped_bit_in_a_log_that_is_sealed_as_durable_is_reported_as_corruption(sealed_case: Case) -> None:
     """Damage to the seal itself counts too: it may have hit later records."""
     (*_, newest) = sealed_case.segments
@@ -175,7 +174,6 @@ def test_flipped_bit_in_a_log_that_is_sealed_as_durable_is_reported_as_corruptio
         assert outcome(image) == (CORRUPT if byte < sealed_end else sealed_case.acknowledged)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["STATE.0", "STATE.1"])
 def test_flipped_bit_in_one_of_the_two_state_slots_loses_nothing(name: str, case: Case) -> None:
     assert {outcome(image) for _, image in case.flipped(name)} == {case.acknowledged}
@@ -206,7 +204,6 @@ def test_flipped_bit_in_the_identity_file_is_reported_as_corruption(case: Case) 
     assert {outcome(image) for _, image in case.flipped("IDENT")} == {CORRUPT}
 
 
-@pytest.mark.slow
 def test_damaged_snapshot_is_replaced_by_the_older_one(snapshot_case: Case) -> None:
     older, newest = (path for path in sorted(snapshot_case.image) if path.endswith(".snap"))
     fallback = snapshot_case.ledger.held(SnapshotMeta(4, 2, MEMBERS))
@@ -229,7 +226,6 @@ def test_damaged_snapshot_is_not_removed(snapshot_case: Case) -> None:
     assert any(newest in note for note in storage.notes)
 
 
-@pytest.mark.slow
 def test_truncated_files_are_detected_or_harmless(case: Case, snapshot_case: Case) -> None:
     """Every file is shortened to every possible length."""
     for whole in (case, snapshot_case):

@@ -27,6 +27,8 @@ from quorker_sim.disks.storage_ledger import held_by
 from quorker_transport.directory.disk import LARGE_BYTES, SYNCED_BYTES, Disk, lock_directory
 from tests.core.disk.witness import Witness
 
+pytestmark = pytest.mark.slow
+
 MEMBERS = ConfState((1, 2, 3))
 SMALL = StorageSettings(segment_bytes=65536, reserve_bytes=65536)
 HOLDER = """

@@ -25,6 +25,8 @@ from quorker_core.disk.wal import Record, SegmentHeader, Truncate, first_nonzero
 from quorker_core.errors import ConfigurationError, CorruptionError
 from quorker_core.raft.messages import ConfState, Entry, EntryKind, HardState, SnapshotMeta
 
+pytestmark = pytest.mark.slow
+
 OWNER = Identity(b"the cluster's id", 1, b"the directory id")
 NOTHING_KNOWN = Slot(0, 1, HardState(), 0, 0, 0, 0)
 SIZE = 2048
@@ -382,7 +384,6 @@ def test_newer_format_is_not_reported_as_damage(segment: Segment) -> None:
 # Any bytes at all
 
 
-@pytest.mark.slow
 @given(st.binary(max_size=400), st.integers(0, 400))
 def test_random_bytes_are_never_read_as_a_record(garbage: bytes, offset: int) -> None:
     segment = Segment.begin()

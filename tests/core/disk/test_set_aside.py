@@ -20,6 +20,8 @@ from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, Sn
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from tests.core.disk.witness import Witness
 
+pytestmark = pytest.mark.slow
+
 SEGMENT = 1024
 IDENTITY = Identity(b"the cluster's id", 1, b"the directory id")
 OTHERS_HELP, REJOIN = Trust(others_help=True), Trust(others_help=True, rejoin=True)

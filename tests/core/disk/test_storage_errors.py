@@ -18,6 +18,8 @@ from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.disks.storage_ledger import held_by
 from tests.core.disk.witness import Witness
 
+pytestmark = pytest.mark.slow
+
 Opener = Callable[[ForgetfulFileSystem], LogStorage]
 MEMBERS = ConfState((1, 2, 3))
 EVERY_CALL: dict[str, Callable[[LogStorage], object]] = {

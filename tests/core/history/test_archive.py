@@ -15,6 +15,8 @@ from quorker_transport.history.sqlite import SqliteDatabase
 from tests.support.archived_store import ArchivedStore
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 JOBS = tuple(c.NewJob(f"task{n % 3}", b"arg%03d" % n, f"q{n % 2}", tags=(f"tag{n % 5}",)) for n in range(150))
 
 

@@ -16,6 +16,8 @@ from quorker_core.jobs.records.jobs import job_id_of
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.archived_store import ArchivedStore
 
+pytestmark = pytest.mark.slow
+
 JOB = c.NewJob("task", b"arguments", "unserved")
 
 

@@ -27,6 +27,8 @@ from quorker_core.jobs.levels import LEVELS, NEWEST
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore, declare, every, slots
 
+pytestmark = pytest.mark.slow
+
 HOUR = 3600_000
 TASK = NewJob("task")
 ONE_MORE = EnqueueJobs((TASK,))
@@ -54,7 +56,6 @@ def keep_at_least(lone: LoneStore, ms: int) -> None:
     lone.do(SetRangeInHash(SETTINGS_KEY, ((LEAST_RETENTION, str(ms)),)))
 
 
-@pytest.mark.slow
 def test_store_for_50_jobs_runs_10000_jobs_one_after_the_other() -> None:
     lone = store_for(50, careful=False)
     lone.worker()

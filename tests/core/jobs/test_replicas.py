@@ -17,13 +17,14 @@ from quorker_sim.oracles.store_invariants import check_store, check_successors
 from quorker_sim.selftest.store.traffic import apply_item
 from tests.support.drawn_logs import drawn_log, drawn_store
 
+pytestmark = pytest.mark.slow
+
 PRINT_DIGEST = """
 from tests.support.drawn_logs import drawn_store
 print([drawn_store(seed).digest().hex() for seed in range(3)])
 """
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=settings().max_examples // 12)
 @given(st.integers(0, 2**32), st.sampled_from([*LEVELS]))
 def test_replica_restored_from_a_snapshot_at_any_point_stays_equal(seed: int, level: int) -> None:
@@ -39,7 +40,6 @@ def test_replica_restored_from_a_snapshot_at_any_point_stays_equal(seed: int, le
     assert replica.digest() == store.digest()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("other_seed", ["0", "12345"])
 def test_digest_does_not_depend_on_the_hash_seed(other_seed: str) -> None:
     environment = {**os.environ, "PYTHONHASHSEED": other_seed}

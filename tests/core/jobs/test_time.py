@@ -34,6 +34,8 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 HOUR = 3600 * 1000
 DAY = 24 * HOUR
 

@@ -30,6 +30,8 @@ from quorker_sim.oracles.store_invariants import check_store
 from tests.support.drawn_logs import busy_store
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 ORIGIN = Origin("shop", 1_700_000_000_000)
 FIRST = Position(epoch=7, log_index=1000)
 

@@ -13,6 +13,8 @@ from quorker_core.member.entry_work import COMMAND_WORK, ENTRY_WORK_MAX, take_co
 from quorker_core.member.replica import Replica
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 JOB = c.NewJob("task")
 
 
@@ -49,7 +51,6 @@ def test_entry_has_a_bounded_number_of_small_commands(cluster):
     assert cluster.replicas[3].store.query("counter", {"key": "c"}) == 3000
 
 
-@pytest.mark.slow
 def test_short_commands_that_change_many_jobs_are_spread_over_entries(cluster):
     batches, _ = submit_together(cluster, [c.EnqueueBatch("b", (JOB,) * 400)] * 8)
     values, rounds = submit_together(cluster, [c.CancelBatch(batch[0]) for batch in batches])

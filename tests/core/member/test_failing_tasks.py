@@ -9,6 +9,8 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import failing_tasks
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 class Traffic:
     """Runs the jobs of one task, with the default retries."""

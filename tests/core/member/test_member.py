@@ -34,6 +34,8 @@ from quorker_core.wire.requests import ProposeRefused
 from tests.core.member.conftest import ELECTION_MS
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 class Caller(Wait):
     """A wait that records its end."""

@@ -30,6 +30,8 @@ from quorker_core.member.log_time import LogClock
 from quorker_core.member.replica import Replica
 from quorker_core.raft.effects import DropReason, Persist, ReadReady, Role, Send
 
+pytestmark = pytest.mark.slow
+
 codec: Any = msgpack
 
 

@@ -14,6 +14,8 @@ from quorker_core.member.replica import Replica, ReplicaConfig
 from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import ConfState, HardState, SnapshotMeta
 
+pytestmark = pytest.mark.slow
+
 VOTERS = ConfState((1, 2, 3))
 
 

@@ -31,6 +31,8 @@ from quorker_sim.selftest.store.traffic import apply_item
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 def limited(**limits):
     lone = LoneStore(StoreLimits(**limits))
@@ -42,7 +44,6 @@ def keys(lone, prefix="store"):
     return [each.key for each in store_findings(lone.store, lone.store.wt) if each.code.startswith(prefix)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 def test_health_checks_work_on_any_store_and_do_not_change_it(level):
     """The leader runs them every second, so an error or a side effect would harm the cluster."""
@@ -56,7 +57,6 @@ def test_health_checks_work_on_any_store_and_do_not_change_it(level):
     assert len(codes) >= 3
 
 
-@pytest.mark.slow
 def test_large_waiting_jobs_give_a_warning_before_the_store_is_full():
     lone, seen = limited(max_state_bytes=1 << 20), []
     while ("store_full", "bytes") not in seen:

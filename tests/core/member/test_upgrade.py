@@ -14,6 +14,8 @@ from quorker_core.member.upgrade import FINISH, RAISE_AFTER_MS, Upgrade, finish,
 from quorker_core.raft.effects import Persist, Send
 from quorker_core.raft.messages import LEVEL, AppendEntries, Entry, EntryKind
 
+pytestmark = pytest.mark.slow
+
 NEW, OLD = 4, 3
 
 

@@ -30,6 +30,8 @@ from quorker_core.raft.messages import ConfState, EntryKind
 from quorker_core.raft.progress import ProgressTemplate
 from quorker_core.raft.quorum import JointVoters
 
+pytestmark = pytest.mark.slow
+
 TEMPLATE = ProgressTemplate(last_index=9, max_inflight_messages=4)
 ADD_3 = ChangeStep(ChangeKind.ADD_VOTER, 3)
 steps = st.builds(ChangeStep, st.sampled_from(ChangeKind), st.integers(0, 6))

@@ -15,6 +15,8 @@ from tests.support.transcript.directives import TranscriptRunner
 from tests.support.transcript.node import TranscriptNode
 from tests.support.transcript.parser import parse_transcript
 
+pytestmark = pytest.mark.slow
+
 DIRECTIVES = 150
 OPTIONS = (
     "prevote=true",

@@ -10,6 +10,8 @@ from quorker_core.errors import InvalidInput, ProtocolError
 from quorker_core.wire.frames import HEADER_BYTES, TAG_BYTES, FrameReader, FrameWriter, Outgoing
 from tests.support.wire_corpus import WireCorpus, raw_frame
 
+pytestmark = pytest.mark.slow
+
 LIMIT = 1000
 KEY = b"k" * 32
 OTHER_KEY = b"o" * 32

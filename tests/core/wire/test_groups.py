@@ -12,6 +12,8 @@ from quorker_core.errors import ProtocolError
 from quorker_core.wire.records import INT_MAX, group_names, pack
 from tests.support.wire_corpus import BOMBS
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = st.integers(0, INT_MAX)
 
 

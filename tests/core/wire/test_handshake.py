@@ -39,6 +39,8 @@ from quorker_core.wire.records import INT_MAX, pack, unpack
 from quorker_core.wire.requests import DiallerRole
 from tests.support.wire_corpus import WireCorpus
 
+pytestmark = pytest.mark.slow
+
 CLUSTER = cluster_id_of("prod")
 ONE = PeerIdentity(CLUSTER, 1, b"1" * 16, 1, b"i" * 8)
 TWO = PeerIdentity(CLUSTER, 2, b"2" * 16, 1, b"j" * 8)

@@ -26,6 +26,8 @@ from quorker_core.wire.raft_codec import RaftEncoder, decode
 from quorker_core.wire.records import INT_MAX, pack
 from tests.support.wire_corpus import BOMBS
 
+pytestmark = pytest.mark.slow
+
 NUMBERS = st.integers(0, INT_MAX)
 FIELDS: dict[str, st.SearchStrategy[Any]] = {"int": NUMBERS, "NodeId": NUMBERS, "bool": st.booleans()}
 ENTRY = st.builds(Entry, NUMBERS, NUMBERS, st.binary(max_size=40), st.sampled_from(EntryKind))

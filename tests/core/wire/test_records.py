@@ -24,6 +24,8 @@ from quorker_core.wire.records import (
 )
 from tests.support.wire_corpus import BOMBS
 
+pytestmark = pytest.mark.slow
+
 MSGPACK: Any = msgpack
 
 SCALARS = st.one_of(

@@ -61,6 +61,8 @@ from quorker_core.wire.requests import (
 )
 from tests.support.wire_corpus import BOMBS
 
+pytestmark = pytest.mark.slow
+
 SAMPLES: list[WireRecord] = [
     Ping(1, 2),
     Pong(1, 2, 3),

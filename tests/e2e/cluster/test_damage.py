@@ -22,7 +22,7 @@ from quorker_transport.network.address_book import AddressBook
 from tests.support.calls import enqueue
 from tests.support.local_cluster import LocalCluster, local_cluster
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 SETTINGS: dict[str, Any] = {"segment_bytes": 1 << 16, "snapshot_after_entries": 20, "keep_entries": 5}
 
@@ -94,7 +94,6 @@ async def test_member_with_a_flipped_bit_in_its_log_recovers_and_votes(damaged: 
     await damaged.check(3)
 
 
-@pytest.mark.slow
 async def test_leader_with_a_damaged_log_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(1)
     contents = [damaged.flip(path, 500) for path in damaged.files(1, "wal/*.wal")]
@@ -104,7 +103,6 @@ async def test_leader_with_a_damaged_log_recovers_and_votes(damaged: Damaged) ->
     await damaged.check(1)
 
 
-@pytest.mark.slow
 async def test_damaged_snapshot_falls_back_to_the_previous_one(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     damaged.flip(damaged.files(3, "snap/*.snap")[-1], 5_000)
@@ -113,7 +111,6 @@ async def test_damaged_snapshot_falls_back_to_the_previous_one(damaged: Damaged)
     await damaged.check(3)
 
 
-@pytest.mark.slow
 async def test_member_with_two_damaged_snapshots_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     contents = [damaged.flip(path, 5_000) for path in damaged.files(3, "snap/*.snap")]
@@ -123,7 +120,6 @@ async def test_member_with_two_damaged_snapshots_recovers_and_votes(damaged: Dam
     await damaged.check(3)
 
 
-@pytest.mark.slow
 async def test_member_with_damaged_log_and_snapshots_recovers_and_votes(damaged: Damaged) -> None:
     await damaged.cluster.stop(3)
     contents = [
@@ -134,7 +130,6 @@ async def test_member_with_damaged_log_and_snapshots_recovers_and_votes(damaged:
     await damaged.check(3)
 
 
-@pytest.mark.slow
 async def test_damaged_member_does_not_vote_while_another_member_is_down(damaged: Damaged) -> None:
     """The damaged member needs both other members, even after a restart."""
     cluster = damaged.cluster
@@ -156,7 +151,6 @@ async def test_damaged_member_does_not_vote_while_another_member_is_down(damaged
     await cluster.wait_equal()
 
 
-@pytest.mark.slow
 async def test_empty_directory_is_refused_until_an_operator_accepts_it(damaged: Damaged) -> None:
     cluster = damaged.cluster
     await cluster.stop(3)
@@ -215,7 +209,6 @@ async def test_empty_directory_is_refused_after_all_members_stopped(tmp_path: Pa
         await wait_until(lambda: set(jobs) <= set(cluster[1].replica.store.jobs), "node 1 has the jobs")
 
 
-@pytest.mark.slow
 async def test_outdated_directory_is_refused_until_an_operator_accepts_it(
     damaged: Damaged, tmp_path: Path
 ) -> None:
@@ -238,7 +231,6 @@ async def test_outdated_directory_is_refused_until_an_operator_accepts_it(
     await damaged.check(3)
 
 
-@pytest.mark.slow
 async def test_log_names_the_member_whose_directory_was_replaced_by_an_older_copy(
     damaged: Damaged, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -287,7 +279,6 @@ async def test_damaged_member_of_a_two_member_cluster_refuses_to_start(tmp_path:
                 pass
 
 
-@pytest.mark.slow
 async def test_damaged_member_refuses_to_start_if_its_cluster_has_shrunk_to_two(damaged: Damaged) -> None:
     """The options of the member still name all three."""
     cluster = damaged.cluster

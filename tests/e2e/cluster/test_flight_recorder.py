@@ -33,6 +33,8 @@ from quorker_transport.member.start import open_node
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
 from tests.support.local_cluster import LocalCluster, local_cluster
 
+pytestmark = pytest.mark.slow
+
 Capture = pytest.CaptureFixture[str]
 
 
@@ -99,7 +101,6 @@ def do_nothing(*_: object) -> None:
 # ---------------------------------------------------------------------- purity
 
 
-@pytest.mark.slow
 def test_every_run_of_a_member_has_a_recording(recorded: Recorded) -> None:
     assert [path.name for path in recorded.files] == ["n1.rec", "n1.rec.2", "n2.rec", "n3.rec"]
     for recording in recorded.recordings:
@@ -377,7 +378,6 @@ def test_sent_message_is_not_matched_both_before_and_after_a_restart_of_its_rece
     assert len(sendings) == len(set(sendings)) == 2
 
 
-@pytest.mark.slow
 def test_many_equal_heartbeats_are_matched() -> None:
     beats = 12_000
     sender = part_of(1, *[(at * 10**8, "sent", 2) for at in range(beats)])

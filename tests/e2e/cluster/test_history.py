@@ -13,7 +13,7 @@ from quorker_transport.client.client import open_client
 from quorker_transport.member.node import Node
 from tests.support.local_cluster import LocalCluster
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 async def events(node: Node, kind: str) -> list[dict[str, Any]]:

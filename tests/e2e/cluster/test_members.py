@@ -25,7 +25,7 @@ from quorker_transport.member.start import open_node
 from tests.support.calls import count_up, read_counter
 from tests.support.local_cluster import LocalCluster, local_cluster
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 @pytest.fixture
@@ -93,7 +93,6 @@ async def test_one_member_grows_to_three_and_survives_the_loss_of_one(lone: Loca
     assert await read_counter(lone[3], consistency="linearizable") == 2
 
 
-@pytest.mark.slow
 async def test_members_restart_without_configured_addresses(lone: LocalCluster) -> None:
     await grow(lone, 2, 3)
     await count_up(lone[1])
@@ -104,7 +103,6 @@ async def test_members_restart_without_configured_addresses(lone: LocalCluster) 
     assert await read_counter(lone[1], consistency="linearizable") == 1
 
 
-@pytest.mark.slow
 async def test_new_member_logs_the_command_that_adds_it(
     lone: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -149,7 +147,6 @@ async def test_removed_leader_transfers_its_leadership_first(lone: LocalCluster)
         await leader.change_member(MemberChange(Action.REMOVE, 1))
 
 
-@pytest.mark.slow
 async def test_member_with_a_new_address_is_found(
     lone: LocalCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -192,7 +189,6 @@ async def test_member_with_a_new_directory_cannot_use_the_node_id_of_an_existing
     assert "two members share one id" in str(failure)
 
 
-@pytest.mark.slow
 async def test_members_cannot_be_changed_without_a_majority(lone: LocalCluster) -> None:
     await grow(lone, 2)
     await lone.stop(2)

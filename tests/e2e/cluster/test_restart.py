@@ -12,7 +12,7 @@ from quorker_jepsen_like.waiting import wait_until
 from tests.support.calls import count_up, enqueue, ignore_cancel, read_counter, receive
 from tests.support.local_cluster import LocalCluster, local_cluster
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 SMALL_LOG: dict[str, Any] = {"segment_bytes": 1 << 16, "snapshot_after_entries": 20, "keep_entries": 5}
 
@@ -95,7 +95,6 @@ async def test_new_member_gets_a_snapshot(tmp_path: Path) -> None:
         await cluster.wait_equal()
 
 
-@pytest.mark.slow
 async def test_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -> None:
     async with local_cluster(tmp_path, **SMALL_LOG) as cluster:
         await cluster.elect(1)
@@ -108,7 +107,6 @@ async def test_member_behind_the_compacted_log_gets_a_snapshot(tmp_path: Path) -
         await cluster.wait_equal()
 
 
-@pytest.mark.slow
 async def test_new_member_receives_a_large_snapshot_while_writes_continue(tmp_path: Path) -> None:
     """The snapshot is larger than the window of unacknowledged bytes, so flow control has to
     work."""

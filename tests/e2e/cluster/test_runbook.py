@@ -40,7 +40,7 @@ from tests.transport.network.test_certificates import issue
 
 ROOT = Path(__file__).parents[3]
 MIB = 1 << 20
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 @pytest.fixture
@@ -92,7 +92,6 @@ class Values(StateMachine):
         self.value = state
 
 
-@pytest.mark.slow
 async def test_state_machine_that_cannot_be_saved_or_differs_between_members_is_reported(operator, tmp_path):
     async with local_cluster(tmp_path, 2, machine=Values, cluster=cluster_name(Values, "default")) as two:
         operator.cluster, member = two, MachineConnection(await two.elect(1))
@@ -114,7 +113,6 @@ class NewValues(Values):
         self.value = state and 1 / (state - 1)
 
 
-@pytest.mark.slow
 async def test_failed_migration_and_large_state_are_reported(operator, tmp_path, monkeypatch, caplog):
     caplog.set_level("INFO", "quorker.transport.node")
     monkeypatch.setattr(Values, "apply", lambda self, command: setattr(self, "value", command))
@@ -148,7 +146,6 @@ async def test_unreachable_member_is_reported_and_the_suggested_remedy_ends_the_
     await operator.sees_end("member_unreachable")
 
 
-@pytest.mark.slow
 async def test_member_whose_packets_are_dropped_is_unreachable(operator, three, monkeypatch):
     monkeypatch.setattr(silence, "SILENT_MS", 0)
     receive_all = RequestHandler.on_peer_messages
@@ -166,7 +163,6 @@ async def test_member_whose_packets_are_dropped_is_unreachable(operator, three, 
     await operator.sees_end("member_unreachable")
 
 
-@pytest.mark.slow
 async def test_cluster_that_lost_its_majority_is_restored_from_the_last_member_with_paused_queues(
     operator, three, tmp_path
 ):
@@ -213,7 +209,6 @@ async def test_member_that_gets_no_entries_is_reported_as_behind(operator, three
     await operator.sees_end("member_behind")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("source", ["finding", "exit"])
 async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch, tmp_path, source):
     three[3].replica.store.chain = bytes(16)
@@ -242,7 +237,6 @@ async def test_member_with_a_diverged_state_rejoins(operator, three, monkeypatch
     await operator.sees_end("members_disagree")
 
 
-@pytest.mark.slow
 async def test_second_cluster_of_a_member_that_lost_its_disk_is_reported_until_it_rejoins(
     operator, three, tmp_path, monkeypatch
 ):
@@ -273,7 +267,6 @@ async def keep_writing(connection):
         await trio.sleep(0.05)
 
 
-@pytest.mark.slow
 async def test_wrong_clock_is_reported_until_it_is_corrected(operator, three, monkeypatch, nursery):
     monkeypatch.setattr(clocks, "CHECK_MS", 100)
     wrong, tick = three[3].replica, type(three[3].replica).tick
@@ -286,7 +279,6 @@ async def test_wrong_clock_is_reported_until_it_is_corrected(operator, three, mo
     await operator.sees_end("clock_skew")
 
 
-@pytest.mark.slow
 async def test_leader_with_a_wrong_clock_is_named_and_hands_over(operator, three, monkeypatch, nursery):
     monkeypatch.setattr(clocks, "CHECK_MS", 100)
     wrong, tick = three[1].replica, type(three[1].replica).tick
@@ -304,7 +296,6 @@ async def test_leader_with_a_wrong_clock_is_named_and_hands_over(operator, three
     nursery.cancel_scope.cancel()
 
 
-@pytest.mark.slow
 async def test_certificate_is_reported_before_and_after_its_end_until_it_is_renewed(
     operator, tmp_path, monkeypatch
 ):
@@ -337,7 +328,6 @@ async def test_overloaded_leader_is_reported_until_the_load_ends(operator, node,
 # Disks --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_disk_that_jobs_have_filled_is_freed_by_deleting_them(operator, node, monkeypatch):
     def free_bytes(files):
         used = 0
@@ -370,7 +360,6 @@ async def test_disk_that_jobs_have_filled_is_freed_by_deleting_them(operator, no
     await operator.sees_end("disk_low")
 
 
-@pytest.mark.slow
 async def test_leader_with_a_slow_disk_transfers_its_leadership(operator, tmp_path, monkeypatch):
     sync = RealFileSystem.fdatasync
 
@@ -498,7 +487,6 @@ async def free_batches(operator, node):
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("limit", store_health._REMEDIES)
 async def test_remedy_frees_each_limit_of_the_store(operator, node, limit):
     await globals()[f"free_{limit}"](operator, node)
@@ -508,7 +496,6 @@ async def test_remedy_frees_each_limit_of_the_store(operator, node, limit):
 # Jobs ---------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 async def test_queue_is_reported_as_paused_then_without_a_worker_then_with_too_few_workers(
     operator, node, monkeypatch
 ):
@@ -530,7 +517,6 @@ async def test_queue_is_reported_as_paused_then_without_a_worker_then_with_too_f
             await operator.sees_end("queue_late")
 
 
-@pytest.mark.slow
 async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_reported_and_fixed(operator, node):
     await operator.run("tenant set acme --waiting-max 2")
     await operator.run("limit pause book")
@@ -560,7 +546,6 @@ async def test_tenant_over_quota_paused_limit_and_blocked_ordered_key_are_report
         await operator.sees_end("key_held")
 
 
-@pytest.mark.slow
 async def test_task_that_no_worker_has_is_reported(operator, node):
     job = c.EnqueueJobs((c.NewJob("new"),))
     async with working(node, tasks=("old",)):
@@ -592,7 +577,6 @@ async def test_time_zone_that_the_leader_does_not_know_is_reported(operator, nod
     await operator.sees_end("schedule_broken")
 
 
-@pytest.mark.slow
 async def test_schedule_whose_key_is_held_after_an_error_is_reported(operator, node):
     job = c.NewJob("t", unique_key="poll", retry=c.RetryPolicy(1, (10**9,)))
     async with working(node, durable=(("t", 1),)) as worker:
@@ -613,7 +597,6 @@ async def test_schedule_whose_key_is_held_after_an_error_is_reported(operator, n
         assert "its code has changed" in await operator.carries_out(finding, "`quorker job show {}` prints")
 
 
-@pytest.mark.slow
 async def test_task_that_keeps_failing_is_reported_and_only_its_retries_are_run(operator, node):
     async with working(node, 13) as worker:
         moved, *ids = await node.submit(
@@ -648,7 +631,6 @@ async def test_exception_in_a_health_check_is_logged_once_and_the_member_keeps_r
     assert caplog.text.count("cannot check its jobs") == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("front_end", ["command line", "dashboard"])
 async def test_history_gap_that_no_member_can_fill_is_reported_and_can_be_forgotten(
     operator, node, front_end
@@ -672,7 +654,6 @@ async def test_history_gap_that_no_member_can_fill_is_reported_and_can_be_forgot
     await operator.sees_end("history_gap")
 
 
-@pytest.mark.slow
 async def test_damaged_history_is_logged_and_its_gap_is_not_forgotten_while_a_member_may_have_the_jobs(
     operator, three, monkeypatch, caplog
 ):

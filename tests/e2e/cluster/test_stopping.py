@@ -16,7 +16,7 @@ from quorker_transport.member.start import open_node
 from tests.support.calls import enqueue, ignore_cancel, receive
 from tests.support.local_cluster import QUICK, LocalCluster
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 
 def session_names(node: Node) -> set[str]:
@@ -47,7 +47,6 @@ async def test_jobs_of_a_stopping_member_run_elsewhere_without_a_spent_attempt(
     assert [cluster[3].replica.store.jobs[job_id].lost for job_id in ids] == [0, 0, 0]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("number", [1, 2])
 async def test_session_of_a_stopped_member_is_closed(cluster: LocalCluster, number: int) -> None:
     await cluster.stop(number)
@@ -56,7 +55,6 @@ async def test_session_of_a_stopped_member_is_closed(cluster: LocalCluster, numb
     assert f"node-{number}" not in session_names(cluster[3])
 
 
-@pytest.mark.slow
 async def test_cancelled_member_releases_its_jobs(cluster: LocalCluster, tmp_path: Path) -> None:
     config = cluster.configs[3]
     await cluster.stop(3)

@@ -27,6 +27,8 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 
+pytestmark = pytest.mark.slow
+
 SLOW_CLOCK = ClockKnobs(-20_000, 1_000)
 Judge = Callable[[Case], str]
 

@@ -20,6 +20,8 @@ from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 CASE = Case(seed=1, jobs=JobsKnobs())
 
 

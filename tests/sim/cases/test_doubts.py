@@ -9,6 +9,8 @@ from quorker_sim.cases.scenario import Scenario, dump, parse
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.warning import SimulationWarning
 
+pytestmark = pytest.mark.slow
+
 PAUSE = {"kind": "pause", "at": "500ms", "for": "2s"}
 CLIENT_PAUSE = {"kind": "client-pause", "at": "500ms", "for": "100ms"}
 
@@ -21,7 +23,6 @@ def test_fault_lasts_as_planned_if_the_scenario_does_not_limit_the_chaos():
     assert times_of(run(parse({"plan": [PAUSE]})).check(), "resume") == {"n1": 2.5 * SECOND}
 
 
-@pytest.mark.slow
 def test_last_call_meets_the_network_that_the_scenario_describes():
     slow = {"timing": "default", "network": {"median": "100ms"}, "jobs": {"clients": 1, "colocated": 0}}
     slow["ops"] = [{"kind": "enqueue", "node": 1, "at": "8s"}]
@@ -95,7 +96,7 @@ def test_key_without_effect_causes_a_warning_unless_a_run_has_saved_it(keys, idl
     parse({**table, "found": {"version": "0.7.0"}})
 
 
-@pytest.mark.parametrize("engine", [{}, pytest.param({"real": True, "jobs": {}}, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("engine", [{}, {"real": True, "jobs": {}}])
 def test_each_fault_that_misses_causes_a_warning(engine):
     crash = {"kind": "crash", "node": 2, "at": "500ms", "for": "300ms"}
     finished = run({"plan": [crash, {**crash, "at": "600ms"}], **engine})

@@ -31,6 +31,8 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[3]
 FAULT = '[[plan]]\nat="1ms"\nfor="1ms"\n'
 ASKED_OF_MEMBER = 'spares=1\n[[ops]]\nat="1ms"\nnode=4\n'
@@ -243,7 +245,6 @@ def test_error_for_an_invalid_scenario_names_the_mistake_and_the_allowed_values(
         parse(text, "f.toml")
 
 
-@pytest.mark.slow
 def test_file_is_found_by_path_or_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     mine = tmp_path / "mine.toml"
@@ -272,7 +273,6 @@ def test_outcome_of_a_run_is_compared_with_the_outcome_that_its_scenario_expects
     assert judge(other, broken) == "breaks liveness: stuck; expected was one vote"
 
 
-@pytest.mark.slow
 def test_required_situation_that_no_run_reached_is_reported() -> None:
     scenario = replace(load("partition-leader"), sometimes=("fault isolate", "fault crash"))
     assert unreached(scenario, [run_case(case) for case in scenario.cases()[:2]]) == ["fault crash"]
@@ -319,7 +319,6 @@ def oracles_in(path: Path) -> set[str]:
     return names | chosen
 
 
-@pytest.mark.slow
 def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None:
     """Those of other protocols are the assertions of their users. The rules for users' state
     machines are described in docs/simulate/state-machines.md, and `runs/test_machines.py` breaks

@@ -29,6 +29,8 @@ from quorker_sim.runs.cluster import Cluster
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import MS
 
+pytestmark = pytest.mark.slow
+
 CASE = Case(
     seed=5,
     chaos_ns=600 * MS,
@@ -58,7 +60,6 @@ def test_object_with_an_index_method_is_accepted_as_a_seed() -> None:
     assert run(CASE, seed=cast("int", Number())).report.digest == run(CASE, seed=7).report.digest
 
 
-@pytest.mark.slow
 def test_run_accepts_a_path_a_scenario_a_case_or_a_scenario_name(tmp_path: Path) -> None:
     scenario = load("partition-leader")
     path = tmp_path / "mine.toml"
@@ -144,7 +145,6 @@ def test_inspection_helpers_return_fault_counts_and_log_entries() -> None:
     assert leader.entries(first, first + 1) == leader.log[:2]
 
 
-@pytest.mark.slow
 def test_store_can_be_inspected() -> None:
     r = run(expand(3, LONG_JOBS))
     node = r.at("1s").leader or r.at("1s").node(1)
@@ -182,7 +182,6 @@ def test_check_raises_if_an_expected_violation_does_not_happen() -> None:
         run(scenario).check()
 
 
-@pytest.mark.slow
 def test_event_and_state_tables_are_rows_that_can_be_written_as_json() -> None:
     r = run(CASE)
     rows = r.table("crash", EventKind.START)
@@ -206,7 +205,6 @@ def test_unknown_node_or_event_kind_is_refused() -> None:
         run(CASE).table("nonsense")
 
 
-@pytest.mark.slow
 def test_importing_quorker_sim_loads_its_submodules_only_on_first_use() -> None:
     script = (
         "import sys, quorker_sim; assert 'simpy' not in sys.modules; from quorker_sim import run, Run, Moment"
@@ -216,7 +214,6 @@ def test_importing_quorker_sim_loads_its_submodules_only_on_first_use() -> None:
         getattr(quorker_sim, "walk")  # noqa: B009  # type checkers would refuse the attribute written directly
 
 
-@pytest.mark.slow
 def test_inspected_state_of_a_real_stack_run_agrees_with_its_events() -> None:
     crash = Fault(1_500 * MS, FaultKind.CRASH, 300 * MS, Target.LEADER)
     ops = (Op(1_200 * MS, OpKind.ENQUEUE, 2),)

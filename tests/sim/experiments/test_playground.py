@@ -25,6 +25,8 @@ from quorker_sim.mutants.mutant import planted
 from quorker_sim.stories.story import EventKind, line_of
 from tests.support.plain_words import assert_plain
 
+pytestmark = pytest.mark.slow
+
 PICTURE = ("members", "links", "messages", "jobs", "events", "now_ms")
 
 
@@ -89,7 +91,6 @@ def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed
     assert not [each for each in told(playground) if re.search(r"\b[nc]\d|\d{5}|nemesis", each)]
 
 
-@pytest.mark.slow
 def test_without_a_fault_each_job_succeeds_at_its_first_start():
     playground = Playground()
     for number in range(12):
@@ -153,7 +154,6 @@ def test_step_button_stops_at_the_next_event_with_its_messages_in_flight():
 
 
 @pytest.mark.parametrize("way", ["rewind", "drop", "link", "forward", "lesson"])
-@pytest.mark.slow
 def test_each_request_of_a_replay_does_little_work(way):
     page = PlaygroundPage()
     view = ask(page, "start_lesson", "lease", False) if way == "lesson" else ask(page, "play", 20_000)
@@ -177,7 +177,6 @@ def test_each_request_of_a_replay_does_little_work(way):
     assert max(after - before for before, after in pairwise(counts)) < 1.5 * WORK_MAX
 
 
-@pytest.mark.slow
 def test_visitor_can_choose_another_time_but_cannot_act_during_a_replay():
     page = PlaygroundPage()
     early = ask(page, "play", 9_000)
@@ -262,7 +261,6 @@ def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
     assert answer["view"] == before
 
 
-@pytest.mark.slow
 def test_playground_imports_only_packages_that_its_web_page_loads():
     script = """
 import runpy, sys
@@ -303,7 +301,6 @@ def play_to_the_end(page):
 
 
 @pytest.mark.parametrize("name", LESSONS)
-@pytest.mark.slow
 def test_lesson_keeps_the_guarantees_with_its_safeguard_on(name):
     page = PlaygroundPage()
     ask(page, "start_lesson", name)
@@ -316,7 +313,6 @@ def test_lesson_keeps_the_guarantees_with_its_safeguard_on(name):
 
 
 @pytest.mark.parametrize("name", LESSONS)
-@pytest.mark.slow
 def test_lesson_without_its_safeguard_breaks_a_guarantee_and_so_does_its_exported_scenario(name):
     page = PlaygroundPage()
     view = ask(page, "start_lesson", name, False)

@@ -13,6 +13,8 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Run, Simulation, SimulationRun, SimulationWarning, Workload, run
 from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 
+pytestmark = pytest.mark.slow
+
 PAGE = Path(__file__).resolve().parents[3] / "docs/simulate/measure.md"
 INCIDENTS = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
 ONE_JOB = """
@@ -29,7 +31,6 @@ def outcomes(finished, *kinds):
     return [row["outcome"] for row in finished.calls(*kinds)]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("number", "wrong_expectation", "other_incident"),
     [
@@ -108,7 +109,6 @@ def test_call_of_a_client_that_crashes_stays_unknown():
     assert finished.longest_wait_ms() == math.inf
 
 
-@pytest.mark.slow
 def test_full_stack_records_the_same_calls():
     kinds = ["enqueue", "lock", "read-linear"]
     ops = [{"kind": kind, "node": 1, "at": "1.5s"} for kind in kinds]
@@ -200,7 +200,6 @@ def test_calls_of_a_simulation_are_its_history():
     assert f"Clients made {len(finished.history)} `ask` calls" in finished.tell()
 
 
-@pytest.mark.slow
 def test_calls_that_a_dead_client_cannot_make_count_as_an_outage():
     cut = run("""
         jobs = { reliable = true }

@@ -20,6 +20,8 @@ from quorker_sim.framework import seed_runs
 from quorker_sim.framework.simulation import simulation_at
 from tests.sim.framework.targets import TARGETS
 
+pytestmark = pytest.mark.slow
+
 SOURCE = """
 import itertools, multiprocessing, os, pathlib, signal, time
 from quorker_sim import Host, Hosts, Simulation, Workload
@@ -126,7 +128,6 @@ def test_simulation_that_cannot_be_imported_stays_in_its_process():
         assert asking("hosts").search(3, jobs=2).runs == 3
 
 
-@pytest.mark.slow
 def test_processes_give_the_same_evidence_and_pass_on_warnings(checking, tmp_path):
     simulation = checking(
         "pathlib.Path(f'{os.getpid()}.pid').touch()",
@@ -141,7 +142,6 @@ def test_processes_give_the_same_evidence_and_pass_on_warnings(checking, tmp_pat
     assert len([*tmp_path.glob("*.pid")]) == 3
 
 
-@pytest.mark.slow
 def test_first_failure_wins_although_later_seeds_fail_sooner_or_hang(checking, capsys):
     checking(
         "if seed == 3: wait_for('later')",
@@ -156,20 +156,17 @@ def test_first_failure_wins_although_later_seeds_fail_sooner_or_hang(checking, c
     assert outcomes[0][0]["seed"] == 3
 
 
-@pytest.mark.slow
 def test_process_that_dies_is_an_error_that_names_its_seed(checking):
     with pytest.raises(QuorkerError, match="seed 1 ended with exit code 0") as raised:
         checking("if is_child: os._exit(0)").search(2, jobs=2)
     assert main(str(raised.value).split("`")[1].split()[1:]) == 0
 
 
-@pytest.mark.slow
 def test_error_of_another_process_is_raised_here(checking):
     with pytest.raises(SystemExit, match="misuse"):
         checking("if seed == 1: raise SystemExit('misuse')").search(2, jobs=2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("error", ["AssertionError", "SystemExit"])
 def test_search_has_no_verdict_if_only_other_processes_fail(checking, error):
     with pytest.raises(QuorkerError, match=r"seed 1 passes twice .*the file is locked.*--jobs 1"):
@@ -184,7 +181,6 @@ if is_child: atexit.register(data.unlink, missing_ok=True)
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("jobs", [[], ["--jobs", "2"]])
 @pytest.mark.parametrize("guard", ["", "if data.exists(): "])
 def test_cleanup_at_the_exit_of_another_process_does_not_hide_a_failure(checking, capsys, guard, jobs):
@@ -193,7 +189,6 @@ def test_cleanup_at_the_exit_of_another_process_does_not_hide_a_failure(checking
     assert "planted" in "".join(capsys.readouterr())
 
 
-@pytest.mark.slow
 def test_failure_of_a_run_that_is_not_deterministic_is_not_lost(checking):
     simulation = checking(
         "yield self.cluster.sleep(next(counter))",
@@ -204,7 +199,6 @@ def test_failure_of_a_run_that_is_not_deterministic_is_not_lost(checking):
         assert "by chance" in str(simulation.search(2, jobs=2).failure.shrink().violation)
 
 
-@pytest.mark.slow
 def test_slow_seed_is_named(checking, monkeypatch, capsys):
     monkeypatch.setattr("quorker_sim.campaign.processes.SLOW_SECONDS", 0.01)
     monkeypatch.setattr("quorker_sim.campaign.processes.POLL_SECONDS", 0.01)
@@ -220,7 +214,6 @@ def test_ctrl_c_keeps_a_failure_without_shrinking_it_further(checking, capsys):
     assert load("shrunk.toml").case.custom == simulation.case(0).custom
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("hangs", [False, True])
 def test_ctrl_c_ends_all_processes(checking, tmp_path, hangs):
     checking("if is_child: pathlib.Path('begun').touch()", "wait_for('ever')" * hangs)
@@ -238,7 +231,6 @@ def test_ctrl_c_ends_all_processes(checking, tmp_path, hangs):
     assert hangs or "to continue, pass --first" in printed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", TARGETS)
 def test_every_kind_of_simulation_can_require_determinism(kind):
     assert asking(kind, require_determinism=True).search(2).failure is None
@@ -253,7 +245,6 @@ def test_printed_command_shows_a_difference_between_runs_again(checking, capsys)
     assert "seed 4 breaks runs are deterministic" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_import_that_gives_another_simulation_is_an_error(checking):
     checking("assert is_child or seed != 1")
     exec("simulation = Simulation(Hosts(Echo), Asks)", names := vars(sys.modules["budget_sim"]))  # noqa: S102
@@ -280,7 +271,6 @@ note("imported")
 """
 
 
-@pytest.mark.slow
 def test_no_import_of_the_file_overlaps_another_import_or_a_run(checking, tmp_path):
     checking("note('run')" + PREPARES_DATA)
     assert main(["sim", "test", FILE, "--seeds", "6", "--jobs", "3"]) == 0
@@ -288,19 +278,16 @@ def test_no_import_of_the_file_overlaps_another_import_or_a_run(checking, tmp_pa
     assert events[:10] == ["import", "imported", "run", *["import", "imported"] * 3, "run"]
 
 
-@pytest.mark.slow
 def test_file_that_cannot_be_imported_again_is_an_error(checking):
     with pytest.raises(QuorkerError, match=r"cannot import .*the port is taken.*--jobs 1"):
         checking("pass\nif is_child: raise OSError('the port is taken')").search(4, jobs=2)
 
 
-@pytest.mark.slow
 def test_process_that_dies_in_its_import_is_an_error(checking):
     with pytest.raises(QuorkerError, match=r"cannot import .*ended with exit code 3"):
         checking("pass\nif is_child: os._exit(3)").search(4, jobs=2)
 
 
-@pytest.mark.slow
 def test_imports_of_a_script_do_not_overlap(checking, tmp_path):
     checking("time.sleep(1 if seed == 0 else 0)" + PREPARES_DATA)
     with open(FILE, "a") as script:
@@ -310,7 +297,6 @@ def test_imports_of_a_script_do_not_overlap(checking, tmp_path):
     assert events == ["import", "imported"] * max(5, len(events) // 2)
 
 
-@pytest.mark.slow
 def test_no_further_import_begins_after_ctrl_c(checking, tmp_path, monkeypatch):
     monkeypatch.setattr("quorker_sim.campaign.processes.EXIT_SECONDS", 60)  # The running import can end.
     checking("pass\nif is_child: os.kill(os.getppid(), signal.SIGINT)" + PREPARES_DATA)
@@ -319,7 +305,6 @@ def test_no_further_import_begins_after_ctrl_c(checking, tmp_path, monkeypatch):
     assert (tmp_path / "events").read_text().split() == ["import", "imported"] * 2
 
 
-@pytest.mark.slow
 def test_ctrl_c_ends_an_import_that_hangs(checking, capsys):
     checking("pass\nif is_child: os.kill(os.getppid(), signal.SIGINT); wait_for('ever')")
     with pytest.raises(SystemExit, match=str(EXIT_INTERRUPTED)):
@@ -327,14 +312,12 @@ def test_ctrl_c_ends_an_import_that_hangs(checking, capsys):
     assert "to continue, pass --first 1" in capsys.readouterr().out
 
 
-@pytest.mark.slow
 def test_time_limit_ends_an_import_that_hangs_with_a_warning(checking, monkeypatch):
     monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count().__next__))
     with pytest.warns(SimulationWarning, match="time ran out during the imports"):
         assert checking("pass\nwait_for('ever')").search(time=30, jobs=2).runs == 1
 
 
-@pytest.mark.slow
 def test_imports_that_take_most_of_the_time_give_a_warning(checking, monkeypatch):
     monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=lambda: 20 * os.path.exists("imported")))
     simulation = checking("pass\nif is_child: pathlib.Path('imported').touch()")
@@ -342,7 +325,6 @@ def test_imports_that_take_most_of_the_time_give_a_warning(checking, monkeypatch
         assert simulation.search(4, time=30, jobs=2).runs == 4
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("error::quorker_sim.SimulationWarning")
 def test_message_of_a_failure_may_differ_between_processes(checking):
     assert checking("assert seed != 2, os.getpid()").search(4, jobs=2).failure.case.seed == 2

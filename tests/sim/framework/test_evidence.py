@@ -15,6 +15,8 @@ from quorker_sim.cases.replay import token_of
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
 
+pytestmark = pytest.mark.slow
+
 HOSTS = TARGETS["hosts"][0]
 
 
@@ -148,7 +150,7 @@ def test_search_that_proves_little_warns(parts, warning):
     assert search.warnings == [str(each.message) for each in caught]
 
 
-@pytest.mark.parametrize("name", [pytest.param(name, marks=pytest.mark.slow) for name in TARGETS])
+@pytest.mark.parametrize("name", TARGETS)
 def test_pause_that_a_crash_ends_is_reported(name):
     class Calls(Workload):
         def request(self, client, draw):
@@ -218,7 +220,6 @@ def test_demands_that_would_hold_in_vain_are_named():
     assert "call the function" in str(passes_a_function.run().violation)
 
 
-@pytest.mark.slow
 def test_command_prints_the_evidence_in_lines(tmp_path, monkeypatch, capsys):
     file = tmp_path / "plain_sim.py"
     file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, faults=[])")
@@ -236,7 +237,6 @@ def test_requested_fault_that_never_strikes_is_named():
         Simulation(TARGETS["machine"][0], Puts, members=1, faults=["isolate"]).search(1)
 
 
-@pytest.mark.slow
 def test_command_reports_evidence_on_stdout_and_progress_and_warnings_on_stderr(
     tmp_path, monkeypatch, capsys
 ):

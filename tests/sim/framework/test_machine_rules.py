@@ -12,6 +12,8 @@ from quorker_sim import Linearizable, Simulation, Violation, Workload
 from quorker_sim.framework import checkers
 from quorker_sim.world.warning import SimulationWarning
 
+pytestmark = pytest.mark.slow
+
 Locks = runpy.run_path(str(Path(__file__).parents[3] / "examples/locks/locks.py"))["Locks"]
 
 
@@ -30,7 +32,6 @@ def first_violation(machine, *parts):
     return Simulation(machine, Contend, *parts, faults=[]).search(5).failure.violation
 
 
-@pytest.mark.slow
 def test_lock_service_is_linearizable_under_faults():
     search = Simulation(Locks, Contend, Linearizable).check(8)
     assert (search.undecided, search.calls["ok"] > 50) == (0, True)
@@ -78,7 +79,6 @@ class Doubles(Locks):
         return super().apply(command)
 
 
-@pytest.mark.slow
 def test_upgrade_with_a_version_keeps_every_answer():
     class Versioned(Doubles):
         code_version, previous_code = 2, Locks
@@ -112,7 +112,6 @@ def test_upgrade_passes_through_each_version_and_counts_its_switches():
     assert "switched to code_version 3 in 2 runs" in str(simulation.check(2))
 
 
-@pytest.mark.slow
 def test_later_deploy_may_drop_the_previous_code(tmp_path, monkeypatch, caplog):
     (tmp_path / "deploys.py").write_text(
         "from locks import Locks\n"
@@ -227,7 +226,6 @@ def test_dependence_on_the_process_is_found(line, tmp_path, monkeypatch):
         del sys.modules["own_machine"]
 
 
-@pytest.mark.slow
 def test_correct_machine_passes_in_other_processes(monkeypatch, caplog):
     monkeypatch.syspath_prepend(Path(__file__).parents[3] / "examples/locks")
     try:

@@ -12,6 +12,8 @@ from quorker_sim.cases.nearby import SCHEDULES, nearby
 from quorker_sim.world.kernel import MS
 from tests.sim.framework.targets import TARGETS
 
+pytestmark = pytest.mark.slow
+
 CRASH = Fault(106 * MS, FaultKind.CRASH, 10 * MS)
 AT_SEND = Fault(99 * MS, FaultKind.CRASH, 10 * MS, step=Step.AFTER_SEND)
 

@@ -11,6 +11,8 @@ from quorker_sim.world.kernel import MS, SECOND
 from tests.sim.framework.programs.running import idle
 from tests.sim.framework.targets import app
 
+pytestmark = pytest.mark.slow
+
 SEEDS = range(40)
 
 

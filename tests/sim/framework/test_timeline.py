@@ -17,9 +17,9 @@ from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
 
-on_each_target = pytest.mark.parametrize(
-    "name", ["machine", "hosts", "programs", pytest.param("app", marks=pytest.mark.slow)]
-)
+pytestmark = pytest.mark.slow
+
+on_each_target = pytest.mark.parametrize("name", ["machine", "hosts", "programs", "app"])
 
 
 def calling(name, setup_ms=0):

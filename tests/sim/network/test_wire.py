@@ -25,6 +25,8 @@ from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, Callback, SimKernel
 
+pytestmark = pytest.mark.slow
+
 ENTRIES = tuple(Entry(3, index, b"x" * index) for index in range(7, 40))
 SAID: tuple[tuple[Any, Any], ...] = (
     (AppendEntries(1, 2, 3, 6, 3, ENTRIES, 5, 1), None),
@@ -105,7 +107,6 @@ def test_connection_reset_truncates_the_first_message_in_flight_and_loses_all_of
     assert (network.torn, network.lost) == (1, 3)
 
 
-@pytest.mark.slow
 def test_encoding_messages_as_real_bytes_does_not_change_a_run() -> None:
     """Nothing else in a run depends on the encoded bytes."""
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 5))
@@ -127,7 +128,6 @@ def test_encoding_messages_as_real_bytes_does_not_change_a_run() -> None:
     assert real.violation is None
 
 
-@pytest.mark.slow
 def test_run_with_resets_recovers() -> None:
     ops = tuple(Op(at * MS, OpKind.PROPOSE, 0) for at in range(150, 600, 2))
     plan = tuple(

@@ -24,6 +24,8 @@ from quorker_sim.oracles.general.starts import Starts
 from quorker_sim.oracles.store_invariants import check_store
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 TAKE_ONE = c.Subscribe(("default",), 1, durable=(("durable", 1),))
 
 

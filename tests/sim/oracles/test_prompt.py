@@ -16,8 +16,9 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.prompt.sessions import WatchedSession
 from quorker_sim.runs.cluster import run_case
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.parametrize(
     ("name", "oracle"),
     [

@@ -37,6 +37,8 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
 
 
@@ -78,7 +80,6 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
     assert any(case.machine.snapshot_failure_ppm for case in cases)
 
 
-@pytest.mark.slow
 def test_run_with_every_action_is_reproducible_without_a_real_connection(monkeypatch):
     monkeypatch.setattr(socket.socket, "connect", None)
     case = using(*(each for each in ACTIONS if each != "fill"), "workflow", "restore", restores=True)
@@ -88,7 +89,6 @@ def test_run_with_every_action_is_reproducible_without_a_real_connection(monkeyp
     assert run_case(case_of(token_of(case))[0]) == report
 
 
-@pytest.mark.slow
 def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_stalls():
     plan = [Fault((900 + 100 * node) * MS, FaultKind.UPGRADE, MS, node=node) for node in (1, 2, 3)]
     case = using(
@@ -103,7 +103,6 @@ def test_operator_upgrades_and_replaces_members_while_snapshots_fail_and_a_disk_
     assert {"member added", "member removed", "snapshot failed"} <= {*report.sometimes}
 
 
-@pytest.mark.slow
 def test_real_stack_runs_thorough_checks_and_warns_that_it_skips_promptness_checks(monkeypatch):
     checked = []
     monkeypatch.setattr("quorker_sim.real.log.require_invariants", lambda name, _: checked.append(name))
@@ -174,14 +173,12 @@ def test_oracle_rejects_removing_a_member_if_no_majority_remains():
     assert first_violation("removal-leaves-no-majority", case) == "members change as asked"
 
 
-@pytest.mark.slow
 def test_oracle_rejects_prefetched_jobs_that_return_to_their_queue_in_the_wrong_order():
     case = using("burst", "burst", jobs=JobsKnobs(clients=1, colocated=0, slots=1))
     assert run_case(case).violation is None
     assert first_violation("prefetched-jobs-return-reversed", case) == "workers keep their bounds"
 
 
-@pytest.mark.slow
 def test_overwritten_membership_change_is_not_acknowledged_after_a_snapshot_replaced_it(monkeypatch):
     monkeypatch.setattr("quorker_sim.real.operator.is_cut_off", lambda _: True)
     case = using(
@@ -191,20 +188,17 @@ def test_overwritten_membership_change_is_not_acknowledged_after_a_snapshot_repl
     assert [run_case(replace(case, seed=seed)).violation for seed in range(2)] == [None, None]
 
 
-@pytest.mark.slow
 def test_membership_change_that_is_acknowledged_but_not_made_is_rejected():
     case = using("read", voters=3, spares=1, ops=[Op(1_100 * MS, OpKind.ADD_MEMBER, 4)])
     assert first_violation("follower-drops-a-change-of-members", case) == "members change as asked"
 
 
-@pytest.mark.slow
 def test_wait_for_a_batch_ends_exactly_at_its_deadline():
     """In a member's process, such a wait would otherwise loop while simulated time stands still."""
     case = using(*6 * ["batch"], jobs=JobsKnobs(clients=1, colocated=1, slots=1))
     assert run_case(case).violation is None
 
 
-@pytest.mark.slow
 def test_oracle_predicts_the_states_of_delayed_jobs_across_an_upgrade_from_level_3(monkeypatch):
     """The raise adds `due_lt` to their current state, which a backup has only from then on."""
     on_entry, seen = AppWorkload.on_entry, []

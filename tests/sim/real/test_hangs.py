@@ -22,6 +22,8 @@ from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.machine import this_machine
 
+pytestmark = pytest.mark.slow
+
 CASE = Case(
     voters=1, chaos_ns=100 * MS, calm_ns=2 * SECOND, jobs=JobsKnobs(clients=1, colocated=0), real=True
 )
@@ -93,7 +95,6 @@ print(site.violation)
 """
 
 
-@pytest.mark.slow
 def test_task_that_ignores_its_cancellation_is_abandoned():
     """Abandoned tasks complain when they are collected, so this run has its own process."""
     ran = subprocess.run(

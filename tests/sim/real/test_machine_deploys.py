@@ -34,6 +34,8 @@ from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.request_handler import ConnectedClient
 from quorker_transport.member.start import open_node
 
+pytestmark = pytest.mark.slow
+
 SEEDS = int(os.environ.get("QUORKER_TEST_DEPLOYS", "3"))
 MEMBERS = {node: address_of(node) for node in (1, 2, 3)}
 SEGMENT_BYTES = 1 << 18
@@ -276,7 +278,6 @@ async def any_deploys(cluster):
         await cluster.check()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_no_sequence_of_deploys_changes_an_answer_or_leaves_no_way_on(seed):
     Deploys(seed).run(any_deploys)
@@ -310,7 +311,6 @@ def test_new_cluster_whose_migration_fails_shows_the_old_code():
     Deploys(0).run(story)
 
 
-@pytest.mark.slow
 def test_commands_cost_as_many_log_entries_with_waiters_as_without(monkeypatch):
     async def entries_of_ten_commands(cluster):
         await trio.sleep(5)

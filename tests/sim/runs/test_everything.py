@@ -16,6 +16,8 @@ from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case
 
+pytestmark = pytest.mark.slow
+
 RULES: Final = {
     "slots-fire-early": "no slot before it is due [J13]",
     "once-fires-all": "missed slots as declared [J13]",

@@ -17,6 +17,8 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.machine_cluster import MachineCluster
 
+pytestmark = pytest.mark.slow
+
 KeyValue = runpy.run_path(str(Path(__file__).parents[3] / "examples/key_value/key_value.py"))["KeyValue"]
 
 
@@ -63,7 +65,6 @@ def first_violation(machine, cluster=Appends):
     return next(filter(None, (run(machine, seed, cluster=cluster).violation for seed in range(30))))
 
 
-@pytest.mark.slow
 def test_commands_apply_once_and_reads_are_linearizable_under_all_faults():
     seen = Counter()
     for profile, seed in itertools.product(("jobs", "jobs-churn", "damaged-jobs", "everything"), range(4)):

@@ -20,7 +20,7 @@ from tests.sim.services.support import DB, URL, connect, one, run_on_db, timed, 
 from tests.sim.services.test_sql_text import TRAPS, comment_forms, name_of, string_forms
 from tests.support.postgres import needs_postgres
 
-pytestmark = needs_postgres
+pytestmark = [pytest.mark.slow, needs_postgres]
 WAIT = "UPDATE t SET n = 1"
 
 
@@ -164,7 +164,6 @@ def test_the_story_shows_binary_values_and_keeps_text_harmless():
     ]
 
 
-@pytest.mark.slow
 def test_the_manual_finds_its_lost_update():
     page, names = (Path(__file__).parents[3] / "docs/simulate/databases.md").read_text(), {}
     exec(page.split("```python\n")[1].partition("```")[0], names)  # noqa: S102
@@ -321,7 +320,6 @@ def test_sql_reaches_no_real_file_program_or_server(tmp_path):
 # ---------------------------------------------------------------------- the setup
 
 
-@pytest.mark.slow
 def test_a_setup_runs_once_and_its_warnings_reach_the_search():
     calls = []
 
@@ -344,7 +342,6 @@ def test_a_setup_runs_once_and_its_warnings_reach_the_search():
     assert len(calls) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("options", "words"),
     [

@@ -24,6 +24,8 @@ from quorker_sim.framework.programs.services.redis.resp import encoded, take_com
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[3]
 CACHE = {"cache": Redis()}
 both_protocols = pytest.mark.parametrize("protocol", [2, 3])
@@ -215,7 +217,6 @@ def test_random_values_follow_the_seed():
     assert b"-ERR" not in first[0]
 
 
-@pytest.mark.slow
 def test_replies_do_not_depend_on_the_hash_seed():
     code = "from tests.sim.services.test_redis import *; print(value_of(draw_from_everything, CACHE))"
     variables = os.environ | {"PYTHONHASHSEED": "12345"}
@@ -286,7 +287,6 @@ def test_story_has_a_short_and_printable_line_for_each_command():
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("hosts", "app", "is_shared"), [(CACHE, None, False), ({}, None, True), (CACHE, App, True)]
 )

@@ -25,6 +25,8 @@ from quorker_sim.world.kernel import MS
 from tests.sim.framework.programs.running import idle
 from tests.support.postgres import needs_postgres
 
+pytestmark = pytest.mark.slow
+
 URL = "postgresql://postgres@db/postgres"
 
 
@@ -160,7 +162,6 @@ async def with_asyncpg():
 
 
 @needs_postgres
-@pytest.mark.slow
 def test_programs_restart_with_each_driver_of_postgresql():
     server, plain = Postgres(), [partial(with_dbapi, each) for each in (psycopg, psycopg2, pg8000)]
     for program in (*plain, with_sqlalchemy, lambda: asyncio.run(with_asyncpg())):

@@ -7,8 +7,12 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
+import pytest
+
 from quorker_sim import Programs, Redis, Simulation, Workload
 from tests.sim.framework.programs.running import run_script
+
+pytestmark = pytest.mark.slow
 
 
 def warm_up():

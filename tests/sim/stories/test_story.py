@@ -19,6 +19,8 @@ from quorker_sim.stories.story import NEMESIS, EventKind, Story, StoryEvent, lin
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SimKernel
 
+pytestmark = pytest.mark.slow
+
 RUNS = [(SHORT, 40), (SHORT, 41), (CHURN, 4), (LONG_JOBS, 3), (LONG_JOBS, 11)]
 
 
@@ -118,7 +120,6 @@ def test_every_delivery_is_caused_by_its_sending(stories: list[Story]) -> None:
         assert sent.details["message"] == event.details["message"]
 
 
-@pytest.mark.slow
 def test_message_that_waited_for_a_write_has_that_write_as_its_cause(stories: list[Story]) -> None:
     """Votes and acknowledgements leave only after a durable write."""
     for story in stories:

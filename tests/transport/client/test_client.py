@@ -54,7 +54,7 @@ from quorker_transport.network.sockets import open_unix
 from tests.support.loopback import SECRET
 from tests.support.loopback_members import Member, Members, Mood
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 NOTICE = encode(NoticeMessage(1, "", b""))[0]
 ENQUEUE = EnqueueJobs((NewJob(task="send", args=b"args", queue="default"),))
@@ -323,7 +323,6 @@ async def test_commands_are_sent_again_when_their_whole_request_fails_and_are_ap
     assert jobs_in(members) == 1
 
 
-@pytest.mark.slow
 async def test_opening_a_session_is_retried_after_a_refusal(caplog: pytest.LogCaptureFixture) -> None:
     async with cluster(1) as members:
         member = members.all[0]
@@ -561,7 +560,6 @@ async def test_shielded_command_still_times_out_after_the_clients_with_block_is_
             await clean_up_after_cancellation(members, Mood.DEAF, 0.05)
 
 
-@pytest.mark.slow
 async def test_closed_client_fails_waiting_and_later_commands() -> None:
     async def wait_in_vain(client: Client) -> None:
         with pytest.raises(Unknown, match="connection was closed"):

@@ -12,7 +12,7 @@ from quorker_transport.client.client import open_client
 from tests.support.loopback_members import Mood
 from tests.support.virtual_members import virtual_members
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 ORDERS = [*permutations((1, 2, 3)), (1, 11, 2, 3)]
 BALANCER = 100
 

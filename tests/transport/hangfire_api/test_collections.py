@@ -12,7 +12,7 @@ from quorker_core.jobs.commands.catalogue import IncrementCounter
 from quorker_transport.hangfire_api.storage import StorageConnection
 from quorker_transport.hangfire_api.transaction import WriteTransaction
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 Advance: TypeAlias = Callable[[int], Awaitable[None]]
 INT64_MAX = 2**63 - 1
@@ -172,7 +172,6 @@ async def test_list_range_is_inclusive_and_clamped(storage: StorageConnection) -
     assert await storage.get_list_count("nothing") == 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("keep_from", "keep_to", "kept"),
     [
@@ -251,7 +250,6 @@ async def test_counter_adds_up_and_is_removed_at_zero(storage: StorageConnection
     assert await storage.get_counter("nothing") == 0
 
 
-@pytest.mark.slow
 async def test_counter_expiry_only_moves_later(storage: StorageConnection, advance: Advance) -> None:
     await write(
         storage,

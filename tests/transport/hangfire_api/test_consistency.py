@@ -10,19 +10,17 @@ import trio
 
 from quorker_transport.hangfire_api.storage import StorageConnection
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 NewJob: TypeAlias = Callable[..., Awaitable[str]]
 
 
-@pytest.mark.slow
 async def test_own_writes_are_visible_at_once(storage: StorageConnection) -> None:
     for number in range(20):
         await storage.set_range_in_hash("k", {"a": str(number)})
         assert await storage.get_value_from_hash("k", "a") == str(number)
 
 
-@pytest.mark.slow
 async def test_linearizable_read_sees_writes_of_others(
     storage: StorageConnection, other: StorageConnection
 ) -> None:
@@ -32,7 +30,6 @@ async def test_linearizable_read_sees_writes_of_others(
         assert await careful.get_value_from_hash("k", "a") == str(number)
 
 
-@pytest.mark.slow
 async def test_own_write_makes_earlier_writes_of_others_visible(
     storage: StorageConnection, other: StorageConnection
 ) -> None:

@@ -14,7 +14,7 @@ from quorker_core.jobs.commands.catalogue import SetQueuePaused
 from quorker_transport.hangfire_api.records import State
 from quorker_transport.hangfire_api.storage import StorageConnection
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 Advance: TypeAlias = Callable[[int], Awaitable[None]]
 NewJob: TypeAlias = Callable[..., Awaitable[str]]
@@ -271,7 +271,6 @@ async def test_reclaimed_jobs_return_to_the_head_oldest_first(
     assert [(await storage.fetch_next_job(["default"])).job_id for _ in ids] == ids
 
 
-@pytest.mark.slow
 async def test_reclaimed_jobs_keep_their_order_after_a_restart(
     storage: StorageConnection, new_job: NewJob, advance: Advance, restart: Callable[[], Awaitable[None]]
 ) -> None:

@@ -11,7 +11,7 @@ from quorker_core.errors import InvalidInput
 from quorker_transport.hangfire_api.records import Invocation, JobData, State
 from quorker_transport.hangfire_api.storage import StorageConnection
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 Advance: TypeAlias = Callable[[int], Awaitable[None]]
 NewJob: TypeAlias = Callable[..., Awaitable[str]]

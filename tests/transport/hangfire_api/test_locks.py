@@ -14,7 +14,7 @@ from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_transport.hangfire_api.records import DistributedLockTimeout
 from quorker_transport.hangfire_api.storage import StorageConnection
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 Advance: TypeAlias = Callable[[int], Awaitable[None]]
 LEASE_MS = 120_000
@@ -135,7 +135,6 @@ async def test_open_session_keeps_its_lock(
             await other.acquire_distributed_lock("jobs", 0)
 
 
-@pytest.mark.slow
 async def test_lock_survives_a_restart(
     storage: StorageConnection, other: StorageConnection, restart: Callable[[], Awaitable[None]]
 ) -> None:
@@ -246,7 +245,6 @@ async def test_lease_out_of_bounds_is_refused(storage: StorageConnection) -> Non
     await storage.maintain(2**40)
 
 
-@pytest.mark.slow
 async def test_transaction_fails_to_commit_if_it_has_lost_its_lock(
     storage: StorageConnection, other: StorageConnection
 ) -> None:

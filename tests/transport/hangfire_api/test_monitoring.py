@@ -23,7 +23,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_transport.hangfire_api.records import ServerContext, State
 from quorker_transport.hangfire_api.storage import StorageConnection
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 MakeJob: TypeAlias = Callable[..., Awaitable[str]]
 Advance: TypeAlias = Callable[[int], Awaitable[None]]
@@ -45,7 +45,6 @@ async def run_one(storage: StorageConnection, error: str = "") -> str:
     return grant.job_id
 
 
-@pytest.mark.slow
 async def test_statistics_count_all_states(storage: StorageConnection, new_job: MakeJob) -> None:
     for _ in range(4):
         await new_job(state="Enqueued", queue="default")
@@ -86,7 +85,6 @@ async def test_statistics_of_an_empty_store_are_zero(storage: StorageConnection)
     assert set((await storage.monitoring.statistics()).values()) == {0}
 
 
-@pytest.mark.slow
 async def test_queues_are_sorted_by_name_and_show_their_first_jobs(
     storage: StorageConnection, new_job: MakeJob
 ) -> None:
@@ -134,7 +132,6 @@ async def test_requeued_jobs_are_first_on_the_page(storage: StorageConnection, n
     assert [entry[0] for entry in await storage.monitoring.enqueued_jobs("default", 1, 2)] == order[1:3]
 
 
-@pytest.mark.slow
 async def test_fetched_page_shows_the_lease(storage: StorageConnection, new_job: MakeJob) -> None:
     job_id = await new_job(state="Enqueued", queue="default")
     fetched = await storage.fetch_next_job(["default"])
@@ -239,7 +236,6 @@ async def test_pages_show_jobs_of_unknown_tasks(storage: StorageConnection) -> N
     )
 
 
-@pytest.mark.slow
 async def test_counts_match_the_jobs_of_each_state(storage: StorageConnection, new_job: MakeJob) -> None:
     for state in ("Processing", "Succeeded", "Failed", "Deleted", "Awaiting"):
         await new_job(state=state)
@@ -358,7 +354,6 @@ async def test_counts_of_yesterday_are_kept(storage: StorageConnection, advance:
     assert sum((await storage.monitoring.counts_by_hour("succeeded")).values()) == 0
 
 
-@pytest.mark.slow
 async def test_monitoring_data_survives_a_restart(
     storage: StorageConnection, new_job: MakeJob, restart: Callable[[], Awaitable[None]]
 ) -> None:

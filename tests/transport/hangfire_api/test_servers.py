@@ -11,7 +11,7 @@ from quorker_core.errors import InvalidInput, Rejected
 from quorker_transport.hangfire_api.records import ServerContext, ServerGone
 from quorker_transport.hangfire_api.storage import StorageConnection
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 Advance: TypeAlias = Callable[[int], Awaitable[None]]
 TIMEOUT_MS = 300_000
@@ -94,7 +94,6 @@ async def test_invalid_server_calls_are_refused(storage: StorageConnection) -> N
         await storage.heartbeat("")
 
 
-@pytest.mark.slow
 async def test_servers_survive_a_restart(
     storage: StorageConnection, restart: Callable[[], Awaitable[None]]
 ) -> None:

@@ -21,7 +21,7 @@ from quorker_transport.hangfire_api.records import Invocation, State, Transactio
 from quorker_transport.hangfire_api.storage import StorageConnection
 from quorker_transport.hangfire_api.transaction import WriteTransaction
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 NewJob: TypeAlias = Callable[..., Awaitable[str]]
 MONTH_MS = 30 * 24 * 3600 * 1000
@@ -100,7 +100,6 @@ async def test_job_created_in_a_transaction_has_its_id_at_once(storage: StorageC
     assert (found.state, found.parameters) == ("Enqueued", {"a": "1", "b": "2"})
 
 
-@pytest.mark.slow
 async def test_transaction_commits_if_its_preconditions_hold(
     storage: StorageConnection, new_job: NewJob
 ) -> None:
@@ -134,7 +133,6 @@ FAILING: list[Precondition] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("condition", FAILING, ids=lambda condition: type(condition).__name__)
 async def test_failed_precondition_changes_nothing(
     storage: StorageConnection, condition: Precondition
@@ -196,7 +194,6 @@ WRONG: list[Callable[[WriteTransaction], Any]] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wrong", range(len(WRONG)))
 async def test_invalid_arguments_are_refused_at_once(storage: StorageConnection, wrong: int) -> None:
     transaction = storage.create_write_transaction()
@@ -258,7 +255,6 @@ READS: list[Callable[[StorageConnection], Awaitable[Any]]] = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("wrong", range(len(READS)))
 async def test_invalid_reads_are_refused(storage: StorageConnection, wrong: int) -> None:
     with pytest.raises(InvalidInput):

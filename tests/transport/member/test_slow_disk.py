@@ -27,6 +27,8 @@ from quorker_transport.member.pacing import SLOW_DISK_ROUNDS, SLOW_DISK_WRITES, 
 from tests.support.calls import enqueue
 from tests.support.local_cluster import local_cluster
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def enqueues(monkeypatch):
@@ -40,7 +42,6 @@ def enqueues(monkeypatch):
     return measure
 
 
-@pytest.mark.slow
 def test_enqueues_of_separate_clients_take_at_most_11_ms_with_a_round_trip_of_2_and_an_fsync_of_5(enqueues):
     assert 9 <= enqueues(8, 12).median_ms <= 11
 
@@ -67,7 +68,6 @@ def test_members_notice_that_their_disks_are_fast_again(enqueues, monkeypatch):
     assert rounds == [SLOW_DISK_ROUNDS] * 3 + [2] * 3
 
 
-@pytest.mark.slow
 def test_log_is_sealed_although_the_thread_always_has_a_next_write(enqueues, monkeypatch):
     sealed_at = {}
 
@@ -96,7 +96,6 @@ def test_disk_is_slow_only_while_all_its_recent_writes_were_slow():
     assert [call.args for call in replica.allow_rounds.call_args_list] == [(SLOW_DISK_ROUNDS,), (2,)]
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_real_leader_writes_in_a_thread_and_steps_down_if_that_write_stalls(tmp_path, monkeypatch):
     monkeypatch.setattr(pacing, "SLOW_DISK_MS", 0)
@@ -135,7 +134,6 @@ async def test_real_leader_writes_in_a_thread_and_steps_down_if_that_write_stall
         assert all(job_id in leader.replica.store.jobs for job_id in ids)
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_follower_whose_disk_stalls_writes_and_seals_only_in_a_thread(tmp_path, monkeypatch):
     monkeypatch.setattr(log_writer, "SEAL_WITHIN_MS", 20)

@@ -23,6 +23,8 @@ from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.log_writer import SEAL_WITHIN_MS
 from quorker_transport.member.start import open_node
 
+pytestmark = pytest.mark.slow
+
 ENQUEUE = EnqueueJobs((NewJob("task", b"", "default"),))
 SECONDS = 20
 

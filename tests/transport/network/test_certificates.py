@@ -17,6 +17,8 @@ from quorker_transport.network.certificates import Lifetime, read_lifetimes
 from quorker_transport.network.tls import TlsPaths
 from tests.support.local_cluster import local_cluster
 
+pytestmark = pytest.mark.slow
+
 DAY = 86_400_000
 
 
@@ -75,7 +77,6 @@ def test_warning_begins_at_a_tenth_of_the_lifetime_and_at_most_30_days_early(day
     assert [lifetime.is_ending(begins_wt + ms) for ms in (-1, 1, 99 * DAY)] == [False, True, True]
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_member_follows_the_certificate_of_a_client_whose_connection_stays_open(tmp_path, monkeypatch):
     monkeypatch.setattr(certificate_reports, "REPORT_SECONDS", 0.01)

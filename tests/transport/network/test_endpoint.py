@@ -17,6 +17,8 @@ from quorker_transport.network.endpoint import (
     parse_endpoint,
 )
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize(
     ("text", "host", "port"),

@@ -32,7 +32,7 @@ from quorker_core.wire.requests import (
 )
 from tests.support.loopback import SECRET, ListeningNode, RawDialler, hello_of, party_of
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
 GROUP = pack([5, 0, [[1, [64]]]])
 BEAT = Heartbeat(2, 1, 5, 4)

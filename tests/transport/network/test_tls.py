@@ -30,6 +30,8 @@ from quorker_transport.network.stream import ConnectionLost, FrameStream, pipe_o
 from quorker_transport.network.tls import Tls, TlsPaths, TlsPipe, certificate_names, names_node
 from tests.support.loopback import CLUSTER, SECRET, ListeningNode, Recorder, host_of_node, party_of
 
+pytestmark = pytest.mark.slow
+
 
 class Authority:
     """Signs certificates and writes them where a node would read them."""

@@ -11,6 +11,8 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_REFUSED, EXIT_USAGE
 
+pytestmark = pytest.mark.slow
+
 SOURCE = """
 from quorker.machines import StateMachine
 from quorker_sim import Simulation, Workload

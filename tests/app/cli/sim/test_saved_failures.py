@@ -19,6 +19,8 @@ from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 
+pytestmark = pytest.mark.slow
+
 SOURCE = """
 from quorker.machines import StateMachine
 from quorker_sim import Simulation, Workload

@@ -27,6 +27,8 @@ from quorker_core.jobs.queries.rows import JobPage
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def channel(url):
@@ -128,7 +130,6 @@ def test_rejected_message_is_kept_as_a_failed_job(channel):
     assert (job["state"], job["error"]) == ("Failed", ["Rejected", "the worker rejected this message"])
 
 
-@pytest.mark.slow
 def test_message_returns_to_its_queue_if_its_outcome_is_refused(url, channel):
     send(channel, "unreported", "a")
     with Connection(url) as connection:
@@ -297,7 +298,6 @@ def test_job_that_celery_did_not_send_is_marked_as_failed(address, channel):
             job.result(timeout=60)
 
 
-@pytest.mark.slow
 def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch):
     from quorker.contrib.broker import client
 

@@ -8,6 +8,8 @@ from kombu.common import Broadcast
 from quorker import App
 from quorker.contrib.celery import options
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("option", ["global_keyprefix", "queue_name_prefix"])
 def test_projects_with_different_prefixes_have_their_own_queues(url, address, option):

@@ -15,6 +15,8 @@ from quorker.contrib.celery.results import WATCHED_MAX
 from quorker_core.jobs.storage_api.keyed import EVICTABLE_FIELD
 from quorker_transport.client.client import Client
 
+pytestmark = pytest.mark.slow
+
 SECONDS = 60
 
 
@@ -64,7 +66,6 @@ def test_too_large_result_is_refused(app):
         app.backend.store_result("large", "a" * 1_200_000, "SUCCESS")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("serializer", ["json", "pickle"])
 def test_result_keeps_the_ids_of_50_000_subtasks(app, serializer):
     app.conf.update(result_serializer=serializer, accept_content=[serializer])
@@ -151,7 +152,6 @@ def test_chord_that_is_applied_twice_sends_its_callback_twice(app):
     assert [run(), run()] == [1, 2]
 
 
-@pytest.mark.slow
 def test_finishing_one_task_of_a_large_chord_reads_little_data(app, monkeypatch):
     """If each part read the whole header, a chord of a thousand parts would take minutes."""
     callback, size = app.signature("shop.total", queue="wide"), chords.ROWS_MAX + 1

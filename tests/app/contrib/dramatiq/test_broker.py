@@ -19,6 +19,8 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.jobs.commands.catalogue import DeleteJob
 from quorker_jepsen_like.waiting import until
 
+pytestmark = pytest.mark.slow
+
 MS = 60_000
 ROOT = Path(__file__).resolve().parents[4]
 
@@ -160,7 +162,6 @@ def test_too_large_messages_and_results_are_refused(broker, url):
         message.get_result()
 
 
-@pytest.mark.slow
 def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch):
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
     with App("shop").node(tmp_path, workers=0, listen="127.0.0.1:0") as node:
@@ -173,7 +174,6 @@ def test_sending_without_members_fails_with_a_short_error(tmp_path, monkeypatch)
         broker.enqueue(Message("default", "lost", (3,), {}, {}))
 
 
-@pytest.mark.slow
 def test_pipeline_continues_after_an_outage(tmp_path, monkeypatch, open_broker, working):
     monkeypatch.setattr(client, "CALL_SECONDS", 1.0)
     monkeypatch.setattr(client, "PATIENT_SECONDS", 1.0)

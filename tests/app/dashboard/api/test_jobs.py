@@ -10,6 +10,8 @@ from quorker.admin import bulk
 from quorker.admin.declared_tasks import publish
 from quorker.admin.reads import run
 
+pytestmark = pytest.mark.slow
+
 API = "/api/v1"
 
 

@@ -9,6 +9,8 @@ from quorker import NO_RETRY, JobFailed
 from quorker.admin.declared_tasks import publish
 from quorker.admin.reads import run
 
+pytestmark = pytest.mark.slow
+
 OWN = {"Sec-Fetch-Site": "same-origin"}
 
 
@@ -38,7 +40,6 @@ async def test_edited_job_gets_other_arguments_and_keeps_everything_else(shop, o
         assert new.unique_key == "one"
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_edit_that_races_with_a_worker_applies_fully_or_is_refused(shop, open_dashboard):
     """Edits race with workers: each job runs once, with the old or with the new arguments."""
@@ -92,7 +93,6 @@ async def test_wrong_arguments_are_explained(shop, open_dashboard, see):
         assert await job.astate() == "Enqueued"
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_edit_keeps_hidden_arguments_without_showing_them(shop, open_dashboard, see):
     @shop.task(hide=["token"])

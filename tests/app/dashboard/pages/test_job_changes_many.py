@@ -6,6 +6,8 @@ import pytest
 
 from quorker.admin import bulk
 
+pytestmark = pytest.mark.slow
+
 OWN = {"Sec-Fetch-Site": "same-origin"}
 FORM = {"q": "", "at": "5", "ids": ""}
 
@@ -31,7 +33,6 @@ async def states_of(jobs):
     return [await job.astate() for job in jobs]
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_all_matches_are_counted_then_changed(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
@@ -68,7 +69,6 @@ async def test_long_bulk_change_continues_over_several_requests(shop, open_dashb
         assert set(await states_of(jobs)) == {"Deleted"}
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_selected_jobs_are_changed_and_others_left_alone(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:

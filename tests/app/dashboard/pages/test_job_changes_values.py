@@ -14,7 +14,7 @@ from dramatiq import Message
 from quorker import Limit
 from quorker.contrib.dramatiq import QuorkerBroker
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 OWN = {"Sec-Fetch-Site": "same-origin"}
 JSON_VALUES = [
     "100\u00a0EUR",
@@ -63,7 +63,6 @@ async def refusal(browser, job, **body):
     return answer.json()["error"]["message"]
 
 
-@pytest.mark.slow
 async def test_editing_one_argument_leaves_the_other_arguments_unchanged(shop, anything, open_dashboard):
     async with open_dashboard(workers=0) as browser:
         for value in JSON_VALUES + OTHER_VALUES:

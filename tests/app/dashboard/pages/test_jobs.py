@@ -10,6 +10,8 @@ import pytest
 from quorker import JobFailed
 from quorker.dashboard.pages import jobs as job_pages
 
+pytestmark = pytest.mark.slow
+
 HOSTILE = """"'><script>alert(1)</script><img src=x onerror=alert(2)>{{7*7}}\u202egnp.exe"""
 
 
@@ -49,7 +51,6 @@ async def test_links_lead_from_the_overview_to_a_failed_job_and_its_traceback(sh
         assert "failed with it" not in shown
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_history_is_shown_by_hour_day_and_week(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -63,7 +64,6 @@ async def test_history_is_shown_by_hour_day_and_week(shop, open_dashboard, see):
         assert "write hour, day, week" in (await browser.get("/?by=year")).text
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_job_links_to_other_jobs_with_its_error(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -79,7 +79,6 @@ async def test_job_links_to_other_jobs_with_its_error(shop, open_dashboard, see)
         assert "Requeue 3 jobs" in see((await browser.get(requeue)).text).text
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_search_for_an_error_text_offers_a_link_to_jobs_with_that_error(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -92,7 +91,6 @@ async def test_search_for_an_error_text_offers_a_link_to_jobs_with_that_error(sh
             assert "no address: nobody" in listed
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_text_of_jobs_is_escaped(shop, open_dashboard, see):
     async with open_dashboard() as browser:
@@ -114,7 +112,6 @@ async def test_text_of_jobs_is_escaped(shop, open_dashboard, see):
         assert "img" not in {tag for tag, _ in see(refused.text).tags}
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_jobs_are_read_in_pages(shop, open_dashboard, see):
     async with open_dashboard(workers=0) as browser:
@@ -127,7 +124,6 @@ async def test_jobs_are_read_in_pages(shop, open_dashboard, see):
         assert len(found) == len(set(found)) == 120
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_invalid_urls_get_an_error_page_with_the_reason(open_dashboard, see):
     async with open_dashboard() as browser:
@@ -168,7 +164,6 @@ async def test_sidebar_counts_the_matching_jobs_by_error_and_queue(shop, open_da
         assert "Queue mail 3 default 1" in see((await browser.get("/jobs")).text).text
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_long_search_says_how_far_back_it_looked(shop, open_dashboard, see, monkeypatch):
     monkeypatch.setattr(job_pages, "SEARCH_SECONDS", 0)

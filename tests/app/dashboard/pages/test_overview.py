@@ -13,8 +13,9 @@ from quorker_jepsen_like.waiting import poll
 from quorker_transport.clock import wall_ms
 from tests.support.local_cluster import local_cluster
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @pytest.mark.trio
 async def test_queue_is_paused_with_a_reason_and_resumed(shop, open_dashboard, see, press):
     async with open_dashboard() as browser:
@@ -90,7 +91,6 @@ async def test_tasks_and_queues_show_only_their_own_jobs(shop, open_embedded, se
         assert "Requeue 1 job" in see((await browser.get(requeue)).text).text
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_lost_members_are_reported_and_stale_answers_are_marked(tmp_path, open_dashboard_of, see):
     async with local_cluster(tmp_path) as cluster:

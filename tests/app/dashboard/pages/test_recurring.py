@@ -13,6 +13,8 @@ from quorker.dashboard.pages.recurring import DAY_MS, clock_warning, day_ticks
 from quorker_core.jobs.queries.rows import RecurringRow
 from quorker_jepsen_like.waiting import poll
 
+pytestmark = pytest.mark.slow
+
 NOON = round(datetime(2026, 12, 14, 12, 30, tzinfo=UTC).timestamp() * 1000)
 
 
@@ -75,7 +77,6 @@ def test_timeline_marks_only_runs_between_the_start_and_end_dates():
     assert day_ticks(row(every_ms=60_000, ended=True), NOON) == []
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_recurring_job_is_run_paused_and_removed(recurring_shop, open_dashboard, see, press):
     async with open_dashboard() as browser:
@@ -154,7 +155,6 @@ def test_daylight_saving_change_that_affects_no_run_causes_no_warning(given):
     assert clock_warning(given, NOON) is None
 
 
-@pytest.mark.slow
 @pytest.mark.trio
 async def test_skipped_slots_are_shown_with_the_job_that_holds_the_key(shop, open_dashboard, see):
     @shop.recurring(every=1, unique="poll", retry=Retry(max=1, delays=["1d"]))

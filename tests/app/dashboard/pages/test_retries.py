@@ -10,7 +10,7 @@ from quorker.admin.reads import run
 from quorker_core.jobs.commands import catalogue as c
 from tests.support.calls import ignore_cancel, receive
 
-pytestmark = pytest.mark.trio
+pytestmark = [pytest.mark.slow, pytest.mark.trio]
 WEEK_MS = 7 * 86_400_000
 
 

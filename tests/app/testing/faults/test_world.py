@@ -23,6 +23,8 @@ from quorker_core.errors import ConfigurationError, InvalidInput
 from tests.app.testing.faults.corpus import Bank, charge, charge_with_key, charged_once
 from tests.app.testing.faults.corpus import app as corpus
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).resolve().parents[4]
 away = SimpleNamespace(bank=None, log=None, cache=None)
 
@@ -44,7 +46,6 @@ def app():
     return App("world")
 
 
-@pytest.mark.slow
 def test_every_kind_of_task_waits_in_virtual_time(app):
     @app.task
     def plain():
@@ -118,7 +119,6 @@ def test_time_module_follows_the_simulated_clock_inside_a_job(app):
     assert try_faults(app, scenario).singles
 
 
-@pytest.mark.slow
 def test_fastapi_and_flask_requests_can_enqueue_jobs_in_a_fault_test(app):
     flask, fastapi = Flask("shop"), FastAPI()
 
@@ -159,7 +159,6 @@ def test_fastapi_and_flask_requests_can_enqueue_jobs_in_a_fault_test(app):
     assert try_faults(app, scenario).singles > 20
 
 
-@pytest.mark.slow
 def test_jobs_wait_for_each_other_and_for_locks(app):
     @app.task
     def child(number):
@@ -389,7 +388,6 @@ for scenario, bug, *_ in PAIRS[::4]:
 """
 
 
-@pytest.mark.slow
 def test_failure_reports_do_not_depend_on_the_hash_seed():
     told = [
         subprocess.run(
@@ -405,7 +403,6 @@ def test_failure_reports_do_not_depend_on_the_hash_seed():
 # ---------------------------------------------------------------------- refusals
 
 
-@pytest.mark.slow
 def test_try_faults_refuses_a_fake_service_object_that_an_earlier_run_already_used():
     bank = Bank()
 

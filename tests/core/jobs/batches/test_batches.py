@@ -27,6 +27,8 @@ from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy, grant_from_w
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 DAY = 24 * 3600 * 1000
 ONCE = RetryPolicy(0)
 CONDITIONS: tuple[ON, ...] = ("success", "failure", "any")

@@ -54,6 +54,8 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.urgency import is_renewal
 from quorker_core.jobs.commands.wire_form import to_wire
 
+pytestmark = pytest.mark.slow
+
 _codec: Any = msgpack
 
 STORAGE_API = [
@@ -335,7 +337,6 @@ values = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(st.integers(0, 100), st.lists(values, max_size=8))
 def test_decoding_raises_no_exception_other_than_bad_command(op: int, fields: list[Any]) -> None:
     try:

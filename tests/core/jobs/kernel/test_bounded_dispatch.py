@@ -8,6 +8,8 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 FOUR_AT_A_TIME = StoreLimits(piece=2)
 JOB = c.NewJob("task")
 

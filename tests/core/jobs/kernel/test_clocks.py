@@ -29,6 +29,8 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.clocks import STRETCHES_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, every, slots
 
+pytestmark = pytest.mark.slow
+
 MINUTE, HOUR = 60 * SECOND, 3600 * SECOND
 DAY = 24 * HOUR
 YEAR = 365 * DAY

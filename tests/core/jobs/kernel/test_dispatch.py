@@ -27,6 +27,8 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import LeaseKind
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 DAY_MS = 24 * 3600 * 1000
 
 

@@ -12,6 +12,8 @@ from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.jobs.records.sessions import Shares
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def lone() -> LoneStore:

@@ -27,8 +27,9 @@ from quorker_sim.selftest.store.traffic import apply_item
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
 
-@pytest.mark.slow
+
 @settings(max_examples=settings().max_examples // 8 + 1)
 @given(st.integers(0, 2**32), st.sampled_from([*LEVELS]))
 def test_bulk_operations_and_packing_of_jobs_do_not_change_the_stores_state(seed: int, level: int) -> None:
@@ -117,7 +118,6 @@ def measure(rounds: int, slots: int, is_restored: bool) -> tuple[int, int]:
     return size, len(gc.get_objects())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_restored", [False, True])
 @pytest.mark.parametrize(("slots", "bytes_max"), [(0, 385), (500, 500)], ids=["waiting", "succeeded"])
 def test_job_with_200_bytes_of_arguments_stays_within_its_memory_budget(
@@ -170,7 +170,6 @@ def bytes_per_job(kind: str, slots: int) -> tuple[float, float]:
 
 
 @pytest.mark.parametrize(("kind", "slots"), [*[(kind, 0) for kind in OPTIONS], ("none", 256), ("usual", 256)])
-@pytest.mark.slow
 def test_counted_bytes_match_the_allocated_memory(isolated, kind: str, slots: int) -> None:
     allocated, counted = isolated(bytes_per_job, kind, slots)
     assert counted == pytest.approx(allocated, rel=0.25)
@@ -209,7 +208,6 @@ def test_ids_that_the_store_did_not_generate_have_no_number(foreign: str) -> Non
     assert number_of(foreign) == 0
 
 
-@pytest.mark.slow
 @given(st.lists(st.lists(st.tuples(st.integers(1, 6), st.integers(1, 30)))), st.randoms())
 def test_retention_index_behaves_like_a_sorted_set(batches, random) -> None:
     with pytest.MonkeyPatch.context() as patched:

@@ -36,6 +36,8 @@ from quorker_sim.selftest.store.traffic import apply_item
 from tests.support.drawn_logs import busy_store, drawn_log, drawn_store
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 def cut(data: bytes, size: int) -> Iterator[bytes]:
     return (data[at : at + size] for at in range(0, len(data), size))
@@ -75,7 +77,6 @@ def test_chunks_have_the_given_size_and_join_to_the_same_bytes(limit: int) -> No
     assert b"".join(chunks) == whole(store)
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=20)
 @given(st.lists(st.integers(1, 3000), min_size=1, max_size=8))
 def test_snapshot_can_be_read_in_chunks_of_any_size(sizes: list[int]) -> None:
@@ -107,7 +108,6 @@ def test_store_digest_equals_the_digest_in_the_snapshot_footer() -> None:
     assert whole(store)[-32:] == store.digest() == store.snapshot().digest()
 
 
-@pytest.mark.slow
 def test_caching_encoded_jobs_does_not_change_the_digest() -> None:
     store, uncached = JobStore(level=NEWEST), JobStore(level=NEWEST)
     for item in drawn_log(11, store):
@@ -150,7 +150,6 @@ def test_every_truncation_is_refused() -> None:
         refused(cut(data[:length], 500))
 
 
-@pytest.mark.slow
 @settings(deadline=None, max_examples=150)
 @given(st.data())
 def test_every_flipped_byte_is_refused(data: st.DataObject) -> None:

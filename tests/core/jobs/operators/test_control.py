@@ -22,6 +22,8 @@ from quorker_core.jobs.records.lifecycle import STATES
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 with_defaults = LEVELS[NEWEST].add_limits  # adds the limits that level 3 lacks
 
 

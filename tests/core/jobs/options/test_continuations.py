@@ -20,6 +20,8 @@ from quorker_core.jobs.kernel.dispatch import held_grants
 from quorker_core.jobs.records.limits import StoreLimits
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 DAY = 24 * 3600 * 1000
 CONDITIONS = ("success", "failure", "any", "deleted")
 

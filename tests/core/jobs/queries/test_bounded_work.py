@@ -11,6 +11,8 @@ from quorker_core.jobs.store import JobStore
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def large_jobs(monkeypatch):

@@ -42,6 +42,8 @@ from quorker_core.jobs.queries.catalogue import QUERIES, check
 from quorker_core.jobs.queries.form import PAGE_ROWS_MAX, REQUIRED, QueryError
 from quorker_core.jobs.store import JobStore
 
+pytestmark = pytest.mark.slow
+
 codec: Any = msgpack
 WT = 1_800_000_000_000
 HUGE = 2**63 - 1
@@ -198,7 +200,6 @@ def asked(draw: st.DrawFn) -> tuple[str, dict[str, Any]]:
     return name, {each: draw(anything) for each in QUERIES[name].arguments if draw(st.integers(0, 9))}
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(asked())
 def test_any_arguments_give_a_value_or_a_query_error(question: tuple[str, dict[str, Any]]) -> None:
@@ -210,7 +211,6 @@ def test_any_arguments_give_a_value_or_a_query_error(question: tuple[str, dict[s
     codec.packb(value)
 
 
-@pytest.mark.slow
 @given(anything, anything)
 def test_invalid_queries_are_refused(name: Any, args: Any) -> None:
     with pytest.raises(QueryError):

@@ -28,6 +28,8 @@ from quorker_core.jobs.queries.form import QueryError
 from quorker_core.jobs.queries.search import EXAMINE_ACCEPTED_MAX, EXAMINED_MAX, is_like
 from quorker_core.jobs.store import JobStore
 
+pytestmark = pytest.mark.slow
+
 WT = 1_800_000_000_000
 ONCE = RetryPolicy(attempts=0)
 LATER = RetryPolicy(attempts=3, delays_ms=(60_000,))

@@ -16,6 +16,8 @@ from quorker_core.jobs.commands.bounds import INSTANT_MAX
 from quorker_core.jobs.schedules import cron
 from quorker_core.jobs.schedules.cron import MACROS, BadSchedule
 
+pytestmark = pytest.mark.slow
+
 HOUR = 3600 * 1000
 DAY = 24 * HOUR
 
@@ -186,7 +188,6 @@ CHANGES = [
 ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("zone", "day"), CHANGES)
 @pytest.mark.parametrize("expression", FIXED + FOLLOWING)
 def test_cron_times_do_not_depend_on_the_start_of_the_search(
@@ -251,7 +252,6 @@ def test_fixed_time_fires_once_on_every_day(zone: str, day: tuple[int, int, int]
 ANY_FIELD = st.text("0123456789*,-/L#WMONJAN@ ", max_size=12)
 
 
-@pytest.mark.slow
 @settings(max_examples=300, deadline=None)
 @given(
     st.lists(ANY_FIELD, min_size=1, max_size=7).map(" ".join),

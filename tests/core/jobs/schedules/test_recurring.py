@@ -22,6 +22,8 @@ from quorker_core.jobs.schedules.commands import STEPS_MAX
 from quorker_core.jobs.schedules.plan import EVALUATIONS_MAX, SLOTS_PER_STEP_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, declare, every, row, slots
 
+pytestmark = pytest.mark.slow
+
 MINUTE = 60 * SECOND
 YEAR = 365 * 24 * 60 * MINUTE
 

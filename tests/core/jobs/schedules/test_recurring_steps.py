@@ -27,6 +27,8 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.schedules.commands import SLOTS_MAX
 from tests.support.lone_store import FIRST_WT, SECOND, TICK, LoneStore, declare, every, row, slots
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def lone() -> LoneStore:
@@ -261,7 +263,6 @@ WILD_WT = st.sampled_from(
 )
 
 
-@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(
     st.lists(

@@ -12,6 +12,8 @@ from quorker_core.jobs.steps import commands as steps
 from quorker_core.jobs.store import JobStore
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 DAY = 24 * 3600 * 1000
 CHILD = c.NewJob("child", queue="children", retention_ms=1)
 

@@ -25,6 +25,8 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS, StoreLimits
 from quorker_core.jobs.storage_api.handlers import HANDLERS
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 MONTH = 30 * 24 * 3600 * 1000
 MINUTE = 60_000
 

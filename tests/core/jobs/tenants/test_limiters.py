@@ -38,6 +38,8 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.jobs.records.sessions import Lease, lease_row
 from tests.support.lone_store import FIRST_WT, LoneStore
 
+pytestmark = pytest.mark.slow
+
 MUTEX = StartOptions("k", 1)
 PAIR = StartOptions("k", 2)
 AT_ONCE = RetryPolicy(attempts=3, delays_ms=(0,))
@@ -311,7 +313,6 @@ def starts(lone: LoneStore, worker: int, ms: int, step_ms: int = 1) -> list[int]
     return found
 
 
-@pytest.mark.slow
 def test_rate_limit_spreads_job_starts_evenly(lone: LoneStore) -> None:
     worker = lone.worker(slots=10)
     lone.enqueue(*[limited(rules=StartOptions("k", 0, 4, 100))] * 5)

@@ -8,6 +8,8 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.bounds import UNTIL_START
 from tests.support.store_and_model import Pair
 
+pytestmark = pytest.mark.slow
+
 OF_TENANT = c.NewJob("task", unique_key="key", start=c.StartOptions(tenant="a"))
 
 

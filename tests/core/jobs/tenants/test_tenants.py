@@ -22,6 +22,8 @@ from quorker_core.jobs.tenants.limiters import Limiter
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def lone():

@@ -5,6 +5,8 @@ import pytest
 from quorker_core.jobs.commands import catalogue as c
 from tests.support.store_and_model import RestartingPair
 
+pytestmark = pytest.mark.slow
+
 
 def running(pair):
     return [lease.job_id for lease in pair.store.leases.values()]

@@ -13,6 +13,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.workers.prefetch import ARGS_BYTES_MAX
 from tests.support.lone_store import LoneStore
 
+pytestmark = pytest.mark.slow
+
 JOB = c.NewJob("task", timeout_ms=1000, retry=c.RetryPolicy(3))
 THREE = c.PrefetchJobs(3, ("task",))
 

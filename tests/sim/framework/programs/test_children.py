@@ -8,6 +8,8 @@ from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from quorker_sim.world.violation import Violation
 from tests.sim.framework.programs.running import idle, run_script
 
+pytestmark = pytest.mark.slow
+
 WEB = """
 import os, socket, sqlite3, sys
 import host_state

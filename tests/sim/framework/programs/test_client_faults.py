@@ -15,6 +15,8 @@ from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.world.kernel import MS, SECOND
 from tests.sim.framework.programs.running import idle, run_script
 
+pytestmark = pytest.mark.slow
+
 
 async def directly(library, work):
     await work()

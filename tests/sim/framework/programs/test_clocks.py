@@ -13,6 +13,8 @@ from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS, SECOND
 
+pytestmark = pytest.mark.slow
+
 KINDS = "wall-jump wall-step wall-strobe wall-slew wall-freeze clock-rate client-wall-jump client-clock-rate"
 RIGHT = dict.fromkeys(("web", "c1", "c2"), (0, 0))
 errors = {}
@@ -59,7 +61,6 @@ def test_clocks_are_right_in_check(kind):
     assert errors == RIGHT
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["wall-jump", "clock-rate"])
 def test_clocks_agree_beside_an_app(kind):
     beside = Simulation(Programs({"web": serve}, app=App("shop")), Measures, faults=[])

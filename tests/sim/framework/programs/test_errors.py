@@ -16,6 +16,8 @@ import trio
 from quorker_sim import CustomFault, Programs, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import run_call, run_script
 
+pytestmark = pytest.mark.slow
+
 
 class Declined(Exception):
     pass
@@ -301,7 +303,6 @@ class Takes(Workload):
         yield client.call(take)
 
 
-@pytest.mark.slow
 def test_search_warns_of_a_host_that_never_answers_again():
     seeds = range(3, 48, 4)
     with pytest.warns(SimulationWarning, match="a host may never answer again"):

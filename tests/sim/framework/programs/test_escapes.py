@@ -27,6 +27,8 @@ from quorker import App
 from quorker_sim.framework.programs.standard_library import REPLACEMENTS, find
 from tests.sim.framework.programs.running import run_call, value_of
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.fixture
 def real(tmp_path):
@@ -100,7 +102,6 @@ def test_escape_in_a_library_names_the_line_that_called_the_library(real):
         assert line in run_call(call, runs_in=library).violation.detail
 
 
-@pytest.mark.slow
 def test_driver_that_is_first_imported_in_a_run_is_refused_too(real):
     code = f"""
 from tests.sim.framework.programs.running import run_call

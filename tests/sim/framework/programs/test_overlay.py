@@ -16,6 +16,8 @@ from tests.sim.framework.programs.running import run_call, run_script, value_of
 from tests.sim.framework.programs.test_machine import use_files, write_synced
 from tests.sim.framework.programs.test_real_data import snapshot
 
+pytestmark = pytest.mark.slow
+
 FILES = ("old", "new", "a/old", "a/new", "a/b/old", "to_a/old", "to_a/new", "to_b/../old", "c/new")
 DIRECTORIES = ("a", "a/b", "c", "to_a/b")
 
@@ -44,7 +46,6 @@ def change_at_random(root, seed):
     return seen
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(12))
 def test_changes_of_a_real_tree_have_their_real_outcomes(seed, tmp_path):
     async def change():
@@ -87,7 +88,6 @@ def remove_durably(path):
     os.close(directory)
 
 
-@pytest.mark.slow
 def test_crash_loses_unsynced_changes_of_real_files_and_no_other_host_sees_them(tmp_path):
     changes = {
         tmp_path / "written/file": lambda path: path.write_bytes(b"new"),

@@ -10,6 +10,8 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import idle, run_call, run_script
 
+pytestmark = pytest.mark.slow
+
 SERVER = """
 import itertools, logging, socket
 

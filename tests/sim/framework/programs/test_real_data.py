@@ -25,6 +25,8 @@ import trio
 from quorker_sim import Programs, Simulation, Workload
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
+pytestmark = pytest.mark.slow
+
 LIBRARY = """
 import atexit, pathlib
 kept = []
@@ -145,7 +147,6 @@ def warnings_of(hosts):
     return "\n".join(search.warnings)
 
 
-@pytest.mark.slow
 def test_real_folder_is_the_same_after_the_whole_python_process(tmp_path):
     real = tmp_path / "real"
     files = {"site-packages/library.py": LIBRARY, "program.py": PROGRAM, "data/state": "", "tree/a/b": ""}

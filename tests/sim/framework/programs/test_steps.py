@@ -14,6 +14,8 @@ import trio
 from quorker_sim import Programs, Simulation, Workload
 from tests.sim.framework.programs.running import run_script
 
+pytestmark = pytest.mark.slow
+
 LONG = 20_000
 
 
@@ -154,7 +156,6 @@ def test_crash_after_a_commit_in_any_spelling(statements):
 
 
 @pytest.mark.parametrize(("step", "found"), [("before-sync", {b"a", b"b"}), ("after-sync", {b"b"})])
-@pytest.mark.slow
 def test_crash_at_the_second_sync(step, found):
     def messages():
         file = os.open("/data/file", os.O_RDWR | os.O_CREAT)
@@ -184,7 +185,6 @@ class Transfers(Workload):
         assert (yield client.call(fetch)).value[0] == b"100"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("faults", [None, ["crash"]])
 def test_search_crashes_between_two_commits_and_the_saved_run_repeats(faults, tmp_path):
     simulation = Simulation(Programs({"server": partial(in_asyncio, transfer)}), Transfers, faults=faults)
@@ -202,7 +202,6 @@ def test_failure_shrinks_to_one_crash_at_a_step():
     assert " a commit, and stays down" in smallest.outline()
 
 
-@pytest.mark.slow
 def test_default_search_finds_a_client_that_takes_a_part_for_the_whole():
     class Downloads(Workload):
         requests = 6

@@ -20,6 +20,8 @@ from quorker_sim.framework import seed_runs
 from quorker_sim.framework.search import Search
 from tests.sim.framework.programs.running import run_call
 
+pytestmark = pytest.mark.slow
+
 LINE = r"at test_summary.py:\d+"
 
 
@@ -100,7 +102,6 @@ def test_server_error_is_seen_through_tls():
     assert search.server_errors == {"status 502 from web": 2}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_programs", [False, True])
 def test_jobs_are_counted_by_their_last_state_and_attempts_by_their_error(has_programs):
     app = App("shop")
@@ -157,7 +158,6 @@ class Visits(Workload):
 simulation = Simulation(Programs({"web": serve}), Visits, faults=[])
 
 
-@pytest.mark.slow
 def test_json_has_the_same_counts_with_any_number_of_processes(capsys, monkeypatch, tmp_path):
     monkeypatch.setattr(seed_runs, "ALONE_SECONDS", 0)
     documents = []

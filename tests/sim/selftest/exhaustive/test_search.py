@@ -6,6 +6,8 @@ from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.selftest.exhaustive.search import Scope, search
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("scope", [Scope(proposals=0), Scope(members=2, elections=2, proposals=0)])
 def test_every_reachable_raft_state_within_the_search_bounds_is_safe(scope):

@@ -1,4 +1,4 @@
-"""The table of docs/simulate/faults.md is generated. `QUORKER_REWRITE=1` rewrites it."""
+"""The table of docs/reference/faults.md is generated. `QUORKER_REWRITE=1` rewrites it."""
 
 import os
 import re
@@ -8,7 +8,7 @@ from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_table import RULES, On
 from quorker_sim.cases.units import WHOLE
 
-PAGE = Path(__file__).parents[3] / "docs/simulate/faults.md"
+PAGE = Path(__file__).parents[3] / "docs/reference/faults.md"
 HEAD = "| Fault | Effect | Strikes | Lasts | `amount` | Works in |\n|---|---|---|---|---|---|\n"
 LETTERS = {On.FAST: "S", On.MACHINE: "M", On.APP: "A", On.HOSTS: "H", On.PROGRAMS: "P", On.PROCESSES: "R"}
 

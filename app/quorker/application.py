@@ -645,7 +645,14 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 `quorker sim replay-recording`.
             shared: If another process of the app runs a member in this directory with the same
                 settings, share that member, and take over when the other process exits. With False,
-                opening raises `ConfigurationError` instead.
+                opening raises `ConfigurationError` instead, as `quorker node` does. The processes
+                must run on one machine as the same user, and must open the connection after the
+                fork. To change a setting other than `workers`, `queues` and `shutdown_timeout`,
+                stop all of them first. Upgrade all of them within five minutes, because an older
+                version cannot take over after the level has risen. The port changes at a takeover,
+                so for the command line, set a fixed `listen`, or connect to `unix:/path/to/data`.
+                If the member's process freezes, kill it so that another can take over. The file
+                `LOCK` in the directory names that process.
             http: A "host:port" that serves /livez, /readyz and /metrics without a secret. It needs
                 `quorker[metrics]`. If processes share a member, the process that runs it answers.
         """

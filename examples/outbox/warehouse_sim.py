@@ -5,7 +5,11 @@
 
 Two clients place orders with `warehouse.py`. PostgreSQL stores the rows, and the relays of two
 workers move them to three members. The jobs do not use the database, so each statement of a worker
-is a step of its relay.
+is a step of its relay. Relays crash, stall and lose their connections at their statements, the
+store fills up, and outages outlast the relays' timeout. The order of the jobs is checked too.
+
+The simulation uses sync SQLAlchemy. It has no backlog of hundreds of rows, and no outage as long
+as the outbox's `remember`.
 """
 
 from dataclasses import dataclass

@@ -239,7 +239,7 @@ def test_environment_variables_mentioned_in_docs_and_source_exist():
 
 
 def test_settings_and_functions_mentioned_in_docs_and_source_exist():
-    of_other_products = {"CHANGELOG.md", "celery.md", "comparison.md"}
+    of_other_products = {"CHANGELOG.md", "celery.md", "comparison.md", "migrate.md"}
     pages = [path for path in DOCUMENTS if path.name not in of_other_products]
     assert shown([*SOURCES, *pages], unknown_settings) == []
     assert shown(pages, misspelled_settings) == []

@@ -7,6 +7,9 @@ also imports the module `tasks` of each app, for tasks that only schedules or co
 
 Other people's apps may have a module `tasks` for another queue library, which the site never
 imports. An error in such a module is only logged. An error in the project's own stops the worker.
+A module is the project's own unless an installer such as pip has recorded it as part of another
+distribution. A distribution is the project's own if it depends on quorker, or if it has the package
+of the settings or of the URLconf.
 """
 
 from __future__ import annotations

@@ -38,6 +38,9 @@ def init_flask(
     such as a command, opens it when it first needs the cluster. Returns the `PerProcessConnection`,
     which is also `flask_app.extensions["quorker"]`.
 
+    Under gevent or eventlet, each process logs a warning, and only requests that use the cluster
+    fail, with `ConfigurationError`.
+
     Args:
         flask_app: The Flask application.
         app: The App with the tasks.

@@ -44,14 +44,32 @@ class Outbox(BaseOutbox):
     """Stores jobs in the transaction of an SQLAlchemy session. The workers of `app` enqueue them
     after the commit, so create the outbox in a module that the workers import.
 
+    A test relays only from the tables to which it has added a row inside `app.testing()`, even if
+    its session has another engine than the outbox. So a fixture that adds rows must depend on the
+    fixture `quorker`. In a sync test, the relay needs a free connection in the pool. SQLite in
+    memory has only one connection, so end your transaction before `drain`, `run`, `advance` or
+    `jobs`. A real worker does not relay from such a database.
+
     Args:
         app: The App whose workers relay the rows.
         engine: The sync or async engine of the table's database. A worker uses its settings, but
-            not its connections.
-        metadata: The `MetaData` to which the table is added, for `create_all` and Alembic.
-        name: The name of the table.
-        poll: How long a worker waits before it looks for new rows again.
-        remember: How long the cluster recognizes a row that is sent again after a crash.
+            not its connections, and reconnects after an error. Give the outbox a small engine of
+            its own to keep its polling out of your traces and SQL logs, or if your engine has a
+            `NullPool`. Of an async engine's listeners, only those of the pool apply to the relay,
+            such as `connect`.
+        metadata: The `MetaData` to which the table is added, for `create_all` and Alembic. For
+            `alembic revision --autogenerate`, import the module of your outbox in `env.py`. With
+            `Session(binds=...)`, add an entry for `outbox.table`.
+        name: The name of the table, by default `quorker_outbox`.
+        poll: How long a worker waits before it looks for new rows again, by default 0.2 seconds.
+            Each worker keeps one database connection for this. If the database does not answer, the
+            relay warns after a minute, and keeps waiting unless your driver has a timeout.
+        remember: How long the cluster recognizes a row that is sent again after a crash. The
+            default is one hour, and the minimum is 10 minutes. Each job takes about 250 bytes of
+            the store for this long. At 100 rows per second, that is 85 MiB for an hour, but more
+            than the default store for a day. A full store cannot evict these bytes, and refuses the
+            jobs of all producers. A finished job stays in memory for this long too, unless it has a
+            shorter `retention` of its own or the store is full.
     """
 
     def __init__(
@@ -96,8 +114,15 @@ class Outbox(BaseOutbox):
         """Insert a row that becomes a job if the transaction of the session or connection commits.
         `task` can also be a call or a chain, without further arguments. This needs no cluster.
 
-        Raises `BadPayload` for wrong arguments, and `InvalidInput` for an option that a row cannot
-        keep.
+        The call is checked and encoded at once, and the `enqueuing` and `enqueued` hooks of filters
+        run. A `delay`, and a duration as `expires`, count from when the row becomes a job; for a
+        fixed time, give `at` or a datetime. When the relay sends the row, the job in `after` must
+        still exist, and a `batch` must not have ended. A batch whose `with` block is still running
+        is refused.
+
+        Raises `BadPayload` for wrong arguments, and for arguments above `payload_bytes_max`, also
+        with `large_values`. Raises `InvalidInput` for `debounce` and `unique`, because the outbox
+        needs the job's unique key, unless `unique_for` is at least as long as `remember`.
         """
         if not isinstance(session, _SYNC):
             raise InvalidInput(

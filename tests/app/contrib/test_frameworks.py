@@ -28,6 +28,17 @@ from tests.support.manual import DOCS
 GUIDES = [DOCS / "frameworks/fastapi-flask.md", DOCS / "frameworks/django.md"]
 FILE = re.compile(r"^```python\n# ([\w/]+\.py)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 
+OTHER_DJANGO_TASKS = """
+
+@task
+async def count_words(text: str) -> int:
+    return len(text.split())
+
+
+@task(takes_context=True)
+def attempt(context) -> int:
+    return context.attempt
+"""
 ASGI = """
 from fastapi.testclient import TestClient
 from fastapi_app import app, web
@@ -115,6 +126,8 @@ def project(tmp_path: Path) -> Path:
         path.parent.mkdir(exist_ok=True)
         path.write_text(for_this_django(text))
     (tmp_path / "shop/__init__.py").touch()
+    tasks = tmp_path / "shop/tasks.py"
+    tasks.write_text(tasks.read_text() + OTHER_DJANGO_TASKS)
     return tmp_path
 
 
@@ -221,7 +234,6 @@ django.setup()
 from datetime import timedelta
 
 import pytest
-from tests.support.manual import DOCS
 from django.utils import timezone
 from django_tasks import task_backends
 from django_tasks.exceptions import InvalidTaskError, TaskResultDoesNotExist, TaskResultMismatch
@@ -594,8 +606,9 @@ def test_async_task_of_the_guide_uses_the_orm(project_without_cluster):
     ids=["fixture", "no fixture", "base class"],
 )
 def test_guides_keep_every_test_away_from_the_real_cluster(project_without_cluster, command, code, printed):
-    fixture = (project_without_cluster / "shop/conftest.py").read_text()
-    assert fixture in (DOCS / "jobs/testing.md").read_text()
+    blocks = re.findall(r"(?s)```python\n(.*?)```", (DOCS / "jobs/testing.md").read_text())
+    (fixture,) = (block for block in blocks if "def no_real_cluster" in block)
+    (project_without_cluster / "shop/conftest.py").write_text(fixture)
     ran = subprocess.run(
         [sys.executable, "-m", *command.split()],
         cwd=project_without_cluster, capture_output=True, text=True, check=False, timeout=180,

@@ -135,10 +135,10 @@ def test_only_committed_rows_become_jobs(outbox, engine, note, quorker, ran, sql
 
 
 def test_code_of_the_manual_runs(tmp_path, monkeypatch):
-    """The first block is for Django, and the last two are async. Other tests run those."""
+    """The first block is for Django, and another test runs it."""
     monkeypatch.chdir(tmp_path)
     page = (Path(__file__).parents[3] / "docs/frameworks/outbox.md").read_text()
-    _, *blocks, _, _ = re.findall(r"(?s)```python\n(.*?)```", page)
+    _, *blocks = re.findall(r"(?s)```python\n(.*?)```", page)
     exec("".join(blocks), names := {"__name__": __name__})  # noqa: S102  # the code comes from our own docs
     assert names["outbox"].tables_of_test
     names["engine"].dispose()

@@ -2,7 +2,7 @@
 
 import asyncio
 import os
-import re
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -95,10 +95,8 @@ def test_a_test_with_its_own_search_path_leaves_the_real_rows(app, engine, scope
 
 
 @pytest.mark.parametrize("database", ["sqlite", "postgres"])
-def test_async_fixture_of_the_manual(tmp_path, request, database):
-    page = (Path(__file__).parents[3] / "docs/frameworks/outbox.md").read_text()
-    for name, code in re.findall(r"(?s)```python\n# (\S+\.py)\n(.*?)```", page):
-        (tmp_path / name).write_text(code)
+def test_async_fixture_of_the_examples(tmp_path, request, database):
+    shutil.copytree(Path(__file__).parents[3] / "examples/outbox/async_fixture", tmp_path, dirs_exist_ok=True)
     variables = {"DATABASE_URL": f"sqlite+aiosqlite:///{tmp_path}/real.db"}
     if database == "postgres":
         folder = request.getfixturevalue("postgres").directory

@@ -1,10 +1,13 @@
 """The lease keeper, a process that renews a worker's session while the worker cannot.
 
 Meanwhile the worker gets no new jobs; `quorker_core.member.hung_workers` has the commands. The
-keeper cannot tell a long call from one that never returns, so it gives up after `hang_timeout`.
+keeper cannot tell a long call from one that never returns, so it gives up after `hang_timeout`, and
+the worker loses its jobs within one more lease. The keeper says on the worker's standard error when
+it takes over, and the leader logs a hang that lasts. A worker that cannot reconnect while its
+keeper is connected, for example because it has no free file descriptors, is treated the same way.
 
-It never renews for a worker that is dead or stopped. Such workers therefore lose their jobs as they
-would without a keeper (guarantee T5).
+The keeper never renews for a worker that is dead or stopped, and cannot renew from a machine that
+is cut off. Such workers therefore lose their jobs as they would without a keeper (guarantee T5).
 """
 
 from __future__ import annotations

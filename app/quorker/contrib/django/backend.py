@@ -54,17 +54,39 @@ class QuorkerBackend(BaseTaskBackend):
     """The backend that stores Django's tasks in the cluster: `TASKS = {"default": {"BACKEND":
     "quorker.contrib.django.QuorkerBackend", "OPTIONS": {"app": "shop.jobs:app"}}}`.
 
-    `app` is the App, as MODULE:app. The default is an App called "django" that finds the project's
-    tasks. `open` is a function that gets the App and returns its connection, such as
-    `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the connection once, when it
-    first needs the cluster. A member or worker also starts after the first request. Without
-    `open`, open a connection yourself in each process.
+    `app` is the App, as MODULE:app. Backends with the same App share one connection. The default
+    is `quorker.contrib.django_app:app`, which finds the project's tasks, and whose cluster is
+    called "django". So a project needs neither an App nor an entry in INSTALLED_APPS. Without that
+    entry there is no `manage.py quorker`: start a member with `quorker node --cluster django`, set
+    DJANGO_SETTINGS_MODULE, and start a worker with `quorker worker quorker.contrib.django_app:app`.
+
+    `open` is a function that gets the App and returns `app.connect(...)` or `app.node(...)`, such
+    as `lambda app: app.connect("10.0.0.1:7701")`. Each process opens the connection once, when it
+    first needs the cluster, under WSGI and ASGI as in management commands. Without `open`, open a
+    connection yourself in each process.
+
+    A member, or a client with `workers`, also starts in the background after the first request of
+    each server process, if INSTALLED_APPS has `quorker.contrib.django`. If the start fails, the
+    process logs the error and tries again, and pages are served meanwhile. Requests of Django's
+    test client, and requests under `manage.py test` or pytest, start nothing. Neither do requests
+    during an import, such as a warm-up in `wsgi.py`, so do not run your server from an import.
 
     `retry` and `timeout` are the defaults for Django's tasks, which `task_options` overrides.
-    Without `retry`, tasks are not retried, as with Django's own backends.
+    `timeout` limits each attempt. Without `retry`, tasks are not retried, as with Django's own
+    backends. `Retry()` and an explicit `None` give ten retries.
 
-    With `enqueue_on_commit`, `enqueue` inside a transaction stores the job after the commit. This
-    is for packages such as Wagtail, whose calls you cannot change.
+    With `enqueue_on_commit`, `enqueue` inside a transaction stores the job after the commit, and
+    the `id` of its result is empty until then. This is for packages such as Wagtail, whose calls
+    you cannot change. It does not affect `aenqueue` or the tasks of `@app.task`. If you omit the
+    option, `enqueue` does not wait, and logs a warning inside a transaction.
+
+    A `TaskResult` has the same fields as with Django's own backends, also in `context.task_result`
+    and in signals. Its `args` and `return_value` are JSON data. The function itself gets `bytes` as
+    they were sent, where Django's own backends pass text. The `status` is `READY` while the job
+    waits, and `FAILED` if the job has failed, is quarantined or was deleted.
+
+    The worker process sends `task_started` and `task_finished` for each attempt, before the cluster
+    stores the result. So the task may still run again after `task_finished`.
     """
 
     supports_defer = True
@@ -265,7 +287,8 @@ def register_with(app: App, task: AnyTask) -> RegisteredTask:
 
 def as_app_task(task: Task[P, R]) -> AppTask[P, R]:
     """Return a Django task as a task of its App, for what Django's API does not offer:
-    `as_app_task(send_receipt).using(batch=batch).enqueue(7)`.
+    `as_app_task(send_receipt).using(batch=batch).enqueue(7)`. Use it for batches, chains and tags,
+    or to wait for a result. The returned task does not send Django's signal `task_enqueued`.
 
     Raises `ConfigurationError` if the backend of the task is not a `QuorkerBackend`.
     """

@@ -29,13 +29,14 @@ def enqueue_on_commit(task: Task[P, R] | AppTask[P, R], *args: P.args, **kwargs:
 @overload
 def enqueue_on_commit(task: Call[R]) -> None: ...
 def enqueue_on_commit(task: Task[P, R] | AppTask[P, R] | Call[R], *args: P.args, **kwargs: P.kwargs) -> None:
-    """Enqueue the job when the open transaction commits, and never if it rolls back. Outside of a
-    transaction, enqueue it at once. `task` is a Django task or a task of an App. It can also be a
-    call or a chain, without further arguments.
+    """Enqueue the job when the open transaction commits, and never if it or the enclosing savepoint
+    rolls back. Outside of a transaction, enqueue it at once. `task` is a Django task or a task of
+    an App. It can also be a call or a chain, without further arguments.
 
     If several databases have an open transaction, the job waits until all of them have committed.
     The job gets the values that the arguments have now. Raises `BadPayload` for wrong arguments at
-    once.
+    once. If the cluster is unreachable, the end of the `atomic` block raises `NotApplied` or
+    `Unknown`; your data is stored then, and Django skips the remaining commit callbacks.
     """
     after_open_transactions(_capture(task, args, kwargs))
 

@@ -36,11 +36,28 @@ class Outbox(BaseOutbox):
     """Stores jobs in the open transaction of a Django database. The workers of `app` enqueue them
     after the commit, so create the outbox in a module that the workers import.
 
+    The relay has a connection of its own. It takes that from Django's pool only if the pool's
+    options have a `connection_class` or `conninfo`, which may supply the login.
+
+    A test relays rows only after it has added one inside `app.testing()`, so a fixture that adds
+    rows must depend on the fixture `quorker`. In a `TestCase`, the relay sees the rows of the
+    test's transaction, but an async test needs a `TransactionTestCase`. With `ImmediateBackend`,
+    `add` writes its row, but nothing runs the row outside of `app.testing()`.
+
     Args:
         app: The App whose workers relay the rows.
-        database: The alias of the database in the setting DATABASES.
-        poll: How long a worker waits before it looks for new rows again.
-        remember: How long the cluster recognizes a row that is sent again after a crash.
+        database: The alias of the database in the setting DATABASES. A row follows the transaction
+            of this database only, so migrate this database too. Routers do not choose the database
+            of a row, but their `allow_migrate` must allow the app `quorker_outbox` there.
+        poll: How long a worker waits before it looks for new rows again, by default 0.2 seconds.
+            Each worker keeps one database connection for this. If the database does not answer, the
+            relay warns after a minute, and keeps waiting unless your driver has a timeout.
+        remember: How long the cluster recognizes a row that is sent again after a crash. The
+            default is one hour, and the minimum is 10 minutes. Each job takes about 250 bytes of
+            the store for this long. At 100 rows per second, that is 85 MiB for an hour, but more
+            than the default store for a day. A full store cannot evict these bytes, and refuses the
+            jobs of all producers. A finished job stays in memory for this long too, unless it has a
+            shorter `retention` of its own or the store is full.
     """
 
     def __init__(
@@ -61,10 +78,17 @@ class Outbox(BaseOutbox):
     def add(self, task: Task[P, R] | AppTask[P, R] | Call[R], /, *args: P.args, **kwargs: P.kwargs) -> None:
         """Insert a row that becomes a job if the open transaction commits. `task` is a Django task
         or a task of the App. It can also be a call or a chain, without further arguments. This
-        needs no cluster.
+        needs no cluster. It returns no result, and does not send Django's signal `task_enqueued`.
 
-        Raises `BadPayload` for wrong arguments, and `InvalidInput` for an option that a row cannot
-        keep.
+        The call is checked and encoded at once, and the `enqueuing` and `enqueued` hooks of filters
+        run. A `delay`, and a duration as `expires`, count from when the row becomes a job; for a
+        fixed time, give `at` or a datetime. When the relay sends the row, the job in `after` must
+        still exist, and a `batch` must not have ended. A batch whose `with` block is still running
+        is refused.
+
+        Raises `BadPayload` for wrong arguments, and for arguments above `payload_bytes_max`, also
+        with `large_values`. Raises `InvalidInput` for `debounce` and `unique`, because the outbox
+        needs the job's unique key, unless `unique_for` is at least as long as `remember`.
         """
         if isinstance(task, Task):
             call = register_with(self._own_app, task).call(*args, **kwargs)

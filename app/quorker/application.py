@@ -125,6 +125,24 @@ class Includable(Protocol):
 class App(AppConnections, WorkerHooks, DeclaresSteps):
     """An App holds the tasks of an application, and sends its calls to the cluster.
 
+    A folder or bucket of `large_values` gets at least three seconds to answer, even if the caller's
+    timeout is shorter. The transfer then gets at least three more seconds, plus one second for each
+    MiB. So a job with a shorter `timeout` can time out in `parent_result()`.
+
+    A task in a worker process can use another App. If that App is connected, in the worker or in
+    the task, its calls use that connection. Otherwise they go to the worker's cluster in these
+    cases:
+
+    * The other App has the name of the worker's App or cluster.
+    * It was created in a module that defines tasks of the worker, and the worker's App was created
+      elsewhere.
+    * It has a task that the worker's cluster knows, from a worker or a stored job.
+    * It has no tasks. This case logs a warning.
+
+    The calls of any other App raise `NotConnected`, and the job is retried as usual. So if two Apps
+    share a new cluster, the calls of the second one are refused until one of its workers has
+    connected.
+
     Args:
         name: The name of the application, and by default of its cluster.
         imports: The modules that register tasks. Members, workers and worker processes import them.
@@ -267,6 +285,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         Up to 1,000 jobs with 768 KiB are enqueued all or none. More jobs are sent in parts, and
         `PartlyEnqueued` tells which calls are enqueued if a part fails. Also raises what
         `task.enqueue` raises.
+
+        The jobs of each part can start immediately. The `job_ids` of `PartlyEnqueued` are those of
+        the first calls, and its next `uncertain` calls are enqueued either all or not at all.
         """
         return run_sync(self, "app.aenqueue_many(...)", self._enqueueing(calls))
 
@@ -377,6 +398,12 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         all jobs and callbacks; if the block raises, it enqueues none. A callback is a task without
         arguments, a `task.call(...)`, or a list of them, and runs once. Raises `InvalidInput`.
 
+        An empty batch succeeds immediately. A batch that is too large for one request is sent in
+        parts. Its jobs wait for the helper job `quorker.batch_gate` until the last part is stored,
+        so either all of them run or none. If a part fails, the process dies, or sending takes more
+        than 10 minutes, the stored jobs are deleted and the batch ends as failed. A job whose
+        `after` points outside the batch does not wait for the gate, so it can run even then.
+
         Args:
             name: The name under which the batch is listed.
             then: The callback that runs when all jobs have succeeded.
@@ -409,6 +436,14 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
         Locks are granted in the order of the requests. They are not re-entrant: acquiring a lock
         that you hold waits until `timeout`.
+
+        If hundreds of callers in one process wait, those that queue in the process can be overtaken
+        by other processes. A caller that is cancelled, times out or is interrupted stops waiting,
+        and releases the lock if it was granted in that moment.
+
+        To cancel the block when the lock is lost, let `on_lost` call `scope.cancel()` if trio code
+        has opened the connection. On asyncio, pass `lambda reason:
+        loop.call_soon_threadsafe(task.cancel)`.
 
         Args:
             name: The name of the lock in the cluster.
@@ -521,6 +556,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
         Members and workers store the recurring job when they start. Raises `InvalidInput`, and
         `ConfigurationError` for an id that is taken.
+
+        Above `@app.task`, the options apply only to the scheduled jobs. `concurrency`, `rate` and
+        `filters` always belong in `@app.task`.
 
         Args:
             cron: A cron expression with the fields minute, hour, day of month, month and day of

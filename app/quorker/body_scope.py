@@ -224,7 +224,11 @@ class DurableCalls:
     def is_replaying(self) -> bool:
         """Return whether this code is being replayed, which means that an earlier run of the body
         has already executed it. This is also True while a wait unwinds the body, and False outside
-        of a body. Use it only for output: the body's calls must not depend on it."""
+        of a body. Use it only for output: the body's calls must not depend on it.
+
+        A replay does not repeat log lines or progress reports. It does not repeat spans either,
+        unless your sampler ignores the parent span, as `always_on` does.
+        """
         body = current_body.get()
         return body is not None and body.is_replaying
 
@@ -289,6 +293,8 @@ class DurableCalls:
     ) -> UserValue:
         """Wait for the next signal with this name without holding a worker, and return its value.
 
+        A signal that arrives early is kept, and signals with the same name are received in order.
+
         Args:
             name: The name that the sender passes to `job.signal`.
             kind: The type of the value. A signal that does not fit is logged and skipped.
@@ -344,7 +350,16 @@ class DurableCalls:
     def gather(self, *branches: Callable[[], T]) -> list[T]:
         """Run the functions as branches of the durable job, which can all wait at the same time.
         When all have ended, return their results, or raise the error of the leftmost failed
-        branch."""
+        branch.
+
+        Sync branches are functions without arguments, which run in turn while their waits overlap.
+        The async branches of `agather` run concurrently.
+
+        Results count against the size limit of the records, so read many large results with
+        `app.results`, and not in branches. A body can record a batch of up to 1,000 jobs. Create a
+        larger batch in a step that returns its id, and wait with
+        `app.batch_by_id(batch_id).wait_ended()`.
+        """
         return run_now(_sync_body("gather").gather(branches))
 
     async def agather(self, *branches: Awaitable[T]) -> list[T]:
@@ -363,7 +378,11 @@ class DurableCalls:
     def restart(self, /, *args: object, **kwargs: object) -> NoReturn:
         """Start the job again with these arguments, the newest version of its task and no step
         records. The job keeps its id and its unread signals. A function that runs in `gather`
-        cannot call this."""
+        cannot call this.
+
+        Earlier steps can then no longer be undone, and earlier children are no longer cancelled
+        with the job. Published values are gone until the body publishes them again.
+        """
         run_now(_sync_body("restart").restart(args, kwargs))
         raise AssertionError("a restart always unwinds the body")
 

@@ -191,7 +191,14 @@ def enter_job(job: JobContext | Callable[[], JobContext]) -> None:
 
 
 class CurrentJob(DurableCalls):
-    """The running job, with all attributes of `JobContext`. Raises `NotInJob` outside of a job."""
+    """The running job, with all attributes of `JobContext`. Raises `NotInJob` outside of a job.
+
+    In a worker process, `current_job` also works in the threads that the task starts, and in the
+    calls that it submits to any `ThreadPoolExecutor`. It raises `NotInJob` in a thread that an
+    earlier job or a hook has started. Pass the job to such a thread with
+    `contextvars.copy_context().run`. Do the same for the threads of async tasks and of tasks with
+    `runs_in="thread"`.
+    """
 
     __slots__ = ()
 
@@ -286,6 +293,9 @@ class CurrentJob(DurableCalls):
 
         In a step of a durable job, this also becomes true about a second after the job was
         cancelled or has passed its deadline. Nothing interrupts the step, but it can end early.
+
+        If this is true because of a timeout, a deadline or a shutdown, the outcome of the step is
+        dropped.
         """
         stopping, step = self._running.stopping, current_step.get()
         if self.seconds_left() == 0:

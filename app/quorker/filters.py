@@ -47,6 +47,9 @@ class Filter:
     the task, in the order in which they were added. The hooks `enqueued`, `performed` and `applied`
     run in reverse. An error in `enqueuing` refuses the job, an error in `performing` fails the
     attempt; errors in other hooks are logged and ignored.
+
+    `Retry(on=...)` and `Retry(not_on=...)` are a filter with the order 20, so use a higher order to
+    override them.
     """
 
     order: int = 0
@@ -116,7 +119,11 @@ class Enqueuing:
 
     def change(self, **options: UserValue) -> None:
         """Change options of the job, as `task.using` does. Headers are added to its own. Raises
-        `InvalidInput`."""
+        `InvalidInput`.
+
+        A key such as `unique="mail:{user}"` is filled in with the job's argument. This method
+        cannot change limits, `ordered`, `debounce`, `expires`, `hide` or `enqueue_timeout`.
+        """
         added = options.pop("headers", None)
         if added is not None:
             options["headers"] = {**self.headers, **mapping_of("headers", added)}

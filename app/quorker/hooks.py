@@ -55,6 +55,10 @@ class WorkerHooks(TracedApp):
 
         An `async def` runs on the same event loop as async tasks, so it can open a connection pool
         for them. The loop is chosen as for a task, or by `runs_in`.
+
+        The hooks of a loop run in one task, so a start hook can enter an `AsyncExitStack` that a
+        stop hook closes. In a program that also uses trio, give a hook for asyncio
+        `runs_in="asyncio"`.
         """
         return self._add_worker_hook(self.at_worker_start, function, runs_in)
 
@@ -85,13 +89,24 @@ class WorkerHooks(TracedApp):
 
     def on_process_start(self, function: Hook) -> Hook:
         """Run the function in each worker process, before its first job: open connection pools
-        here. If it raises, the job waits for another process and spends no attempt."""
+        here. If it raises, the job waits for another process and spends no attempt.
+
+        If a job with a timeout has waited for the function for 25 seconds, less the grace period,
+        the job returns to the front of its queue without spending an attempt, and the process
+        continues to load. A process that is still loading ten minutes after that timeout is killed.
+        The worker then logs an error, and the job that waits for the process fails with the stack
+        of the function. A job without a timeout waits without a limit, and the worker logs a
+        warning every ten minutes.
+        """
         _at_process_start.append(function)
         self.at_process_start.append(function)
         return self._add_hook(self.process_hooks, function)
 
     def on_process_stop(self, function: Hook) -> Hook:
-        """Run the function in each worker process that exits. It has 10 seconds."""
+        """Run the function in each worker process that exits. It has 10 seconds.
+
+        All these functions and the `atexit` handlers of the process share that time.
+        """
         _at_process_stop.append(function)
         self.at_process_stop.append(function)
         return self._add_hook(self.process_hooks, function)
@@ -103,6 +118,9 @@ class WorkerHooks(TracedApp):
         `app.around_job(flask_app.app_context)`. The task runs at the `yield`, and its exception is
         raised there. The job fails if the task or the function raises, even if the function catches
         the task's exception. The first function that is registered is the outermost one.
+
+        Around an async task, the function must not block. The code after the `yield` does not run
+        if the worker process is killed without a grace period.
         """
         inner: object = inspect.unwrap(function)
         if not callable(inner) or inspect.iscoroutinefunction(inner) or inspect.isasyncgenfunction(inner):

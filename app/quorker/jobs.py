@@ -158,6 +158,9 @@ class JobHandle(Generic[R_co]):
 
         A waiting job lends its place under a concurrency limit to this job while it is idle. With
         `lend=True` it does so in any case, and its other tasks and threads may work meanwhile.
+
+        A task that waits for more than a second gives up its slot in the worker, for a limited
+        number of tasks. Prefer a continuation (`then`), which needs no worker while it waits.
         """
         return run_sync(self.host, "job.aresult()", self._result(timeout, lend))
 
@@ -207,7 +210,11 @@ class JobHandle(Generic[R_co]):
         return await run_async(self.host, change_job(new_signal(self.id, name, value, unique)))
 
     def steps(self) -> list[StepInfo]:
-        """Return the step records of a durable job, oldest first."""
+        """Return the step records of a durable job, oldest first.
+
+        The command line and the dashboard also list records named `note@#...`, in which a job
+        remembers the defaults that its calls have used.
+        """
         return run_sync(self.host, "job.asteps()", job_steps(self.id))
 
     async def asteps(self) -> list[StepInfo]:
@@ -273,6 +280,9 @@ class JobHandle(Generic[R_co]):
     def requeue(self, *, expected: Expected = (), from_step: str | None = None) -> bool:
         """Put the job at the tail of its queue, and return whether it changed; a job that is
         already enqueued does not change. A job that had finished gets all its attempts again.
+
+        A failed or quarantined durable job resumes. It needs `from_step` if its body has made
+        further recorded calls after the failed step.
 
         Args:
             expected: Requeue the job only if it is in one of these states.

@@ -36,6 +36,9 @@ _BURST: Final = bounds.whole("burst", 1, bounds.BURST_MAX)
 class Limit:
     """At most `n` jobs with the same key run at a time, in the whole cluster.
 
+    Use the same limit for a key in all queues, or the jobs with the higher limit can starve the
+    others. After each job, its slot and its place in the limit are idle for one commit.
+
     Args:
         n: How many jobs may run at a time.
         key: A format string with arguments of the task (`"{customer}"`), or a function that is
@@ -92,6 +95,11 @@ class Ordered:
 
     `ordered="{account}"` is short for `ordered=Ordered("{account}")`.
 
+    A job has one key, which `ordered` shares with `rate`. So `ordered="{account}", rate="1/s"`
+    starts one job a second for each account. `ordered` cannot be combined with `concurrency` or
+    `mutex`. A job cannot wait for a later job with its own key, so `result()` raises
+    `InvalidInput`. To move a job to another key, delete it and enqueue a new one.
+
     Args:
         key: Which jobs keep their order, as for `Limit`. Without a key, all jobs of the task do.
         on_failure: What happens when a job fails for good or is quarantined. With "hold", the later
@@ -114,6 +122,13 @@ class Debounce:
     """Merges calls with the same `unique` key into one job, which has the last arguments.
 
     `debounce=5` is short for `debounce=Debounce(5)`.
+
+    Calls are merged only if they also have the same task, queue, tenant, limit key and batch. Later
+    calls of a chain and HTTP requests with an `Idempotency-Key` are never merged.
+
+    `debounce` cannot be combined with `delay`, `at`, `after`, `unique_for` or `unique_while`.
+    Recurring jobs and outboxes refuse it. A batch is refused with `key_held` while a job outside
+    the batch holds the unique key of one of its jobs.
 
     Args:
         wait: The job starts this long after the last call.

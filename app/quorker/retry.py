@@ -74,6 +74,9 @@ class Retry:
     By default, retry n waits `round((n-1)**4 + 15 + r*n)` seconds, where r is a random number from
     0 to 29. This is Hangfire's curve.
 
+    A delay function belongs in `@app.task`, not in `using`. The rule for exception groups also
+    covers nested groups, and the steps of durable jobs.
+
     Args:
         max: How many retries may follow the first attempt.
         base: Use exponential backoff, in which retry n waits `base * 2**(n-1)`.

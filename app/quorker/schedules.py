@@ -55,6 +55,9 @@ class Schedules:
 
     All but `set`, `remove` and `list` raise `RecurringNotFound` for an id that the cluster does not
     know.
+
+    `get` and `next` never store anything. If a recurring job was removed but your code still
+    declares it, `trigger` enqueues one job, and `pause` or `resume` stores it again.
     """
 
     def __init__(self, host: AppHost) -> None:
@@ -73,6 +76,9 @@ class Schedules:
 
         Give either `cron` or `every`. Returns whether the definition changed. The next due time
         stays if only the call changes. A paused job stays paused. Raises `InvalidInput`.
+
+        After any other change, the schedule continues with its first due time after the current
+        time. An interval starts anew only if you change `every` or `start_date`.
 
         Args:
             recurring_id: The id of the recurring job.

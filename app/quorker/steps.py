@@ -34,10 +34,14 @@ class StepOptions(TypedDict, total=False):
     retry: Retry | None
     """When a failed try is repeated. Default: `Retry()`, which has 10 retries."""
     timeout: Duration | None
-    """How long one try may take. Default: no limit."""
+    """How long one try may take. Default: no limit. At its timeout, an async step is cancelled,
+    and a step in a worker process is interrupted with `SIGALRM`. A thread cannot be stopped, so
+    the job continues without it. Under trio, start threads with `abandon_on_cancel=True`."""
     undo: UserFunction | None
-    """A step with the same parameters, which runs if the job is cancelled or fails permanently. A
-    further parameter named `result` gets the result of this step, or None if it has none."""
+    """A step with the same parameters, which runs if the job is cancelled or fails permanently.
+    A further parameter named `result` gets the result of this step, or None if it has none. If
+    the undo fails after all its retries, the job is quarantined. Fix the cause and requeue the
+    job."""
 
 
 class Step(Generic[P, R]):
@@ -111,7 +115,17 @@ class Step(Generic[P, R]):
     def using(self, *, key: str) -> Callable[P, R]:
         """Return a version of this step that you can call from your own thread or async task. `key`
         identifies the call's step record, so each call of this step in the job needs a different
-        key."""
+        key.
+
+        Steps with keys can race, as with `asyncio.as_completed`, and you may cancel the losers, but
+        not by a timeout. Prefer an async body for a race, because a replay cannot order threads
+        reliably. An async body stores the outcomes one at a time, so `gather` is faster for
+        hundreds of steps.
+
+        A body waits at most 10 seconds for its threads before it ends or waits. In a thread, the
+        step has `current_job` and the other context variables of its job, but `around_job` hooks do
+        not wrap it.
+        """
         return partial(self._call, calling_body(), checked_option("key", key, _NAME))
 
     def _call(self, known: RunningBody | None, key: str, /, *args: object, **kwargs: object) -> UserValue:

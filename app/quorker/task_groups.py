@@ -36,6 +36,9 @@ class TaskGroup(DeclaresSteps):
 
     The keyword arguments are default options for all tasks of the group, which a task can override.
 
+    A process must import the module that calls `app.include` before it enqueues. To move tasks into
+    a group while their jobs are waiting, use `TaskGroup()`, which adds no prefix to their names.
+
     Args:
         prefix: The first part of the names of the tasks and of the ids of their recurring jobs:
             `TaskGroup("billing")` makes `billing.cleanup`.

@@ -35,20 +35,24 @@ class JobOptions(TypedDict, total=False):
     """How long the job is kept after it succeeded or was deleted. Default: a day. A dict sets a
     time for each final state: `{"Succeeded": 3600, "Failed": 30 * 86400}`."""
     unique: ArgumentKey | None
-    """A key that only one unfinished job can have. Enqueueing another job with the same key returns
-    the existing job. The key can be a format string such as `"sync:{user_id}"`, or a function that
-    gets all arguments and returns the key."""
+    """A key that only one unfinished job can have. Enqueueing another job with the same key
+    returns the existing job. The key can be a format string such as `"sync:{user_id}"`, or a
+    function that gets all arguments and returns the key. A format string can also name a part of
+    an argument, as in `"{order[id]}"`."""
     tenant: ArgumentKey | None
-    """The customer for whom the job runs. Tenants take turns. A task can derive the tenant from its
-    arguments, as in `"{customer}"`. Default: the tenant of the running job that enqueues this
-    job."""
+    """The customer for whom the job runs. Tenants take turns. A task can derive the tenant from
+    its arguments, as in `"{customer}"`. Default: the tenant of the running job that enqueues
+    this job. A format string turns the argument None into the tenant "None", so write
+    `using(tenant=None)` for a job without a tenant."""
 
 
 class LimitOptions(JobOptions, total=False):
     """Options that limit when jobs may start."""
 
     unique_for: Duration | None
-    """Free the `unique` key after this time instead of when the job finishes."""
+    """Free the `unique` key after this time instead of when the job finishes. If the job is
+    removed earlier, the key stays taken, and the handle that `enqueue` returns raises
+    `JobNotFound`."""
     unique_while: UniqueWhile | None
     """"queued" frees the `unique` key when the job starts, "incomplete" (the default) when it
     finishes."""
@@ -64,20 +68,25 @@ class LimitOptions(JobOptions, total=False):
     """Merge calls with the same `unique` key into one job, which starts this long after the last
     call and has its arguments."""
     expires: Duration | datetime | None
-    """Delete the job if it has not started after this time, or at this instant."""
+    """Delete the job if it has not started after this time, or at this instant. A datetime needs
+    a time zone."""
 
 
 class RegisteringOptions(TypedDict, total=False):
     """Options that make a function a task."""
 
     name: str | None
-    """The task's name in the cluster. Default: the function's name."""
+    """The task's name in the cluster. Default: the function's name. A second function with the
+    same name raises `ConfigurationError`. If it also has the same module and Python name, it
+    replaces the first one with a warning, unless the module was reloaded. So let a factory of
+    tasks choose their names: `name=f"export_{region}"`."""
     runs_in: RunsIn | None
     """An `async def` runs on "asyncio" or "trio"; the default is asyncio unless the program uses
     trio. A sync function runs in a worker "process", or in a "thread" of the worker, which cannot
     be killed at its timeout. `App(runs_in=...)` changes the default."""
     hide: Sequence[str]
-    """Arguments that the dashboard and commands show as `<hidden>`, such as `["token"]`."""
+    """Arguments that the dashboard and commands show as `<hidden>`, such as `["token"]`. To hide
+    everything that `*args` or `**kwargs` takes, name that parameter: `["kwargs"]`."""
 
 
 class LabelOptions(TypedDict, total=False):
@@ -99,12 +108,16 @@ class TaskOptions(LimitOptions, RegisteringOptions, total=False):
     version: int
     """The version of a durable task's code, which `current_job.version` reads. Default: 1."""
     children: Children
-    """What happens to the unfinished child jobs of a durable job that is cancelled or has failed,
-    before its steps are undone: "cancel" them, "wait" for them, or "leave" them running. Default:
-    cancel them, unless the job has failed and has nothing to undo."""
+    """What happens to the unfinished child jobs of a durable job that is cancelled or has
+    failed, before its steps are undone: "cancel" them, "wait" for them, or "leave" them running.
+    Default: cancel them, unless the job has failed and has nothing to undo. Such a job leaves
+    its children so that a requeue can resume it. Only the children since the last commit are
+    affected. Jobs that the body enqueues last, in an `except` or `finally` block, are left
+    running."""
     deadline: Duration
-    """How long a durable job may take from its first run, with all its waits. Then it fails and is
-    undone. Default: no limit."""
+    """How long a durable job may take from its first run, with all its waits. Then it fails and
+    is undone. Default: no limit. The time begins anew after a `restart`, and when you requeue
+    the failed job."""
 
 
 class RecurringOptions(TimingOptions, JobOptions, RegisteringOptions, LabelOptions, total=False):

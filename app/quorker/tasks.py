@@ -219,6 +219,9 @@ class Task(Generic[P, R]):
         None for `timeout`, `unique`, `concurrency`, `rate`, `ordered`, `debounce`, `tenant` or
         `expires` drops that option of the task. Other options stay if they are None, and a warning
         says so. Raises `InvalidInput`.
+
+        A zero is followed or refused: `Retry(base=0)` retries at once, `unique_for=0` holds a key
+        for only a millisecond, and `timeout=0` is an error.
         """
         kinds = (*map(type, options.values()),)
         key = (kinds, *options.items()) if _SIMPLE.issuperset(kinds) else None

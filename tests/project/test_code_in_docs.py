@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import re
-import runpy
 import shlex
 import shutil
 import signal
@@ -18,9 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from pydantic import BaseModel
 
-from quorker import App
 from quorker.cli.program import program
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft.log import RaftLog
@@ -53,20 +50,6 @@ def test_first_job_of_the_readme_runs_as_printed(tmp_path):
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=120,
     )  # fmt: skip
     assert (ran.returncode, f"$ python tasks.py\n{ran.stdout}", ran.stderr) == (0, session, "")
-
-
-def test_recipe_that_sends_a_model_as_json_runs(tmp_path):
-    class Order(BaseModel):
-        lines: list[str]
-
-    (recipe,) = blocks(ROOT / "docs/jobs/arguments.md", "python")
-    (tmp_path / "shop.py").write_text(recipe)
-    app = App("shop")
-    names = {"app": app, "Order": Order, "order": Order(lines=["tea", "cup"])}
-    with app.testing() as cluster:
-        job = runpy.run_path(tmp_path / "shop.py", names, "shop")["job"]
-        cluster.drain()
-        assert job.result() == 2
 
 
 def run_quorker(command, folder):

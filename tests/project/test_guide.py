@@ -11,6 +11,9 @@ from tests.support import manual
 from tests.support.manual import DOCS
 
 PAGES = {
+    "jobs/arguments.md",
+    "jobs/change-running-steps.md",
+    "jobs/crash-tests.md",
     "jobs/debounce.md",
     "jobs/filters.md",
     "jobs/large-values.md",
@@ -39,7 +42,6 @@ RUN_ELSEWHERE = {
     "frameworks/fastapi-flask.md",
     "frameworks/outbox.md",
     "internals/extend-the-simulator.md",
-    "jobs/arguments.md",  # by test_code_in_docs.py
     "operate/find-jobs.md",
     "simulate/applications.md",
     "simulate/databases.md",

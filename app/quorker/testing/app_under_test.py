@@ -56,6 +56,14 @@ class AppUnderTest:
     methods.
 
     Methods that begin with `a` are for async code.
+
+    `asyncio.sleep` and `trio.sleep` in a task make the clock jump ahead. `time.sleep` and
+    `time.time` use real time. While a task waits for real I/O, the clock follows real time, except
+    that it does not wait for a socket or a subprocess on trio.
+
+    If jobs wait for something that never happens, or enqueue each other endlessly, the test raises
+    `TestingStopped`. If a job has not run because its `at` was computed from the real date, the
+    test logs a warning at its end.
     """
 
     def __init__(self, app: AppHost, memory: MemoryStore, queues: tuple[str, ...] | None) -> None:

@@ -9,6 +9,18 @@ ends. Three rules keep a held job from waiting behind a long one:
   that mostly waits for a slow disk would otherwise never prefetch enough to stop waiting.
 * If a job is still held after `HOLD_SECONDS`, all held jobs return to their queues, and the worker
   measures its speed anew.
+
+Free slots of other workers are filled first. A held job returns to the front of its queue, and no
+attempt is counted. In a worker process, the timeout, the cancellation or the memory limit of a
+prefetched job can take effect up to 20 ms late. If that process dies, only the job that was running
+uses up an attempt.
+
+A job is never prefetched in these cases:
+
+* It is durable, or has a tenant, an ordered key, a concurrency limit, a mutex, a rate limit,
+  `expires` or `unique_while="queued"`.
+* It has more than 32 KiB of arguments, or it has lost a worker before.
+* The worker has separate slots for each queue, or the store has `--max-lost 1`.
 """
 
 from __future__ import annotations

@@ -442,8 +442,8 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         and releases the lock if it was granted in that moment.
 
         To cancel the block when the lock is lost, let `on_lost` call `scope.cancel()` if trio code
-        has opened the connection. On asyncio, pass `lambda reason:
-        loop.call_soon_threadsafe(task.cancel)`.
+        has opened the connection. On asyncio, pass
+        `lambda reason: loop.call_soon_threadsafe(task.cancel)`.
 
         Args:
             name: The name of the lock in the cluster.

@@ -24,6 +24,7 @@ LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
 ARCHITECTURE = ROOT / "docs/internals/architecture.md"
 FOR_CONTRIBUTORS = [
     *(ROOT / f"docs/internals/{name}.md" for name in ("architecture", "contributing", "testing")),
+    ROOT / "docs/internals/change-the-store.md",
     ROOT / "docs/internals/extend-the-simulator.md",
     ROOT / "bench/README.md",
     ROOT / "docs/simulate/fuzz.md",

@@ -11,8 +11,12 @@ builds on `commands/`, the format of the log, and on `records/`, the format of t
 
 Each feature has one folder with its commands, tables, handlers and queries: `tenants`, `debounce`,
 `steps`, `history`, `batches`, `schedules`, `storage_api`, `locks`, `options`, `workers` and
-`operators`. A feature calls the kernel and other features directly. The kernel reaches features
-only through these files, each of which lists them in a fixed order:
+`operators`. `tenants` also has ordered keys, concurrency limits and rates. `options` has unique
+keys, continuations, start deadlines and job logs. `workers` routes jobs to the workers that have
+their task, and prefetches them. `capacity.py` evicts finished jobs from a full store.
+
+A feature calls the kernel and other features directly. The kernel reaches features only through
+these files, each of which lists them in a fixed order:
 
 * `store.py` fills in the kernel's hooks, such as "may this job start?".
 * `tables.py` adds the tables, in the order of a snapshot.

@@ -3,7 +3,7 @@
 A released level never changes, so changed behaviour needs a new one, which `next_level` begins.
 Commands, fields and handlers name their first level where they are defined. Every other difference
 is a field of `Level`, which handlers test instead of the level's number.
-docs/internals/contributing.md has the steps.
+docs/internals/change-the-store.md has the steps.
 """
 
 from __future__ import annotations

@@ -463,7 +463,7 @@ class JobsKnobs:
     invisibility_ms: int = within(300_000, 1, 24 * HOUR_MS)
     pending_groups: int = within(0, 0, 1_000)  # groups of commands that may wait at the leader; 0: as usual
     max_lost_deliveries: int = within(10, 1, 1_000)  # a job that loses this many workers is quarantined
-    supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # the members' highest format level at the start
+    supports: int = within(NEWEST, FIRST_LEVEL, NEWEST)  # highest level at the start; 3 in plans of upgrades
     upgrades_to: int = within(NEWEST, FIRST_LEVEL + 1, NEWEST)  # highest format level after `upgrade`
     max_jobs: int = within(1_000_000, 1, 1_000_000)  # the most jobs in the store
     least_retention_ms: int = within(0, 0, HOUR_MS)  # how long a full store keeps ended jobs

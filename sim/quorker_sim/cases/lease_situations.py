@@ -20,7 +20,17 @@ class Held(StrEnum):
 
 
 class Trouble(StrEnum):
-    """Says what happens to that process."""
+    """Says what happens to that process.
+
+    * Cut off, frozen: it is isolated or frozen until near its local deadline, or until its session
+      has expired.
+    * Cancelled: its jobs are deleted or requeued, or its calls are cancelled at one moment after
+      another.
+    * New leader: the leader fails, mostly for the whole lease of a timing profile.
+    * Reconnected: its connection breaks with messages in it, or its member fails.
+    * Shut down: it shuts down, and may lose its lease while it waits for its jobs.
+    * Snapshot: its member misses entries, and catches up from a snapshot.
+    """
 
     CUT_OFF = "cut off"
     CANCELLED = "cancelled"

@@ -5,6 +5,15 @@ It has the interface of `quorker_sim.disks.disk`, and calls the storage code as
 crash interrupts it. After every crash the real recovery reads what is left, and a ledger of
 acknowledged writes judges the result. `quorker_sim.faults.damage` chooses how files that are
 already durable get damaged.
+
+If only the process dies, the page cache survives. If the power fails, each unsynced sector, file
+size and file name keeps its old or its new value at random.
+
+The ledger shares no code with the storage. Recovery must return all acknowledged writes, and may
+add only the write that was interrupted. On a damaged disk, it may refuse to start or start empty,
+but must then report what it may have lost, and keep every file. It must lose nothing if only one of
+the two state slots, or one of two snapshots, is damaged. In a cluster of three or more, only a
+damaged identity file or the loss of both slots may prevent the start.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Members at the same level must do the same, so `level_N.txt` describes level N.
 
 The files of released levels never change: each change of behaviour gets a new level
-(docs/internals/contributing.md). The newest level may change until its release; then
+(docs/internals/change-the-store.md). The newest level may change until its release; then
 
     QUORKER_REWRITE=1 .venv/bin/python -m pytest -q tests/core/jobs/test_levels.py
 
@@ -189,7 +189,7 @@ def test_each_format_level_still_matches_its_saved_description(level: int) -> No
     difference = "\n".join(difflib.unified_diff(*lines, list_of(level).name, "today", n=0, lineterm=""))
     assert not difference, (
         f"level {level} does something else than it did, so members with and without this change would differ. "
-        f"Give the change a new level: docs/internals/contributing.md says how.\n\n{difference}"
+        f"Give the change a new level: docs/internals/change-the-store.md says how.\n\n{difference}"
     )
 
 

@@ -7,6 +7,8 @@ The *drawn* logs come from the store's fuzzer, for the seeds in `corpus.txt`. Th
 
     quorker sim replay --profile store --seed SEED --trace
 
+`QUORKER_SEEDS=1000` adds that many other seeds.
+
 The *edge* logs hold broken batches, and for each command the values on both sides of every bound.
 Bounds are found by asking the decoder where its answer changes, so a new command or bound needs no
 test of its own.

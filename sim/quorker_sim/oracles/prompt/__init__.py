@@ -6,5 +6,6 @@ traffic. Under random faults, no bound on the latency is both true and tight eno
 
 These oracles therefore judge one process on its own clock, where faults are no excuse. Each is a
 subclass of a class of the core. It passes every input on unchanged, and checks what the input must
-and must not cause. Runs use them if their case has `prompt = true`.
+and must not cause. Runs use them if their case has `prompt = true`. They judge messages, calls and
+times, so a deliberate change of a retry rule or a timer needs a change here too.
 """

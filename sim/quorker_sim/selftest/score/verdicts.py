@@ -1,4 +1,9 @@
-"""Defines what can become of a generated mutant, and computes the score from these verdicts."""
+"""Defines what can become of a generated mutant, and computes the score from these verdicts.
+
+A mutant counts as detected if an oracle found it, or if the run crashed or hung. The score is the
+detected share of the mutants that changed a run, of those that were reached, and of those that were
+sampled, each with a confidence interval.
+"""
 
 from __future__ import annotations
 

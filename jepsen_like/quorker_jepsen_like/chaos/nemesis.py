@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from quorker_jepsen_like.chaos.cluster import VOTERS, ChaosCluster
+from quorker_jepsen_like.report import Injected
 
 JUMPS_SECONDS: Final = (-86_400, -3_600, -5, 5, 3_600, 86_400)
 
@@ -37,17 +38,6 @@ class ChaosFault:
     after_seconds: float
     seconds: float
     jump_seconds: int
-
-
-@dataclass(slots=True)
-class Injected:
-    """Records a fault as it happened, with the times of trio's clock."""
-
-    kind: ChaosKind
-    nodes: list[int]
-    began: float
-    ended: float
-    detail: str = "did not end"
 
 
 def draw_faults(seed: int, count: int, kinds: Sequence[ChaosKind] = tuple(ChaosKind)) -> list[ChaosFault]:

@@ -10,8 +10,6 @@ from __future__ import annotations
 
 import argparse
 import json
-import tempfile
-import traceback
 from collections.abc import Sequence
 from dataclasses import asdict
 from functools import cached_property
@@ -21,21 +19,19 @@ from typing import Final
 
 import trio
 
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_jepsen_like.chaos.cluster import ChaosCluster
 from quorker_jepsen_like.chaos.nemesis import ChaosFault, ChaosKind, draw_faults, inject
-from quorker_jepsen_like.chaos.report import Observations, write_report
 from quorker_jepsen_like.real.clients import ScenarioWorkload
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.run import judge_cluster
 from quorker_jepsen_like.real.verdict import RealVerdict
+from quorker_jepsen_like.report import Observations, new_directory, prepare_reports, reported, watch_leader
 from quorker_jepsen_like.runner import exit_on_windows, run_plan
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
-from quorker_sim.framework.linearizability.histories import write_history
 
 CLIENTS: Final = 3
 CALLS_PER_SECOND: Final = 20
-SAMPLE_SECONDS: Final = 0.3
 SECONDS_PER_FAULT_MAX: Final = 120
 FAULTS_MAX: Final = 50
 # The most members that a run may replace. It is low because each pair of members needs two proxies.
@@ -47,14 +43,8 @@ def run_seed(seed: int, faults: Sequence[ChaosFault], directory: Path) -> Observ
     """Run a cluster under these faults in an empty directory. The plan, the history and the report
     are written there even if the run fails."""
     (directory / "plan.json").write_text(json.dumps([asdict(fault) for fault in faults], indent=1))
-    seen = Observations(broken=["the run did not finish"])
-    try:
+    with reported(directory, f"Seed {seed}") as seen:
         trio.run(_run, seed, faults, directory, seen)
-    except Exception:  # noqa: BLE001  # The run counts as failed, and the report has the error.
-        seen.details.append(traceback.format_exc())
-    finally:
-        write_history(directory / "history.jsonl", seen.history, seen.began)
-        write_report(directory, f"Seed {seed}", seen)
     return seen
 
 
@@ -84,7 +74,7 @@ class ChaosPlan:
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
         self._seen.began, self._seen.history = trio.current_time(), self._workload.record.timed
         async with trio.open_nursery() as background:
-            background.start_soon(_watch_leader, self.cluster, self._seen)
+            background.start_soon(watch_leader, self.cluster.leader, self._seen)
             await self._workload.run(self._seen.began, background)
             async with trio.open_nursery() as calls, trio.open_nursery() as calling:
                 calling.start_soon(_call_forever, self._workload, Random(self._seed), calls)
@@ -112,14 +102,6 @@ async def _call_forever(workload: ScenarioWorkload, random: Random, calls: trio.
         calls.start_soon(workload.perform, op, trio.current_time())
 
 
-async def _watch_leader(cluster: ChaosCluster, seen: Observations) -> None:
-    while True:
-        asked = trio.current_time()
-        if leader := await cluster.leader():
-            seen.leaders.append((asked, leader))
-        await trio.sleep(SAMPLE_SECONDS)
-
-
 def _replacements(faults: Sequence[ChaosFault]) -> int:
     return sum(fault.kind is ChaosKind.REPLACE for fault in faults)
 
@@ -137,10 +119,13 @@ def main(arguments: list[str] | None = None) -> int:
     plans = {seed: draw_faults(seed, given.faults, list(map(ChaosKind, given.only))) for seed in given.seed}
     if max(map(_replacements, plans.values())) > REPLACEMENTS_MAX:
         parser.error(f"--faults {given.faults}: a run can replace {REPLACEMENTS_MAX} members, so give fewer")
-    given.out.mkdir(parents=True, exist_ok=True)
+    try:
+        prepare_reports(given.out)
+    except InvalidInput as error:
+        parser.error(str(error))
     code = EXIT_OK
     for seed, faults in plans.items():
-        directory = Path(tempfile.mkdtemp(prefix=f"seed-{seed}-", dir=given.out.absolute()))
+        directory = new_directory(given.out, f"seed-{seed}")
         broken = run_seed(seed, faults, directory).broken
         print(
             f"seed {seed}: {'; '.join(broken) or 'all guarantees hold'}: {directory}/report.html", flush=True

@@ -23,6 +23,7 @@ from quorker_jepsen_like.real.disks import DAMAGE, DiskFaults
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.workers import SupervisedWorker
+from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
 from quorker_sim.cases.fault_rules import length_of
@@ -46,7 +47,7 @@ class RealNemesis:
     """Injects the faults of a plan, and makes the changes of the membership.
 
     `struck` counts by kind those that took effect, and `missed` those that did not, such as the
-    freeze of a process that was down.
+    freeze of a process that was down. `log` has each of them with its times.
     """
 
     def __init__(
@@ -60,6 +61,7 @@ class RealNemesis:
         self.struck: Counter[str] = Counter()
         self.missed: Counter[str] = Counter()
         self.torn_bytes = 0
+        self.log: list[Injected] = []
         self._cluster = cluster
         self._links = cluster.links
         self._clients = clients
@@ -81,8 +83,21 @@ class RealNemesis:
         fault = replace(fault, for_ns=length_of(fault, self._case))
         is_in_member = self._case.jobs is not None and 0 < fault.client <= self._case.jobs.colocated
         kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
-        had_effect = await self.handlers[kind](fault.client or await self._target(fault), fault)
-        (self.missed if had_effect is False else self.struck)[fault.kind] += 1
+        target = fault.client or await self._target(fault)
+        role = "client" if kind.startswith("client-") else "member"
+        is_everywhere = role == "member" and kind in OF_NO_MEMBER
+        nodes = [*self._cluster.addresses] if is_everywhere else [target, *filter(None, [fault.peer])]
+        await self._record(fault.kind, nodes, role, self.handlers[kind](target, fault))
+
+    async def _record(self, kind: str, nodes: list[int], role: str, strike: Awaitable[bool | None]) -> None:
+        """Wait for a fault or a change of the membership, and count and log it."""
+        self.log.append(entry := Injected(kind, nodes, trio.current_time(), trio.current_time(), role=role))
+        try:
+            is_missed = await strike is False
+        finally:
+            entry.ended = trio.current_time()
+        entry.detail = NO_EFFECT if is_missed else ""
+        (self.missed if is_missed else self.struck)[kind] += 1
 
     async def _target(self, fault: Fault) -> int:
         if fault.target is Target.ANY or fault.kind in OF_NO_MEMBER:
@@ -180,7 +195,7 @@ class RealNemesis:
         """Make the changes of the membership, each after the one before is in force."""
         for op in by_time(op for op in self._case.ops if op.kind in OF_MEMBERSHIP):
             await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(op.at_ns))
-            (self.struck if await self._change_member(op) else self.missed)[op.kind] += 1
+            await self._record(op.kind, [op.node], "member", self._change_member(op))
 
     async def _change_member(self, op: Op) -> bool:
         before = set(self._cluster.addresses)

@@ -1,11 +1,11 @@
 """Runs scenarios of the simulator on real processes, sockets, disks and clocks.
 
-    python -m quorker_jepsen_like.real.run partition-leader [--seed 7]
+    python -m quorker_jepsen_like.real.run partition-leader [--seed 7] [--report runs]
     python -m quorker_jepsen_like.real.run --all
 
 Exit code 1 means a broken guarantee, or a kind of fault that had no effect. A scenario that needs
 the simulator is refused before anything starts (`quorker_sim.cases.real_processes`). Keys that only
-tune the simulator are named in a warning.
+tune the simulator are named in a warning. A run that fails keeps its history, logs and data.
 """
 
 from __future__ import annotations
@@ -25,16 +25,20 @@ from quorker_core.jobs.records.limits import StoreLimits
 from quorker_jepsen_like.enqueues import settled_jobs
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioWorkload
 from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.comparison import compare, differences
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.nemesis import RealNemesis
-from quorker_jepsen_like.real.pace import CHAOS_SECONDS_MAX, pace_of, stretch_for_leases
+from quorker_jepsen_like.real.pace import CHAOS_SECONDS_MAX, TimeScale, pace_of, stretch_for_leases
 from quorker_jepsen_like.real.requests import FullWorkload
 from quorker_jepsen_like.real.verdict import RealVerdict, judge
 from quorker_jepsen_like.real.workers import SupervisedWorker, separate_workers
+from quorker_jepsen_like.report import Observations, new_directory, prepare_reports, reported, watch_leader
 from quorker_jepsen_like.runner import Say, exit_on_windows, in_new_directory, run_plan
-from quorker_sim.cases.case import Case, Op, OpKind
+from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.real_processes import left_out, require_possible
 from quorker_sim.cases.scenario import Scenario, load, shipped
+from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord, experience
 from quorker_sim.world.warning import printed_warnings
@@ -78,12 +82,18 @@ def cluster_for(case: Case, directory: Path) -> LinkedCluster:
 
 class ScenarioPlan:
     """Runs the operations and faults of a scenario. Raises `InvalidInput` if it needs the
-    simulator."""
+    simulator. `seen` is filled for a report."""
 
     def __init__(
-        self, directory: Path, scenario: Scenario, seed: int, chaos_seconds_max: float | None
+        self,
+        directory: Path,
+        scenario: Scenario,
+        seed: int,
+        chaos_seconds_max: float | None,
+        seen: Observations | None = None,
     ) -> None:
         require_possible(scenario)
+        self._seen = seen
         self._case = replace(scenario.case, seed=seed)
         self._pace = pace_of(self._case, chaos_seconds_max)
         self._started = 0.0  # by the cluster's stopwatch
@@ -114,12 +124,17 @@ class ScenarioPlan:
         task_status.started()
         try:
             async with trio.open_nursery() as clients:
+                if self._seen:
+                    clients.start_soon(watch_leader, self.cluster.leader, self._seen)
                 await self._workload.run(self._started, clients)
                 await healed.wait()
                 clients.cancel_scope.cancel()
         finally:
             self.calls = self._workload.record.calls(began)  # before the probes of the recovery
             write_history(self.cluster.directory / "history.jsonl", self._workload.record.timed, began)
+            if seen := self._seen:
+                seen.began, seen.ended, seen.voters = began, trio.current_time(), self._case.voters
+                seen.history, seen.faults = [*self._workload.record.timed], self.nemesis.log
 
     async def _set_limits(self) -> None:
         if self._case.jobs is None:
@@ -141,10 +156,14 @@ class ScenarioPlan:
 
 
 async def run_real(
-    scenario: Scenario, seed: int, directory: Path, chaos_seconds_max: float | None = None
+    scenario: Scenario,
+    seed: int,
+    directory: Path,
+    chaos_seconds_max: float | None = None,
+    seen: Observations | None = None,
 ) -> RealRun:
     """Run the whole scenario in `directory`."""
-    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max)
+    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max, seen)
     verdict, nemesis = await run_plan(plan), plan.nemesis
     return RealRun(
         dict(nemesis.struck), plan.applied, verdict, dict(nemesis.missed), nemesis.torn_bytes, plan.calls
@@ -169,38 +188,80 @@ async def _probe(cluster: LinkedCluster, node: int, workload: ScenarioWorkload) 
 # ---------------------------------------------------------------------- the command
 
 
-def run_one(scenario: Scenario, seed: int, chaos_seconds_max: float | None, say: Say) -> bool:
-    """Run the scenario in a temporary directory, and print the verdict. Return whether all
-    guarantees hold, and every kind of fault in the plan has had an effect."""
+def run_one(
+    scenario: Scenario, seed: int, chaos_seconds_max: float | None, say: Say, reports: Path | None = None
+) -> bool:
+    """Run the scenario, and print the verdict. Return whether all guarantees hold, and every kind
+    of fault in the plan has had an effect. With `reports`, the run keeps its files and its report
+    in a new directory there."""
     pace = pace_of(scenario.case, chaos_seconds_max)
     say(f"{scenario.name}, seed {seed}: times are multiplied by {pace.stretch:.2f}")
-    unused = left_out(scenario)
-    if unused:
-        say(f"  warning: real processes do not act on these keys: {', '.join(unused)}")
-    if pace.stretch < stretch_for_leases(scenario.case):
-        say("  warning: with so few --seconds, the faults may end before a lease expires")
-    dropped: list[str] = []
+    for warning in _warnings(scenario, pace):
+        say(f"  warning: {warning}")
+    untested: list[str] = []
 
     async def run(directory: Path) -> RealVerdict:
         found = await run_real(scenario, seed, directory, chaos_seconds_max)
-        for line in experience(found.calls):
-            say(f"  {line}")
-        rows = {
-            "faults": _listed(found.struck),
-            "without effect": _listed(found.missed),
-            "bytes lost in the middle of a sync": found.torn_bytes,
-        }
-        for name in filter(rows.get, rows):
-            say(f"  {name:<60}{rows[name]}")
-        dropped.extend({fault.kind for fault in scenario.case.plan} - found.struck.keys())
+        _say_counts(found, say)
+        untested.extend(_untested(scenario, found))
         return found.verdict
 
-    broken = trio.run(in_new_directory, run, say).broken
-    held = "all hold, without the keys in the warning" if unused else "all hold"
-    if dropped:
-        held = f"not tested, because these faults had no effect: {', '.join(sorted(dropped))}"
-    say(f"  {'guarantees':<60}{'; '.join(broken) or held}")
-    return not broken and not dropped
+    if reports is None:
+        wrong = trio.run(in_new_directory, run, say).broken or untested
+    else:
+        wrong = _run_with_report(scenario, seed, chaos_seconds_max, say, reports)
+    held = "all hold, without the keys in the warning" if left_out(scenario) else "all hold"
+    say(f"  {'guarantees':<60}{'; '.join(wrong) or held}")
+    return not wrong
+
+
+def _run_with_report(
+    scenario: Scenario, seed: int, chaos_seconds_max: float | None, say: Say, reports: Path
+) -> list[str]:
+    """Run the scenario in the simulator and then on real processes, and return what went wrong on
+    real processes."""
+    pace, directory = pace_of(scenario.case, chaos_seconds_max), new_directory(reports, scenario.name)
+    say(f"  report: {directory / 'report.html'}")
+    with reported(directory, f"{scenario.name}, seed {seed}, on real processes") as seen:
+        seen.notes = [scenario.description, *(f"Warning: {each}." for each in _warnings(scenario, pace))]
+        simulated = simulate(scenario, seed)
+        simulated.save_timeline(directory / "simulated-timeline.html")
+        seen.differences, seen.story = differences(scenario.case, pace), simulated.tell()
+        found = trio.run(run_real, scenario, seed, directory, chaos_seconds_max, seen)
+        _say_counts(found, say)
+        seen.comparison = compare(simulated, found.calls, found.verdict.broken, seen, pace)
+        seen.broken, seen.details = found.verdict.broken or _untested(scenario, found), found.verdict.lines()
+    say("\n".join(seen.details))
+    return seen.broken
+
+
+def _untested(scenario: Scenario, found: RealRun) -> list[str]:
+    dropped = ", ".join(sorted({fault.kind for fault in scenario.case.plan} - found.struck.keys()))
+    return [f"not tested, because these faults had no effect: {dropped}"] if dropped else []
+
+
+def _warnings(scenario: Scenario, pace: TimeScale) -> list[str]:
+    case, found = scenario.case, list[str]()
+    if unused := left_out(scenario):
+        found.append(f"real processes do not act on these keys: {', '.join(unused)}")
+    if pace.stretch < stretch_for_leases(case):
+        found.append("with so few --seconds, the faults may end before a lease expires")
+    lockers = {op.node for op in case.ops if op.kind is OpKind.LOCK}
+    if any(fault.kind is FaultKind.CLIENT_PAUSE and fault.client in lockers for fault in case.plan):
+        found.append("client-pause freezes only a client's worker, so that client keeps its locks")
+    return found
+
+
+def _say_counts(found: RealRun, say: Say) -> None:
+    for line in experience(found.calls):
+        say(f"  {line}")
+    rows = {
+        "faults": _listed(found.struck),
+        "without effect": _listed(found.missed),
+        "bytes lost in the middle of a sync": found.torn_bytes,
+    }
+    for name in filter(rows.get, rows):
+        say(f"  {name:<60}{rows[name]}")
 
 
 def _listed(counts: dict[str, int]) -> str:
@@ -234,6 +295,12 @@ def main(arguments: list[str] | None = None) -> int:
         type=float,
         help=f"maximum duration of the faults; default: {CHAOS_SECONDS_MAX:g}, or enough for leases to expire",
     )
+    parser.add_argument(
+        "--report",
+        type=Path,
+        metavar="DIRECTORY",
+        help="keep each run here, with a report that compares it with the simulated run; needs matplotlib",
+    )
     given = parser.parse_args(arguments)
     exit_on_windows()
     if bool(given.scenario) == given.all:
@@ -245,11 +312,20 @@ def main(arguments: list[str] | None = None) -> int:
         scenarios = possible(say) if given.all else [load(name) for name in given.scenario]
         for scenario in scenarios:
             require_possible(scenario)
+        if given.report:
+            checked_seed(given.seed or 0, "--seed")
+            prepare_reports(given.report)
     except InvalidInput as error:
         print(error, file=sys.stderr)
         return error.exit_code
     held = [
-        run_one(scenario, scenario.case.seed if given.seed is None else given.seed, given.seconds, say)
+        run_one(
+            scenario,
+            scenario.case.seed if given.seed is None else given.seed,
+            given.seconds,
+            say,
+            given.report,
+        )
         for scenario in scenarios
     ]
     return EXIT_OK if all(held) else EXIT_REFUSED

@@ -2,11 +2,13 @@
 others cannot. The runner and `quorker sim ls` both use this rule.
 
 Each key that a scenario sets is honoured, named in a warning, or refused. Refusal is the default,
-so a key that is added to the simulator can never be dropped silently.
+so a key that is added to the simulator can never be dropped silently. Values that the author has
+not written, such as the timeouts that follow from `timing`, are never named.
 """
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import is_dataclass
 from typing import Any, Final, cast
@@ -53,6 +55,7 @@ REASONS: Final[dict[str, str]] = {
     **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
     F.CAMPAIGN: "nothing outside a member can make its election timer run out",
     K.SWAP: "real clusters change one member at a time",
+    "simulation": "your own simulation needs the simulator's clients, hosts and oracles",
 }
 """Says why only the simulator has these keys, faults and operations."""
 NOT_BUILT: Final = "the runner does not support this"
@@ -69,6 +72,7 @@ HONOURED: Final = frozenset(
         *_keys("disk", "files segment_bytes"),
         *_keys("machine", "snapshot_every keep_entries"),
         *_keys("jobs", "clients colocated work max_lost_deliveries"),
+        "jobs.reliable",  # real jobs always take exactly `work`, and then succeed
         *(
             key
             for kind in FAULTS
@@ -101,6 +105,8 @@ instead of a refusal. Do not add keys here."""
 def obstacles(scenario: Scenario) -> dict[str, str]:
     """Return the parts of the scenario that real processes cannot do, each with the reason."""
     case = scenario.case
+    if case.simulation:  # Its other keys belong to that simulation.
+        return {"the key simulation": REASONS["simulation"]}
     faults = [fault.kind for fault in case.plan if fault.kind not in FAULTS]
     ops = [op.kind for op in case.ops if op.kind not in OPS]
     of_these = (*(f"plan.{kind}." for kind in faults), *(f"ops.{kind}." for kind in ops))
@@ -115,9 +121,10 @@ def require_possible(scenario: Scenario) -> None:
     """Raise `InvalidInput`, which names all that real processes cannot do in the scenario."""
     if found := obstacles(scenario):
         problems = "; ".join(f"{part} ({reason})" for part, reason in found.items())
+        source = shlex.quote(scenario.source)
+        remedy = f"quorker sim run {source}" if scenario.source else "quorker_sim.run(scenario)"
         raise InvalidInput(
-            f"{scenario.name}: real processes cannot do this: {problems}. "
-            f"Run it in the simulator: quorker sim run {scenario.name}"
+            f"{scenario.name}: real processes cannot do this: {problems}. Run it in the simulator: {remedy}"
         )
 
 
@@ -127,11 +134,18 @@ def left_out(scenario: Scenario) -> list[str]:
 
 
 def keys_of(scenario: Scenario) -> list[str]:
-    """Return the keys whose values differ from the defaults, such as `jobs.slots` or
+    """Return the written keys whose values differ from the defaults, such as `jobs.slots` or
     `ops.lock.wait`. `guarantees` and `[found]` only describe simulated runs, and do not count."""
     seeds = Seeds(count=scenario.seeds)
     heading = Heading(scenario.name, scenario.description, scenario.sometimes, seeds, scenario.expect)
-    return list(dict.fromkeys([*_changed(heading, ""), *_changed(scenario.case, "")]))
+    changed = dict.fromkeys([*_changed(heading, ""), *_changed(scenario.case, "")])
+    return [key for key in changed if _is_written(key, scenario.written)]
+
+
+def _is_written(key: str, written: frozenset[str] | None) -> bool:
+    """Return whether the author has set this key. An operation's `amount` sets all its keys."""
+    is_encoded = key.startswith("ops.") and f"{key.rpartition('.')[0]}.amount" in (written or ())
+    return written is None or key in written or is_encoded
 
 
 def _changed(record: Any, table: str) -> Iterator[str]:

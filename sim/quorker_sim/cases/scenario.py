@@ -105,7 +105,11 @@ class Heading:
 @dataclass(frozen=True, slots=True)
 class Scenario:
     """A case with the results that its runs must have. It runs with `seeds` seeds, starting at that
-    of `case`. At least one run must reach each event in `sometimes`."""
+    of `case`. At least one run must reach each event in `sometimes`.
+
+    `source` is what a command takes to load the scenario, or "" if it has no file. `written` has
+    the keys of its text, such as `jobs.ttl` or `ops.lock.wait`, or is None if it has no text.
+    """
 
     name: str
     case: Case
@@ -115,6 +119,8 @@ class Scenario:
     sometimes: tuple[str, ...] = ()
     guarantees: tuple[str, ...] = ()
     found: Found = field(default_factory=Found)
+    source: str = field(default="", compare=False, repr=False)
+    written: frozenset[str] | None = field(default=None, compare=False, repr=False)
 
     def cases(self) -> list[Case]:
         """Return one case for each seed."""
@@ -150,7 +156,15 @@ def load(name: str | Path) -> Scenario:
         ) from None
     except OSError as error:
         raise InvalidInput(f"{path}: {error}") from None
-    return _moved(parse(text, str(path), path.stem), path.parent, Path())
+    scenario = _moved(parse(text, str(path), path.stem), path.parent, Path())
+    return replace(scenario, source=_argument_for(path))
+
+
+def _argument_for(path: Path) -> str:
+    """Return the shortest argument with which a command finds this file."""
+    if path.parent == SHIPPED and not Path(path.stem).exists():
+        return path.stem
+    return f"./{path}" if str(path).startswith("-") else str(path)
 
 
 def save(scenario: Scenario, path: Path) -> None:
@@ -222,7 +236,19 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
         heading.sometimes,
         heading.guarantees,
         heading.found,
+        written=frozenset(_keys_in(table)),
     )
+
+
+def _keys_in(table: Table, prefix: str = "") -> Iterator[str]:
+    """Yield the keys of a valid scenario. Those of a fault or an operation include its kind."""
+    for key, value in table.items():
+        yield prefix + key
+        if isinstance(value, dict):
+            yield from _keys_in(cast("Table", value), f"{prefix}{key}.")
+        elif key in ("plan", "ops"):
+            for item in value:
+                yield from _keys_in(item, f"{key}.{item['kind']}.")
 
 
 def is_saved_failure(scenario: Scenario | Heading) -> bool:

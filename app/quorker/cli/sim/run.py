@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict, replace
@@ -29,7 +30,6 @@ from quorker.cli.sim.runs import (
     warn_unused,
 )
 from quorker.cli.values import check_range, option
-from quorker.values.checks import shortened
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
@@ -49,7 +49,6 @@ from quorker_sim.mutants.mutant import Mutant
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 
-DESCRIPTION_WIDTH: Final = 90
 SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
 
 
@@ -134,7 +133,7 @@ def _run_with(
 
 
 def ls(*, output: Output = "table") -> int:
-    """List planted bugs, scenarios, oracles, profiles, faults, operations and crash points.
+    """List scenarios, oracles, profiles, faults, operations, crash points and planted bugs.
 
     It also says which scenarios run on real processes, and why the others cannot.
     """
@@ -155,15 +154,12 @@ def ls(*, output: Output = "table") -> int:
         }
         print_json(document, output)
         return EXIT_OK
-    # The longest list comes first, so that the others stay on the screen.
-    print_table(("PLANTED BUG", "WHAT IS WRONG"), [(name, mutant.wrong) for name, mutant in MUTANTS.items()])
-    print()
     rows = [
         (
             name,
             each.expect.outcome.value,
             "no" if hindered[name] else "yes",
-            shortened(each.description.strip().partition("\n")[0], DESCRIPTION_WIDTH),
+            _first_sentence(each.description),
         )
         for name, each in scenarios.items()
     ]
@@ -178,7 +174,13 @@ def ls(*, output: Output = "table") -> int:
     print(f"faults:     {', '.join(FaultKind)}")
     print(f"operations: {', '.join(OpKind)}")
     print(f"points:     {', '.join(Point)}")
+    print()
+    print_table(("PLANTED BUG", "WHAT IS WRONG"), [(name, mutant.wrong) for name, mutant in MUTANTS.items()])
     return EXIT_OK
+
+
+def _first_sentence(text: str) -> str:
+    return re.split(r"(?<=[.?!]) ", " ".join(text.split()), maxsplit=1)[0]
 
 
 def keys(*, output: Output = "table") -> int:

@@ -1,0 +1,102 @@
+"""Puts the counts of a scenario's simulated run beside those of its run on real processes."""
+
+from __future__ import annotations
+
+import math
+from collections import Counter
+from collections.abc import Sequence
+from itertools import groupby
+
+from quorker_jepsen_like.real.pace import LEASE_SECONDS, TIMING, TimeScale
+from quorker_jepsen_like.report import NO_EFFECT, Observations
+from quorker_sim.cases.case import Case, OpKind
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.experiments.experiment import Run
+from quorker_sim.stories.calls import (
+    FAILED,
+    OK,
+    SKIPPED,
+    UNKNOWN,
+    CallRecord,
+    longest_outage,
+    longest_wait_ns,
+)
+from quorker_sim.world.phrases import time_words
+
+
+def compare(
+    simulated: Run, calls: Sequence[CallRecord], broken: Sequence[str], seen: Observations, pace: TimeScale
+) -> list[tuple[str, str, str]]:
+    """Return rows with a name, the simulated value and the real value."""
+    faults = len(simulated.case.plan)
+    elections = simulated.leaders() if simulated.table("role") else []
+    left = {
+        "Guarantees": f"broken: {simulated.violation}" if simulated.violation else "all hold",
+        "Faults that had an effect": f"{faults - len(simulated.report.missed)} of {faults}",
+        "Leaders, in turn": _in_turn([each["member"] for each in elections]),
+        **_of_calls(simulated.story.calls, 1),
+    }
+    struck = sum(each.kind not in OF_MEMBERSHIP and each.detail != NO_EFFECT for each in seen.faults)
+    right = [
+        "; ".join(broken) or "all hold",
+        f"{struck} of {faults}",
+        _in_turn([member for _, member in seen.leaders]),
+        # The simulator does not count the release of a lock as a call.
+        *_of_calls([call for call in calls if call.kind != "release"], pace.stretch).values(),
+    ]
+    return list(zip(left.keys(), left.values(), right, strict=True))
+
+
+def _in_turn(leaders: Sequence[object]) -> str:
+    return ", ".join(f"member {member}" for member, _ in groupby(leaders)) or "none"
+
+
+def _of_calls(calls: Sequence[CallRecord], stretch: float) -> dict[str, str]:
+    counts = Counter(call.outcome for call in calls)
+    return {
+        "Calls acknowledged": str(counts[OK]),
+        "Calls failed": str(counts[FAILED]),
+        "Calls with an unknown outcome": str(counts[UNKNOWN]),
+        "Calls skipped": str(counts[SKIPPED]),
+        "Longest wait for an answer": _duration(longest_wait_ns(calls), stretch, "no call returned"),
+        "Longest outage": _duration(longest_outage(calls)[1], stretch, "until the end")
+        if calls
+        else "no calls",
+    }
+
+
+def _duration(ns: float, stretch: float, endless: str) -> str:
+    if ns == math.inf:
+        return endless
+    scaled = "" if stretch == 1 else f" ({time_words(int(ns / stretch))} in the scenario's time)"
+    return time_words(int(ns)) + scaled
+
+
+def differences(case: Case, pace: TimeScale) -> list[str]:
+    """Return the reasons why the two runs of this case may have other counts."""
+    found = [
+        (
+            f"The scenario's times are multiplied by {pace.stretch:.2f}. Real members have an election timeout "
+            f"of {TIMING.election_ms} ms, and their workers have leases of {LEASE_SECONDS:g} s."
+        ),
+        (
+            "The real cluster has a leader before the scenario begins. It may be another member than in the "
+            "simulator, so a fault may hit other clients."
+        ),
+        (
+            "A real client waits for a connection before it makes a call. Only its calls that create jobs, "
+            "take locks or use registers are counted."
+        ),
+        "After the faults, each real member gets one more job, which only the checks count.",
+    ]
+    if any(op.kind in (OpKind.PROPOSE, OpKind.READ) for op in case.ops):
+        found.append(
+            "A simulated proposal or read is tried once, inside a member. Real clients enqueue jobs and use "
+            "registers instead, and they retry."
+        )
+    if case.jobs and not case.jobs.reliable:
+        found.append(
+            "Real jobs take exactly jobs.work, and succeed. Simulated jobs vary and sometimes fail, "
+            "unless the scenario has jobs.reliable = true."
+        )
+    return found

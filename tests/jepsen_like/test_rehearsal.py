@@ -44,7 +44,7 @@ Wait.
 
 
 def test_every_section_printed_command_command_and_route_has_a_procedure():
-    """docs/internals/chaos.md says how to add what is missing."""
+    """The docstring of the package `rehearsal` says how to add what is missing."""
     assert left_out_in_source(MANUAL) == []
 
 

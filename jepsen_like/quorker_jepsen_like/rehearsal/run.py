@@ -3,7 +3,29 @@
     python -m quorker_jepsen_like.rehearsal.run [--short] [--aged DIRECTORY] [--only PROCEDURE ...]
 
 Run it at the root of the repository, whose manual and released wheel it reads. The hosts are
-127.0.0.11 and above, which Linux provides without any setup.
+127.0.0.11 and above, which Linux provides without any setup. A run that fails keeps its directory,
+where `commands.log` has each command with its output.
+
+Three members run with default settings, a secret and TLS. Each has its own loopback host, and a
+certificate that names only that host. A separate `quorker worker` runs the jobs.
+
+The cluster is aged with finished jobs, sleeping durable jobs, tenants, ordered keys, limit rules
+and schedules (`aging.WHOLE` and `aging.SHORT` say how many). It also has large values, batches,
+snapshots, a full audit trail, and past bulk changes of jobs in the history. The whole form ages the
+cluster with the wheel of the last release, and begins with a rolling upgrade. The short form calls
+most commands and routes, replaces a dead member, and restores a backup.
+
+Meanwhile a client enqueues three jobs a second, whose runs go into a ledger outside the cluster.
+The rehearsal checks these conditions:
+
+* Each command and request gives the expected answer, and each procedure leaves a healthy cluster.
+  A read may lack the last write of another client (guarantee C4), so the operator first waits until
+  every member has that write.
+* Each new, repaired or restored member has the aged jobs, rules and schedules.
+* Each acknowledged job has succeeded once, in a run that the ledger has. Only the jobs that were
+  enqueued after a restored backup, or while a second cluster ran, may be missing.
+* While the leader is frozen for longer than a lease, none of twelve workers aborts its running job.
+* The sleeping jobs finish at the end, and no log has an unexpected traceback.
 """
 
 from __future__ import annotations
@@ -204,7 +226,7 @@ async def rehearse(settings: RehearsalSettings, say: Say) -> RehearsalVerdict:
 
 def main() -> int:
     names = [each.name for each in PROCEDURES]
-    parser = argparse.ArgumentParser(prog=f"python -m {__package__}.run", description=__doc__)
+    parser = argparse.ArgumentParser(prog=f"python -m {__package__}.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--short", action="store_true", help="a younger cluster, and fewer procedures")
     parser.add_argument("--only", nargs="+", choices=names, metavar="PROCEDURE", help=", ".join(names))
     parser.add_argument("--aged", type=Path, help="keep the aged cluster here, or take it from here")

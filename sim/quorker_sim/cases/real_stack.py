@@ -75,6 +75,7 @@ SETTINGS: Final[dict[str, tuple[str, ...]]] = {
         "ttl_ms",
         "slots",
         "work_ms",
+        "reliable",
         "supports",
         "upgrades_to",
         "durable_jobs",

@@ -2,6 +2,9 @@
 
 A file is checked completely before anything runs. Each message names the file, the key and the
 allowed values.
+
+A failure of a `Simulation` that 0.5.0 or earlier has saved runs with `cold_start = true`. Its
+network is bad from the start of the run, and its times count from there, as when it was found.
 """
 
 from __future__ import annotations

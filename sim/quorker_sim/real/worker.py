@@ -84,15 +84,20 @@ class TaskRunner(Holder):
             process.site.note("prefetched job started")
         self.running.append(grant)
         try:
-            seconds = 0 if is_calm else process.draw.randint(0, 4 * self._knobs.work_ms) / 1000
+            seconds = 0 if is_calm else self._work_ms() / 1000
             await task.function(self.work_seconds(seconds))
         finally:
             self.running.remove(grant)
             self.let_go(grant.job_id, grant.token)
-        if not is_calm and self._is_retried_soon(grant) and process.draw.random() < FAILURES:
+        may_fail = not is_calm and not self._knobs.reliable
+        if may_fail and self._is_retried_soon(grant) and process.draw.random() < FAILURES:
             return Failure(("Error",), "it happens", "")
         self._checks.returned.add(grant.job_id)
         return Done(b"done")
+
+    def _work_ms(self) -> int:
+        knobs = self._knobs
+        return knobs.work_ms if knobs.reliable else self.process.draw.randint(0, 4 * knobs.work_ms)
 
     def _is_retried_soon(self, grant: JobGrant) -> bool:
         model = self._checks.jobs.model

@@ -225,7 +225,7 @@ def test_scenario_that_real_processes_cannot_run_is_refused_with_all_its_unsuppo
         "the fault filter (TCP does not lose, repeat or reorder single messages); "
         "the fault upgrade (the runner does not support this); "
         "the key raft.pre_vote (real members always use pre-vote and check-quorum). "
-        "Run it in the simulator: quorker sim run mine"
+        "Run it in the simulator: quorker_sim.run(scenario)"
     )
 
 

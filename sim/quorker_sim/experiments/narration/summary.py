@@ -3,6 +3,9 @@ clients experienced.
 
 Of many jobs, it follows the first two that a fault has hit. Of a long run, it tells the beginning
 in full, and after that only the first sentence of each sort. Short logs are shown side by side.
+
+A fault is told with its true duration if the end of the chaos phase, a crash or a restart has cut
+it short. The jobs with which the simulator probes the recovery are left out.
 """
 
 from __future__ import annotations

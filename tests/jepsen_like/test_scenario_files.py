@@ -1,0 +1,146 @@
+"""One scenario file runs in the simulator and on real processes, or the refusal helps."""
+
+import ast
+import re
+import shlex
+import sys
+from html import unescape
+from pathlib import Path
+
+import pytest
+
+from quorker.cli.program import main
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
+from quorker_jepsen_like.chaos import run as chaos_run
+from quorker_jepsen_like.real import run as real_run
+from quorker_sim import run
+from quorker_sim.cases.real_processes import NOT_BUILT, left_out, obstacles
+from quorker_sim.cases.scenario import find, load, parse
+from tests.support.manual import DOCS
+from tests.support.taught_scenarios import taught_scenarios
+
+TAUGHT = taught_scenarios()
+PAGE = (DOCS / "simulate/scenarios.md").read_text()
+EXAMPLE = PAGE.split("```toml\n")[1].split("```")[0]
+LOSSY = 'name = "lossy"\nchaos = "1ms"\nnetwork = { loss = 0.01 }'
+
+
+@pytest.mark.parametrize(("file", "taught"), TAUGHT, ids=[file for file, _ in TAUGHT])
+def test_taught_scenario_is_accepted_or_refused_for_something_that_it_has(file, taught):
+    assert not isinstance(taught, ast.AST), f"{file}: cannot compute {ast.unparse(taught)}; use plain values"
+    is_name = isinstance(taught, str) and "=" not in taught
+    scenario, text = (load(taught), find(taught).read_text()) if is_name else (parse(taught), str(taught))
+    found = obstacles(scenario)
+    assert NOT_BUILT not in found.values(), found
+    named = [re.split(r"[ .]", part)[-1] for part in (*found, *left_out(scenario))]
+    assert {*named} <= {*re.findall(r"[\w-]+", text)}
+
+
+def test_scenarios_are_found_as_toml_blocks_names_texts_and_tables():
+    kinds = {(Path(file).suffix, type(taught)) for file, taught in TAUGHT}
+    assert {(".md", str), (".ipynb", str), (".ipynb", dict)} <= kinds
+    assert {EXAMPLE, "worker-frozen-past-its-lease"} <= {each for _, each in TAUGHT if isinstance(each, str)}
+
+
+@pytest.mark.parametrize("path", ["mine.toml", "my files/it's $mine.toml", "./-mine.toml"])
+def test_command_that_the_refusal_prints_works(path, tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path(path).parent.mkdir(exist_ok=True)
+    Path(path).write_text(LOSSY)
+    assert real_run.main([path]) == EXIT_USAGE
+    refusal, _, command = capsys.readouterr().err.partition("Run it in the simulator: quorker ")
+    assert "the key network.loss" in refusal
+    assert main(shlex.split(command)) == EXIT_OK
+    assert capsys.readouterr().out.startswith("lossy, seed 0")
+
+
+def test_refusal_of_a_shipped_scenario_offers_its_name(capsys):
+    assert real_run.main(["figure-8"]) == EXIT_USAGE
+    assert capsys.readouterr().err.endswith(": quorker sim run figure-8\n")
+
+
+@pytest.mark.parametrize(
+    ("keys", "named"),
+    [
+        ({"timing": "fast"}, []),
+        ({"timing": "default", "real": True}, ["real"]),
+        ({"timing": "fast", "calm": "50s", "jobs": {"stuck": "1s", "reliable": True}}, ["calm", "jobs.stuck"]),
+        ({"ops": [{"kind": "read-linear", "node": 1, "at": "9s", "amount": 7}]}, ["ops.read-linear.draw"]),
+    ],
+)
+def test_only_written_keys_are_named(keys, named):
+    scenario = parse({"jobs": {"reliable": True}, "plan": [{"kind": "crash", "at": "3s", "for": "1s"}], **keys})
+    assert (obstacles(scenario), left_out(scenario)) == ({}, named)
+
+
+@pytest.mark.parametrize(("timing", "said"), [("fast", "jobs.piece"), ("default", "jobs.piece, timing")])
+def test_conversion_for_the_real_stack_names_only_written_keys(timing, said, tmp_path, capsys):
+    (file := tmp_path / "mine.toml").write_text(f'timing = "{timing}"\njobs = {{ piece = 9, reliable = true }}')
+    assert main(["sim", "run", str(file), "--real", "--seed", "-1"]) == EXIT_USAGE  # ends before the run
+    assert f"these settings do not apply: {said}\n" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
+    worked = []
+    monkeypatch.setattr("quorker_sim.real.leases.Holder.work_seconds", lambda _, each: worked.append(each) or each)
+    jobs = {"clients": 1, "work": "30ms", "reliable": True}
+    ops = [{"kind": "enqueue", "node": 1, "at": "1s", "every": "10ms", "times": 30, "jitter": True}]
+    run({"real": True, "chaos": "3s", "jobs": jobs, "ops": ops}).check()
+    assert worked == [0.03] * 30
+
+
+def test_report_without_matplotlib_is_refused_before_the_run(tmp_path, monkeypatch, capsys):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    assert real_run.main(["job-kills-its-worker", "--report", str(tmp_path / "runs")]) == EXIT_USAGE
+    with pytest.raises(SystemExit):
+        chaos_run.main(["--out", str(tmp_path / "runs")])
+    printed = capsys.readouterr()
+    assert (printed.out, printed.err.count("needs matplotlib: pip install matplotlib")) == ("", 2)
+
+
+def test_report_that_cannot_be_written_is_refused_before_the_run(capsys):
+    assert real_run.main(["job-kills-its-worker", "--report", __file__]) == EXIT_USAGE
+    assert capsys.readouterr().err.startswith(f"cannot write reports to {__file__}: ")
+
+
+@pytest.mark.slow
+def test_run_that_raises_an_exception_keeps_a_report_with_its_name_as_text(tmp_path, monkeypatch):
+    async def broken(*_):
+        raise RuntimeError("<no leader>")
+
+    monkeypatch.setattr(real_run, "run_real", broken)
+    (file := tmp_path / "mine.toml").write_text('name = "../<b>"\ndescription = "<b>"\nchaos = "1ms"')
+    assert real_run.main([str(file), "--report", str(tmp_path / "runs")]) == EXIT_REFUSED
+    (report,) = tmp_path.glob("runs/b-*/report.html")
+    assert "FAILED: the run did not finish" in (page := report.read_text())
+    assert "&lt;no leader&gt;" in page
+    assert "<b>" not in page
+
+
+@pytest.mark.slow
+def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capsys):
+    monkeypatch.chdir(tmp_path)
+    Path("mine.toml").write_text(EXAMPLE)
+    command = re.search(r"^python -m quorker_jepsen_like.real.run (mine.toml[^#\n]*)", PAGE, re.MULTILINE)
+    assert real_run.main(command[1].split()) == EXIT_OK
+    printed = capsys.readouterr().out
+    assert "warning" not in printed
+    report = Path(re.search(r"report: (.*)", printed)[1])
+    page = unescape(report.read_text())
+    assert "All guarantees hold" in page
+    assert "<td>Faults that had an effect<td>1 of 1<td>1 of 1" in page
+    assert re.search(r"<td>Leaders, in turn<td>member \d, member \d<td>member \d", page)
+    simulated, real = zip(*re.findall(r"<td>Calls [^<]*<td>(\d+)<td>(\d+)", page), strict=True)
+    assert sum(map(int, simulated)) == sum(map(int, real)) == len(parse(EXAMPLE).case.ops)
+    links = re.findall(r'(?:href|src)="([^"]*)"', page)
+    assert {"history.jsonl", "n1.log", "simulated-timeline.html", "timeline.svg"} <= {*links}
+    assert all(report.with_name(link).stat().st_size for link in links)
+
+
+@pytest.mark.slow
+def test_story_in_the_manual_is_what_its_command_prints(capsys):
+    command, *shown = PAGE.split("```console\n$ quorker ")[1].split("```")[0].splitlines()
+    assert main(command.split()) == EXIT_OK
+    printed = iter(capsys.readouterr().out.splitlines())
+    assert [line for line in shown if line != "..." and line not in printed] == []

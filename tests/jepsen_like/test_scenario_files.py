@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from quorker.cli.program import main
+from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_jepsen_like.chaos import run as chaos_run
 from quorker_jepsen_like.real import run as real_run
@@ -64,18 +64,25 @@ def test_refusal_of_a_shipped_scenario_offers_its_name(capsys):
     [
         ({"timing": "fast"}, []),
         ({"timing": "default", "real": True}, ["real"]),
-        ({"timing": "fast", "calm": "50s", "jobs": {"stuck": "1s", "reliable": True}}, ["calm", "jobs.stuck"]),
+        (
+            {"timing": "fast", "calm": "50s", "jobs": {"stuck": "1s", "reliable": True}},
+            ["calm", "jobs.stuck"],
+        ),
         ({"ops": [{"kind": "read-linear", "node": 1, "at": "9s", "amount": 7}]}, ["ops.read-linear.draw"]),
     ],
 )
 def test_only_written_keys_are_named(keys, named):
-    scenario = parse({"jobs": {"reliable": True}, "plan": [{"kind": "crash", "at": "3s", "for": "1s"}], **keys})
+    scenario = parse(
+        {"jobs": {"reliable": True}, "plan": [{"kind": "crash", "at": "3s", "for": "1s"}], **keys}
+    )
     assert (obstacles(scenario), left_out(scenario)) == ({}, named)
 
 
 @pytest.mark.parametrize(("timing", "said"), [("fast", "jobs.piece"), ("default", "jobs.piece, timing")])
 def test_conversion_for_the_real_stack_names_only_written_keys(timing, said, tmp_path, capsys):
-    (file := tmp_path / "mine.toml").write_text(f'timing = "{timing}"\njobs = {{ piece = 9, reliable = true }}')
+    (file := tmp_path / "mine.toml").write_text(
+        f'timing = "{timing}"\njobs = {{ piece = 9, reliable = true }}'
+    )
     assert main(["sim", "run", str(file), "--real", "--seed", "-1"]) == EXIT_USAGE  # ends before the run
     assert f"these settings do not apply: {said}\n" in capsys.readouterr().err
 
@@ -83,11 +90,13 @@ def test_conversion_for_the_real_stack_names_only_written_keys(timing, said, tmp
 @pytest.mark.slow
 def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
     worked = []
-    monkeypatch.setattr("quorker_sim.real.leases.Holder.work_seconds", lambda _, each: worked.append(each) or each)
+    monkeypatch.setattr(
+        "quorker_sim.real.leases.Holder.work_seconds", lambda _, each: worked.append(each) or each
+    )
     jobs = {"clients": 1, "work": "30ms", "reliable": True}
     ops = [{"kind": "enqueue", "node": 1, "at": "1s", "every": "10ms", "times": 30, "jitter": True}]
     run({"real": True, "chaos": "3s", "jobs": jobs, "ops": ops}).check()
-    assert worked == [0.03] * 30
+    assert worked == [0.03] * 30 + [0]  # The last job probes the recovery.
 
 
 def test_report_without_matplotlib_is_refused_before_the_run(tmp_path, monkeypatch, capsys):

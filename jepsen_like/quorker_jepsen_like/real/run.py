@@ -284,7 +284,11 @@ def possible(say: Say) -> list[Scenario]:
 
 @printed_warnings()
 def main(arguments: list[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m quorker_jepsen_like.real.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog="python -m quorker_jepsen_like.real.run",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("scenario", nargs="*", help="a scenario file, or the name of a shipped one")
     parser.add_argument(
         "--all", action="store_true", help="every shipped scenario that real processes can run"

@@ -226,7 +226,11 @@ async def rehearse(settings: RehearsalSettings, say: Say) -> RehearsalVerdict:
 
 def main() -> int:
     names = [each.name for each in PROCEDURES]
-    parser = argparse.ArgumentParser(prog=f"python -m {__package__}.run", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        prog=f"python -m {__package__}.run",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
     parser.add_argument("--short", action="store_true", help="a younger cluster, and fewer procedures")
     parser.add_argument("--only", nargs="+", choices=names, metavar="PROCEDURE", help=", ".join(names))
     parser.add_argument("--aged", type=Path, help="keep the aged cluster here, or take it from here")

@@ -277,7 +277,10 @@ def test_bugs_scenarios_and_oracles_are_listed(capsys: Capture) -> None:
     assert head.startswith("SCENARIO ")
     for row, (name, description) in zip(rows, document["scenarios"].items(), strict=True):
         listed, _, _, sentence = row.split(maxsplit=3)
-        assert (listed, sentence) == (name, " ".join(description.split()).removesuffix(".").split(". ")[0] + ".")
+        assert (listed, sentence) == (
+            name,
+            " ".join(description.split()).removesuffix(".").split(". ")[0] + ".",
+        )
     assert re.search(r"^worker-frozen-past-its-lease +\S+ +yes ", told, re.MULTILINE)
     assert re.search(r"^crash-at-every-step +real members have no crash points", told, re.MULTILINE)
     assert document["real_processes"]["partition-leader"] == {"runs": True, "obstacles": {}}

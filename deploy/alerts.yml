@@ -1,4 +1,5 @@
-# Rules for Prometheus. docs/operate/monitoring.md explains the metrics, and how to try these rules.
+# Rules for Prometheus. docs/operate/monitoring.md says how to use them, and
+# docs/reference/metrics.md explains the metrics.
 #
 # Give each cluster its own `job`, and let that name contain "quorker": rules never mix two jobs.
 # `max` and not `sum`: at a change of leader, two members may show the same queues for one scrape.
@@ -84,7 +85,7 @@ groups:
           summary: In queue {{ $labels.queue }}, {{ humanizePercentage $value }} of the jobs have
             failed for 10 minutes.
           runbook: Read the errors with `quorker job ls --state failed`, correct the cause, then
-            requeue the jobs. See docs/operate/monitoring.md#find-jobs
+            requeue the jobs. See docs/operate/find-jobs.md#list-and-find-jobs
 
       - alert: QuorkerTaskKeepsFailing
         expr: |
@@ -170,7 +171,7 @@ groups:
         annotations:
           summary: The leader changed {{ humanize $value }} times within the last 15 minutes.
           runbook: Look for a slow disk, a throttled processor or a bad network. See
-            docs/operate/monitoring.md#export-metrics
+            docs/reference/metrics.md#metrics-of-members
 
       - alert: QuorkerWritesSlow
         expr: |
@@ -182,7 +183,7 @@ groups:
           summary: For 10 minutes, one write in a hundred at {{ $labels.instance }} has taken
             {{ humanizeDuration $value }} or more.
           runbook: Compare the disks and event loops of the members. A majority is as slow as its
-            slowest. See docs/operate/monitoring.md#export-metrics
+            slowest. See docs/reference/metrics.md#metrics-of-members
 
       - alert: QuorkerDiskSlow
         expr: max by (job, instance) (quorker_findings{code="disk_slow"}) > 0
@@ -264,7 +265,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The cluster has run for over a day, and has never recorded a backup.
-          runbook: Schedule backups. See docs/operate/members.md#schedule-and-monitor-backups
+          runbook: Schedule backups. See docs/operate/backup.md#schedule-and-monitor-backups
 
       # The findings that no other rule covers.
       - alert: QuorkerFinding
@@ -321,7 +322,7 @@ groups:
           summary: Member {{ $labels.instance }} has refused connections within the last 10 minutes
             ({{ $labels.reason }}).
           runbook: Its log names the address and the cause, such as another secret or cluster name.
-            See docs/operate/members.md#security
+            See docs/operate/security.md#security
 
   - name: quorker-processes
     rules:
@@ -345,7 +346,7 @@ groups:
           summary: For 10 minutes, the event loop of {{ $labels.instance }} has often been
             {{ humanizeDuration $value }} late.
           runbook: Look for async tasks that compute or block, and for a limit on the processor. See
-            docs/operate/monitoring.md#export-metrics
+            docs/reference/metrics.md#metrics-of-all-processes
 
       - alert: QuorkerOutboxLate
         expr: max by (job, outbox) (quorker_outbox_oldest_row_age_seconds) > 60
@@ -377,4 +378,4 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Members and workers have run {{ $value }} versions for an hour.
-          runbook: Finish the upgrade. See docs/operate/members.md#upgrade
+          runbook: Finish the upgrade. See docs/operate/upgrade.md#upgrade

@@ -145,8 +145,8 @@ def test_each_alert_is_tested():
 
 
 def test_each_metric_with_a_documented_warning_sign_has_an_alert():
-    """The warning signs are in the last column of the tables in docs/operate/monitoring.md."""
-    text = (ROOT / "docs/operate/monitoring.md").read_text()
+    """The warning signs are in the last column of the tables in docs/reference/metrics.md."""
+    text = (ROOT / "docs/reference/metrics.md").read_text()
     rows = [line.split("|")[1:-1] for line in text.splitlines() if line.startswith("| `quorker_")]
     watched = {metric.name for rule in ALERTS for metric, _ in metrics_in(rule["expr"])}
     worrying = {name for names, *_, worry in rows if worry.strip() for name in re.findall(r"`(\w+)`", names)}

@@ -162,7 +162,7 @@ def test_documented_memory_rule_covers_the_benchmarks_and_the_manifest_follows_i
     def needed_mib(store_mib):
         return 2 * store_mib + 512
 
-    guide = " ".join((ROOT / "docs/operate/members.md").read_text().replace(",", "").split())
+    guide = " ".join((ROOT / "docs/operate/plan.md").read_text().replace(",", "").split())
     assert "twice the store's memory limit plus 512 MiB" in guide
     measurements = (ROOT / "bench/README.md").read_text().replace(",", "")
     rows = re.findall(r"\| (\d+) MiB[ a-z]*\| (\d+) MiB \| (\d+) MiB \|", measurements)

@@ -116,7 +116,7 @@ def scenario_passes():
     succeeds("sim", "run", "figure-8")
 
 
-def simulation_finds_the_bug_of_the_readme():
+def simulation_finds_the_bug_of_the_ticket_example():
     file = str(ROOT / "examples/tickets/tickets.py")
     code, printed = quorker("sim", "test", file, "--first", "1", "--runs", "1")
     assert code == 1, printed
@@ -179,7 +179,7 @@ def steps():
         yield from (jobs_run_in_a_test, scenario_passes)
     else:
         yield first_jobs_run
-    yield from (large_value_is_stored, simulation_finds_the_bug_of_the_readme)
+    yield from (large_value_is_stored, simulation_finds_the_bug_of_the_ticket_example)
 
 
 def passes(step):

@@ -89,8 +89,8 @@ def test_bug_of_the_ticket_example_is_found_shrunk_and_replayed(tmp_path):
 
 @pytest.mark.slow
 def test_three_members_of_the_readme_run_as_written(tmp_path):
-    """The test runs every line in a shell, on free ports."""
-    (script,) = blocks(ROOT / "README.md", "sh")
+    """The test runs every line in a shell, on free ports, with the `tasks.py` of the README."""
+    (script,) = blocks(ROOT / "docs/operate/plan.md", "sh")
     for port, free in zip(("7701", "7702", "7703"), free_addresses(3), strict=True):
         script = script.replace(f"127.0.0.1:{port}", free)
     (tmp_path / "tasks.py").write_text(blocks(ROOT / "README.md", "python")[0])

@@ -30,6 +30,8 @@ DOCS = Path(__file__).resolve().parents[2] / "docs"
 SESSIONS = (
     DOCS / "operate/find-jobs.md",
     DOCS / "operate/members.md",
+    DOCS / "operate/backup.md",
+    DOCS / "operate/security.md",
     DOCS / "start/tutorial.md",
     Path(__file__).with_name("command_session.md"),
 )
@@ -185,6 +187,8 @@ class Session:
 
 def play(session: Session, language: str, block: str) -> int:
     """Write the file or run the commands of a block. Returns how many commands."""
+    if block.startswith("with app.testing():"):  # test_guide.py runs it
+        return 0
     if language != "console":
         first, _, rest = block.partition("\n")
         path = session.directory / first.removeprefix("# ")

@@ -191,7 +191,22 @@ async def list_retries(
     """Count the jobs that wait for a retry, by task and error.
 
     `quorker job requeue --state retrying` runs them now, and `quorker job delete --state retrying`
-    deletes them. Add --task and --exception to select one group.
+    deletes them. Add --task and --exception to select one group. A job that was postponed or
+    rescheduled after its failure is not a retry. Only the number in the dashboard's menu and the
+    JSON field `jobs.retries` still count it.
+
+    With more than 2,000 retries, the numbers are estimates, and small groups may be missing.
+    Actions always search all jobs, and check each job again directly before they change it. A retry
+    that is postponed between the check and the change is still changed. To rule that out, pause the
+    queue first, and reschedule no jobs meanwhile.
+
+    Two kinds of retry are not counted, and cause no warning or alert. A durable job that waits for
+    the next try of a step is Awaiting: read its error with `quorker job steps ID`. Celery's
+    `retry()` and `autoretry_for` enqueue a new job: watch the log of Celery's worker.
+
+    If succeeded jobs leave the memory within a minute, the warning that a task keeps failing waits
+    until most retries have failed three times. With long retry delays, add an alert on the metric
+    `quorker_attempts_failed_total`.
     """
     found = await read(client, retry_groups(exact=exact))
     print_rows(client.output, found.groups, RETRY_COLUMNS)

@@ -2,8 +2,9 @@
 
 A dashboard without a token or an `allow` function serves only local requests. The address of the
 client does not settle the question, because a reverse proxy on this machine connects from a
-loopback address on behalf of anybody. So this module also looks for the traces that proxies leave.
-A proxy that leaves no trace cannot be detected.
+loopback address on behalf of anybody. So this module also looks for the traces that proxies leave:
+a forwarding header such as `X-Real-IP` or `CF-Connecting-IP`, HTTP/1.0, or a `Host` header that is
+neither `localhost` nor a loopback address. A proxy that leaves no trace cannot be detected.
 """
 
 from __future__ import annotations

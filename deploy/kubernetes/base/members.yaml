@@ -74,7 +74,8 @@ spec:
             failureThreshold: 2
           resources:
             requests: {cpu: "1", memory: 512Mi}
-            # A member that catches up holds the store twice: see docs/operate/members.md#memory.
+            # A member that catches up holds the store twice.
+            # See docs/operate/plan.md#how-much-ram-a-member-needs.
             limits: {memory: 4Gi}  # no limit of the processor: it delays heartbeats
           securityContext:
             allowPrivilegeEscalation: false

@@ -44,15 +44,28 @@ _ALL: Final = [each for module in (commands, routes, runbook, operations) for ea
 PROCEDURES: Final = (*_FIRST, *(each for each in _ALL if each not in (*_FIRST, *_LAST)), *_LAST)
 
 NOT_PROCEDURES: Final = {
-    "operate/members.md#operations": "It only links to other pages.",
-    "operate/members.md#run-it-as-a-service": "The campaign deploy-test runs the files of deploy/.",
-    "operate/members.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
+    "operate/plan.md#high-availability-how-many-members": "It gives advice, and no steps.",
+    "operate/plan.md#split-brain-and-network-partitions": "It gives no steps.",
+    "operate/plan.md#hosting-requirements": "It gives advice, and no steps.",
+    "operate/plan.md#ports-and-firewall-rules": "It concerns the network around the cluster.",
+    "operate/plan.md#run-on-heroku-aws-and-other-cloud-platforms": "It gives advice, and no steps.",
+    "operate/plan.md#supported-operating-systems-linux-macos-and-windows": "tests/platforms checks it.",
+    "operate/plan.md#run-it-as-a-service": "The campaign deploy-test runs the files of deploy/.",
+    "operate/plan.md#how-much-disk-space-a-member-needs": "It gives figures, and no steps.",
+    "operate/plan.md#limits": "It lists limits of the page's procedures.",
+    "operate/members.md#limits": "It lists limits of the page's procedures.",
+    "operate/backup.md#limits": "It lists limits of the page's procedures.",
+    "operate/security.md#limits": "It lists limits of the page's procedures.",
     "runbook.md#snapshot_failing": "The remedy is a change of a state machine's code.",
     "runbook.md#migration_failed": "The remedy is a change of a state machine's code.",
     "runbook.md#state_large": "The remedy is a change of a state machine's data.",
     "runbook.md#overloaded": "The remedy is a change of the app.",
 }
 """These sections print no command, and the rehearsal has nothing to do for them."""
+FIRST_STARTS: Final = ("operate/plan.md#run-three-members", "operate/plan.md#choose-a-topology")
+"""These sections start a new cluster, whereas the rehearsal operates an aged one.
+tests/project/test_code_in_docs.py runs the first one's script, and parses the second one's
+block."""
 SERVICES: Final = ("quorker worker", "quorker dashboard")  # They run beside the procedures.
 
 
@@ -92,7 +105,7 @@ def uncalled(lines: Iterable[str], requests: Iterable[str]) -> list[str]:
 
 def left_out_in_source(manual: Manual, procedures: Sequence[Procedure] = PROCEDURES) -> list[str]:
     """Return the sections, printed commands, commands and routes that the procedures lack."""
-    claimed = {*NOT_PROCEDURES, *(section for each in procedures for section in each.sections)}
+    claimed = {*NOT_PROCEDURES, *FIRST_STARTS, *(section for each in procedures for section in each.sections)}
     if gone := sorted(claimed - manual.keys()):
         return [f"the manual has no section {section}" for section in gone]
     problems = [f"no procedure has the section {section}" for section in manual if section not in claimed]

@@ -12,7 +12,14 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final, TypeAlias
 
-PAGES: Final = ("operate/members.md", "runbook.md")
+PAGES: Final = (
+    "operate/plan.md",
+    "operate/members.md",
+    "operate/upgrade.md",
+    "operate/backup.md",
+    "operate/security.md",
+    "runbook.md",
+)
 PIECE: Final = re.compile(
     r"^ *```(?P<language>\w*)\n(?P<block>(?s:.*?))^ *```$|^#+ (?P<heading>.+)$|`(?P<code>[^`]+)`|\w",
     re.MULTILINE,

@@ -1,5 +1,4 @@
-"""Carries out the procedures of docs/operate/members.md, and the runbook's sections that lead
-there."""
+"""Carries out the procedures of docs/operate/, and the runbook's sections that lead there."""
 
 from __future__ import annotations
 
@@ -32,8 +31,8 @@ BACKED_UP: Final = r"backup as of log index \d+"
 
 
 @procedure(
-    "operate/members.md#update-quorker-to-a-new-version-without-downtime",
-    "operate/members.md#roll-back-an-upgrade-downgrade",
+    "operate/upgrade.md#update-quorker-to-a-new-version-without-downtime",
+    "operate/upgrade.md#roll-back-an-upgrade-downgrade",
 )
 async def upgrade(operator: Operator) -> None:
     """Upgrade the members and the worker from the last release, which has aged the cluster."""
@@ -186,7 +185,10 @@ async def end_second_cluster(operator: Operator) -> None:
     await operator.check_data(3)
 
 
-@procedure("operate/members.md#where-jobs-are-stored-on-disk")
+@procedure(
+    "operate/members.md#where-jobs-are-stored-on-disk",
+    "operate/backup.md#restore-a-copy-of-a-directory-or-a-volume-snapshot",
+)
 async def copy_directory(operator: Operator) -> None:
     """Start a copy of a directory by mistake, and then restore it."""
     cluster = operator.cluster
@@ -205,7 +207,7 @@ async def copy_directory(operator: Operator) -> None:
     await operator.check_data(3)
 
 
-@procedure("operate/members.md#make-a-staging-cluster")
+@procedure("operate/backup.md#make-a-staging-cluster")
 async def make_staging_cluster(operator: Operator) -> None:
     cluster = operator.cluster
     address, key = cluster.hosts[8], cluster.directory / "staging.key"
@@ -228,7 +230,7 @@ async def make_staging_cluster(operator: Operator) -> None:
 # Backups ----------------------------------------------------------------------------------------
 
 
-@procedure("operate/members.md#schedule-and-monitor-backups", "runbook.md#backup_old")
+@procedure("operate/backup.md#schedule-and-monitor-backups", "runbook.md#backup_old")
 async def renew_old_backup(operator: Operator) -> None:
     await operator.run("quorker backup nightly.backup --no-history --warn-after 1s", BACKED_UP)
     await operator.wait_finding("backup_old")
@@ -237,13 +239,13 @@ async def renew_old_backup(operator: Operator) -> None:
     await operator.follow("quorker status", says="backup .* ago")
 
 
-@procedure("operate/members.md#compress-or-upload-a-backup-through-a-pipe")
+@procedure("operate/backup.md#compress-or-upload-a-backup-through-a-pipe")
 async def back_up_through_pipe(operator: Operator) -> None:
     await operator.follow("quorker backup -", says=BACKED_UP)
     await operator.follow("gunzip", says=r"history +[\d,]{4,} finished jobs")
 
 
-@procedure("operate/members.md#make-a-backup", "operate/members.md#restore-from-a-backup", short=True)
+@procedure("operate/backup.md#make-a-backup", "operate/backup.md#restore-from-a-backup", short=True)
 async def back_up_and_restore(operator: Operator) -> None:
     """Restore three members, while the worker and the clients keep running."""
     cluster = operator.cluster
@@ -272,8 +274,8 @@ async def _give_up_members(operator: Operator) -> None:
 
 
 @procedure(
-    "operate/members.md#back-up-the-directory-of-a-stopped-member",
-    "operate/members.md#restore-without-starting-jobs",
+    "operate/backup.md#back-up-the-directory-of-a-stopped-member",
+    "operate/backup.md#restore-without-starting-jobs",
     "runbook.md#restore_paused",
 )
 async def restore_paused(operator: Operator) -> None:
@@ -299,7 +301,7 @@ async def restore_paused(operator: Operator) -> None:
     await operator.check_data(1)
 
 
-@procedure("operate/members.md#disaster-recovery-recover-from-a-lost-majority", ADDING)
+@procedure("operate/backup.md#disaster-recovery-recover-from-a-lost-majority", ADDING)
 async def recover_from_lost_majority(operator: Operator) -> None:
     cluster = operator.cluster
     with operator.load.may_lose_jobs():
@@ -321,9 +323,9 @@ async def recover_from_lost_majority(operator: Operator) -> None:
 
 
 @procedure(
-    "operate/members.md#secure-the-cluster-with-a-shared-secret",
-    "operate/members.md#enable-tls-to-encrypt-the-traffic",
-    "operate/members.md#rotate-the-secret-or-certificates",
+    "operate/security.md#secure-the-cluster-with-a-shared-secret",
+    "operate/security.md#enable-tls-to-encrypt-the-traffic",
+    "operate/security.md#rotate-the-secret-or-certificates",
 )
 async def rotate_credentials(operator: Operator) -> None:
     cluster = operator.cluster
@@ -372,7 +374,7 @@ async def renew_certificate(operator: Operator) -> None:
 # Settings and debugging -------------------------------------------------------------------------
 
 
-@procedure("operate/members.md#how-much-ram-a-member-needs", short=True)
+@procedure("operate/plan.md#how-much-ram-a-member-needs", short=True)
 async def lower_memory_limit(operator: Operator) -> None:
     await operator.follow("quorker store set", "1000")
     await operator.run("quorker store show", "1000 MiB")

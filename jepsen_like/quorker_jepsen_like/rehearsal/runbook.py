@@ -18,7 +18,13 @@ WORKERS: Final = 12  # Each tries the members in an order of its own.
 FROZEN_SECONDS: Final = 15.0  # This is longer than a lease.
 
 
-@procedure("runbook.md#runbook", "runbook.md#disk_slow", "runbook.md#history_gap", short=True)
+@procedure(
+    "runbook.md#runbook",
+    "runbook.md#disk_slow",
+    "runbook.md#history_gap",
+    "operate/plan.md#hardware-requirements-of-a-member",
+    short=True,
+)
 async def look_at_health(operator: Operator) -> None:
     await operator.follow("quorker status", says="3 vote")
     await operator.follow("quorker doctor", says="3, all answer")

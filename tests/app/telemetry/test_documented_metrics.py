@@ -1,4 +1,4 @@
-"""docs/operate/monitoring.md has each metric, with its labels."""
+"""docs/reference/metrics.md has each metric, with its labels."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ EVERY_METRIC = [
 SAME_FOR_ALL = {"messaging_system", "messaging_operation_name"}
 ROWS = [
     [set(re.findall(r"`(\w+)`", cell)) for cell in line.split("|")[1:3]]
-    for line in (Path(__file__).parents[3] / "docs/operate/monitoring.md").read_text().splitlines()
+    for line in (Path(__file__).parents[3] / "docs/reference/metrics.md").read_text().splitlines()
     if line.startswith(("| `quorker_", "| `messaging_"))
 ]
 

@@ -1,4 +1,4 @@
-"""A running cluster changes its secret and its certificates, as docs/operate/members.md says.
+"""A running cluster changes its secret and its certificates, as docs/operate/security.md says.
 
 Each member and the client have files of their own, which change one after the other.
 """

@@ -46,7 +46,6 @@ RUN_ELSEWHERE = {
     "simulate/databases.md",
     "simulate/fuzz.md",
     "simulate/measure.md",
-    "simulate/pictures.md",
     "simulate/programs.md",
     "simulate/protocols.md",
     "simulate/real-bugs.md",  # by the campaign `published-bugs`, which installs its library

@@ -44,7 +44,6 @@ def run_guide(page, folder):
         "simulate/tutorial-raft.md",
         "simulate/workloads.md",
         "simulate/search.md",
-        "simulate/pictures.md",
         "simulate/programs.md",
         "simulate/applications.md",
         "simulate/protocols.md",

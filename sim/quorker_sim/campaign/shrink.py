@@ -504,6 +504,7 @@ def _description(what: Fault | Trap) -> str:
     whom = what.host or (what.target if what.target != "any" else f"n{what.node}")
     name = what.kind if what.kind in OF_NO_MEMBER else f"{what.kind} of {whom}"
     name = f"{what.kind} of c{what.client}" if what.client else name
+    name = f"{what.kind} of the holder" if what.target is Target.HOLDER else name
     if what.waits:
         step = {Step.NONE: "message", Step.ANY: "step"}.get(what.step, what.step)
         name = what.kind if what.target is Target.ALL else name

@@ -118,13 +118,14 @@ class FaultKind(StrEnum):
 
 
 class Target(StrEnum):
-    """Says which node a fault affects. The node is chosen when the fault begins."""
+    """Says which node or client a fault affects. It is chosen when the fault begins."""
 
     LEADER = "leader"  # the leader; if there is none, `node`
     FOLLOWER = "follower"  # `node`, or the next node if `node` is the leader
     ANY = "any"  # the node that `node` names
     ALL = "all"  # all nodes for `clock-wrong-for-good`; for a fault at a step, whoever makes that step
     BUSIEST = "busiest"  # of `Hosts`: the host that has lately sent most, but not the same twice in a row
+    HOLDER = "holder"  # for a `client-` fault: of the clients that hold a job, the last to get one
 
 
 class Step(StrEnum):
@@ -455,7 +456,7 @@ class JobsKnobs:
     retransmit_ms: int = within(150, 1, HOUR_MS)
     stuck_ms: int = within(400, 1, HOUR_MS)  # a client tries another member after this much silence
     slots: int = within(2, 1, 1_024)
-    work_ms: int = within(60, 0, 5_000)  # a job takes up to four times this long
+    work_ms: int = within(60, 0, 600_000)  # a job takes up to four times this long
     reliable: bool = False  # every job takes exactly `work`, and then succeeds
     piece: int = within(500, 1, 10_000)  # records that one entry of the log may change
     rounds: int = within(2, 1, 1_000)  # batches of commands in flight at the leader
@@ -495,7 +496,7 @@ class Case:
     voters: int = 3
     spares: int = 0  # nodes outside the first configuration, for changes of the membership
     chaos_ns: int = within(SECOND, 1, HOUR_NS)  # how long things go wrong; if omitted, it fits the plan
-    calm_ns: int = within(10 * SECOND, 1, HOUR_NS)  # how long the cluster may take to recover
+    calm_ns: int = within(10 * SECOND, 1, HOUR_NS)  # how long recovery may take; long work adds to it
     events_max: int = within(60_000, 1, 1_000_000_000)
     raft: RaftKnobs = field(default_factory=RaftKnobs)
     network: NetworkKnobs = field(default_factory=NetworkKnobs)
@@ -541,6 +542,7 @@ class Case:
             for fault in self.plan
             if fault.kind is FaultKind.CLOCK_RATE
             or (fault.kind is FaultKind.CLIENT_CLOCK_RATE and 0 < fault.client <= colocated)
+            or (fault.kind is FaultKind.CLIENT_CLOCK_RATE and fault.target is Target.HOLDER and colocated)
         )
         return (0, *members, *changes)
 

@@ -29,7 +29,7 @@ from quorker_sim.cases.case import (
     StoreKnobs,
     Target,
 )
-from quorker_sim.cases.fault_table import OF_SIDES, rule_of
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_SIDES, advice_on_kind, rule_of
 from quorker_sim.cases.numbered_ops import FORMER_KEYS, op_from_number, parts_of
 from quorker_sim.cases.units import (
     CHANCE,
@@ -179,7 +179,8 @@ def _spelled_out(given: Table, kind: FaultKind) -> Table:
     if not rule_of(kind).lasts:
         given.setdefault("for", "0s")
     if isinstance(node := given.get("node"), str):
-        key = "target" if node in list(Target) else "host"
+        is_target = kind in OF_CLIENTS if node == Target.HOLDER else node in list(Target)
+        key = "target" if is_target else "host"  # A host of `Programs` may be called "holder".
         if key not in given:
             given[key] = given.pop("node")
     if isinstance(given.get("peer"), str) and kind not in OF_SIDES:
@@ -216,6 +217,8 @@ def _read(slot: FieldSpec, kind: Any, value: object, where: str, unit: Unit, for
         kind = next(each for each in get_args(kind) if each is not types.NoneType)
     if is_dataclass(kind):
         return from_table(cast("type[object]", kind), value, where, form)
+    if kind is FaultKind and value not in list(FaultKind):
+        raise InvalidInput(f"{where}: {value!r} is not allowed; {advice_on_kind(value)}")
     if isinstance(kind, type) and issubclass(kind, Enum):
         return kind(_allowed([str(each.value) for each in kind], value, where))
     if kind is int:

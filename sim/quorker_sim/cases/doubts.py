@@ -62,16 +62,19 @@ def _of_idle_keys(fault: Fault) -> Iterator[str]:
     named = {"target": fault.target is not Target.ANY, "node": fault.node != 1, "host": bool(fault.host)}
     if rule.strikes is Strikes.SEVERAL:
         reasons |= {key: "has no single target" for key in named if named[key]}
-    elif rule.strikes is Strikes.CLIENT and named["target"] and not fault.waits:
+    elif (
+        rule.strikes is Strikes.CLIENT and fault.target not in (Target.ANY, Target.HOLDER) and not fault.waits
+    ):
         reasons["target"] = "strikes a client"
-    if named["node"] and (fault.client or fault.target in (Target.ALL, Target.BUSIEST)):
+    if named["node"] and (fault.client or fault.target in (Target.ALL, Target.BUSIEST, Target.HOLDER)):
         reasons["node"] = "already names whom it strikes"
     for key, reason in reasons.items():
         yield f"{key}: this key has no effect, because this {kind} {reason}; leave it out"
 
 
 def _of_client(fault: Fault, case: Case) -> Iterator[str]:
-    if fault.kind in OF_CLIENTS and not fault.client and case.jobs is not None and not fault.waits:
+    is_aimed = fault.client or fault.target is Target.HOLDER
+    if fault.kind in OF_CLIENTS and not is_aimed and case.jobs is not None and not fault.waits:
         struck = struck_client(fault, case.jobs)
         whom = "may strike another client" if case.simulation else f"strikes client {struck} in the simulator"
         yield f"node: {fault.kind} with node = {fault.node} {whom}; write `client = N` instead"
@@ -115,6 +118,8 @@ def missed_faults(reports: Sequence[RunReport], known: Container[str] = ()) -> l
 
 def _missed_words(position: int, fault: Fault) -> str:
     remedy = "its target was down, or had nothing to strike; change its time or its target"
+    if fault.target is Target.HOLDER:
+        remedy = "no client held a job; change its time, or make `jobs.work` longer"
     if fault.waits:
         remedy = "its step did not come before the end of `chaos`; check `at`, `step` and `nth`"
     return f"plan[{position}]: the {fault.kind} at {duration_text(fault.at_ns)} had no effect: {remedy}"

@@ -78,6 +78,7 @@ def why_idle(fault: Fault, case: Case) -> Iterator[str]:
         yield from _why_undivided(fault, case)
     yield from _of_peer(fault, case)
     yield from _of_client(fault, case)
+    yield from _of_holder(fault, case) if fault.target is Target.HOLDER else ()
 
 
 def why_unaimed(fault: Fault) -> str:
@@ -108,6 +109,16 @@ def _of_client(fault: Fault, case: Case) -> Iterator[str]:
         yield f"client: {fault.kind} strikes no client; use node, or one of: {', '.join(sorted(OF_CLIENTS))}"
     if case.jobs is not None and not 0 <= fault.client <= case.jobs.clients:
         yield f"client: {fault.client} must be one of the clients 1 to {case.jobs.clients}"
+
+
+def _of_holder(fault: Fault, case: Case) -> Iterator[str]:
+    if case.simulation:
+        yield "target: a simulation of your own does not know the holder of a job; write `client = N`"
+    elif fault.kind not in OF_CLIENTS:
+        kinds = ", ".join(sorted(OF_CLIENTS))
+        yield f"target: the holder of a job is a client, which {fault.kind} cannot strike; use one of: {kinds}"
+    elif fault.client:
+        yield f'target: "holder" contradicts client {fault.client}; leave one of the two out'
 
 
 def _why_undivided(fault: Fault, case: Case) -> Iterator[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import KW_ONLY, dataclass
+from difflib import get_close_matches
 from enum import Flag, StrEnum, auto
 from typing import Final
 
@@ -501,6 +502,22 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
 
 def rule_of(kind: FaultKind) -> FaultRule:
     return RULES[kind]
+
+
+OTHER_NAMES: Final = {
+    "partition": (K.ISOLATE, K.SPLIT, K.LINK),
+    "clock-skew": (K.WALL_JUMP, K.CLOCK_RATE, K.CLIENT_WALL_JUMP),
+}
+"""Maps the names that other tools have for faults to the nearest kinds."""
+
+
+def advice_on_kind(name: object) -> str:
+    """Return the end of an error about an unknown kind: the nearest kinds, or else all kinds."""
+    known = {**{kind.value: (kind,) for kind in RULES}, **OTHER_NAMES}
+    close = get_close_matches(str(name).lower(), known, cutoff=0.66)
+    if nearest := dict.fromkeys(kind.value for each in close for kind in known[each]):
+        return f"did you mean {' or '.join(map(repr, nearest))}? `quorker sim keys` lists all kinds"
+    return f"one of: {', '.join(FaultKind)}"
 
 
 def kinds_on(runs: On) -> tuple[FaultKind, ...]:

@@ -14,7 +14,7 @@ from dataclasses import is_dataclass
 from typing import Any, Final, cast
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind, Target
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
@@ -54,6 +54,7 @@ REASONS: Final[dict[str, str]] = {
     **dict.fromkeys(("network.loss", "network.duplicate", "network.late", F.FILTER), _ON_TCP),
     **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
     F.CAMPAIGN: "nothing outside a member can make its election timer run out",
+    Target.HOLDER: "the runner does not know who holds a job; write `client = N`",
     K.SWAP: "real clusters change one member at a time",
     "simulation": "your own simulation needs the simulator's clients, hosts and oracles",
 }
@@ -114,6 +115,7 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
         key for key in keys_of(scenario) if key not in HONOURED | LEFT_OUT and not key.startswith(of_these)
     ]
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
+    parts["target"] = [fault.target for fault in case.plan if fault.target is Target.HOLDER]
     return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 
 

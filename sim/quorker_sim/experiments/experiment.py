@@ -39,7 +39,7 @@ from quorker_sim.cases.scenario import (
 )
 from quorker_sim.cases.sizes import resized
 from quorker_sim.cases.units import duration_text, instant_ns
-from quorker_sim.experiments.narration.summary import summary
+from quorker_sim.experiments.narration.summary import narrated, summary
 from quorker_sim.experiments.views import ClusterAtInstant, NodeView, view_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.pictures.methods import Pictures
@@ -168,7 +168,7 @@ class Run(Pictures):
     def story(self) -> Story:
         """Return all events with causes. The first access runs the case again."""
         story = Story()
-        self._warn_unless_repeated(run_case(self.case, story=story))
+        self._warn_unless_repeated(narrated(self.case, story)[0])
         return story
 
     @cached_property
@@ -185,7 +185,7 @@ class Run(Pictures):
 
     def outline(self) -> str:
         """Return the faults, leaders, operations and decisions of the run, one in each line."""
-        return "\n".join(outline(self.story))
+        return self.story.names.with_key("\n".join(outline(self.story)))
 
     def shrink(self, runs: int = RUNS_MAX) -> Run:
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""

@@ -9,7 +9,8 @@ from importlib import import_module
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Case, FaultKind, FieldValues, Target
+from quorker_sim.cases.case import HOUR_NS, Case, FaultKind, FieldValues, Target, with_jobs
+from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.experiments.experiment import Run, run
 from quorker_sim.pictures.canvas import Picture
@@ -21,6 +22,7 @@ _widgets = import_module("ipywidgets")
 FAULTS: Final = ("crash", "pause", "isolate", "deaf", "mute", "disk-stall", "fsync-error", "power-cut")
 """The faults that need no setting besides their target and their duration."""
 OF_WORKERS: Final = ("client-crash", "client-pause")
+LEASE_MAX_MS: Final = 20_000
 
 
 class Timeline:
@@ -39,13 +41,14 @@ class Timeline:
 def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **start: int | str) -> Widget:
     """Return a widget that repeats a run and draws it whenever you move one of its controls.
 
-    The controls set the seed, Raft's timeouts and the first fault of the plan.
+    The controls set the seed, Raft's timeouts and the first fault of the plan. If the scenario has
+    `[jobs]`, a further control sets the length of the lease, `jobs.ttl`.
 
     Args:
         original: The run of a scenario.
         plot: Draws the picture, for example `Run.plot_logs`.
         **start: Other first values of the controls, by the names `seed`, `election_ms`,
-            `heartbeat_ms`, `fault`, `target`, `at_ms` and `for_ms`.
+            `heartbeat_ms`, `fault`, `target`, `at_ms`, `for_ms` and `lease_ms`.
     """
     controls = _controls(original.case)
     verdict, picture = _widgets.Label(), _widgets.Image()
@@ -79,15 +82,20 @@ def _controls(case: Case) -> dict[str, Widget]:
     if not case.plan:
         raise InvalidInput("this run has no fault to change: add a [[plan]] table to its scenario")
     fault, end_ms = case.plan[0], case.chaos_ns // MS
-    return {
+    controls = {
         "seed": _slider("Seed", case.seed, 0, 100),
         "election_ms": _slider("Election timeout, ms", case.raft.election_ms, 20, 400),
         "heartbeat_ms": _slider("Heartbeat, ms", case.raft.heartbeat_ms, 5, 100),
         "fault": _menu("Fault", fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())),
-        "target": _menu("Fault strikes", fault.target.value, ("leader", "follower")),
+        "target": _menu(
+            "Fault strikes", fault.target.value, ("leader", "follower", *["holder"] * bool(case.jobs))
+        ),
         "at_ms": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
         "for_ms": _slider("Fault lasts, ms", fault.for_ns // MS, 1, end_ms),
     }
+    if case.jobs is not None:
+        controls["lease_ms"] = _slider("Lease, ms", case.jobs.ttl_ms, 1_000, LEASE_MAX_MS)
+    return controls
 
 
 def _slider(label: str, value: int, low: int, high: int) -> Widget:
@@ -116,8 +124,14 @@ def _set(controls: dict[str, Widget], name: str, value: int | str) -> None:
 def _changed(case: Case, values: FieldValues) -> Case:
     raft = replace(case.raft, election_ms=values["election_ms"], heartbeat_ms=values["heartbeat_ms"])
     kind = FaultKind(values["fault"])
-    target = Target.ANY if kind in (FaultKind.POWER_CUT, *OF_WORKERS) else Target(values["target"])
+    target = Target(values["target"])
+    if kind is FaultKind.POWER_CUT or (kind in OF_CLIENTS and target is not Target.HOLDER):
+        target = Target.ANY
     first, *others = case.plan
     first = replace(first, kind=kind, target=target, at_ns=values["at_ms"] * MS, for_ns=values["for_ms"] * MS)
-    first = first if kind in OF_WORKERS else replace(first, client=0)
+    first = first if kind in OF_CLIENTS and target is Target.ANY else replace(first, client=0)
+    if case.jobs is not None:  # The recovery may have to wait for the longer lease, and its renewal.
+        longer_ns = max(0, values["lease_ms"] - case.jobs.ttl_ms) * MS
+        case = replace(case, calm_ns=min(HOUR_NS, case.calm_ns + 2 * longer_ns))
+        case = with_jobs(case, ttl_ms=values["lease_ms"])
     return replace(case, seed=values["seed"], raft=raft, plan=(first, *others))

@@ -13,7 +13,7 @@ from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.cases.fault_table import OF_NO_MEMBER
-from quorker_sim.cases.fault_words import fault_words
+from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
 from quorker_sim.faults.damage import FileFaults, LogDamage
 from quorker_sim.faults.network import End, Faults, NetworkFaults, Strike, missed, peer_of
 from quorker_sim.faults.overlaps import Overlaps
@@ -41,10 +41,13 @@ class Nemesis:
         nodes: Mapping[NodeId, MemberHost],
         others: Mapping[FaultKind, Strike],
         client_of: Callable[[Fault], str],
+        job_holder: Callable[[], int],
     ) -> None:
         """Prepare the faults. `others` has the functions for faults whose target is not a
-        member, and `client_of` names the client that such a fault strikes."""
+        member, and `client_of` names the client that such a fault strikes. `job_holder` returns
+        the number of the client that holds a job, or 0."""
         self._client_of = client_of
+        self._job_holder = job_holder
         self._world = world
         self._nodes = nodes
         self._overlaps = Overlaps(world.case)
@@ -83,6 +86,8 @@ class Nemesis:
         tells `length_ns`, which is shorter if the chaos phase ends first."""
         world = self._world
         yield world.kernel.until(fault.at_ns)
+        if fault.target is Target.HOLDER:
+            fault = replace(fault, client=self._job_holder())
         node = self._target(fault)
         event = self._record(fault, node, length_ns)
         end = self._strike(fault, node, position)
@@ -97,6 +102,8 @@ class Nemesis:
         end()
 
     def _name_of(self, fault: Fault, node: MemberHost) -> str:
+        if _finds_no_holder(fault):
+            return NO_HOLDER
         return self._client_of(fault) if fault.kind in OF_NO_MEMBER else f"n{node.id}"
 
     def _record(self, fault: Fault, node: MemberHost, length_ns: int) -> int:
@@ -113,7 +120,7 @@ class Nemesis:
     def _strike(self, fault: Fault, node: MemberHost, position: int | None) -> End | None:
         """Begin the fault, and return the function that ends it, if it needs one."""
         strike = self._strikes.get(fault.kind)
-        end = strike(node, fault) if strike is not None else missed
+        end = strike(node, fault) if strike is not None and not _finds_no_holder(fault) else missed
         if end is missed:
             if self._world.trace.story is not None:
                 self._world.trace.story.events[-1].details["missed"] = 1
@@ -135,6 +142,10 @@ class Nemesis:
         if fault.target is Target.FOLLOWER and named is leader:
             return self._nodes[fault.node % len(self._nodes) + 1]
         return named
+
+
+def _finds_no_holder(fault: Fault) -> bool:
+    return fault.target is Target.HOLDER and not fault.client
 
 
 class HostFaults(Faults):

@@ -64,6 +64,12 @@ class Beliefs:
         """Record that the store has ended a lease for its age, so the next holder may start."""
         self._expired.add(token)
 
+    def job_holder(self) -> int:
+        """Return the client that holds the newest lease of a job, or 0 if none holds a job."""
+        of_jobs = (held for what, held in self._held.items() if not what.startswith("lock "))
+        leases = ((token, belief.holder.id) for held in of_jobs for token, belief in held.items())
+        return max(leases, default=(0, 0))[1]
+
     def check(self) -> None:
         """Check that no running process holds an expired lease. This also finds a holder that was
         excused as frozen, and continues after it has resumed."""

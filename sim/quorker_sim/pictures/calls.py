@@ -57,7 +57,16 @@ def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_n
         _draw_row(axes, row, position + 0.5, margin_ns / 4)
     if violation is not None:
         place = {"xycoords": ("axes fraction", "data"), "ha": "right"}
-        c.write(axes, 1, len(rows) + 0.6, violation.text, (0, 0), color=c.RED, weight="bold", **place)
+        c.write(
+            axes,
+            1,
+            len(rows) + 0.6,
+            story.names.renamed(violation.text),
+            (0, 0),
+            color=c.RED,
+            weight="bold",
+            **place,
+        )
     c.legend(axes)
 
 

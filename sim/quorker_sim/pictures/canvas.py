@@ -3,6 +3,7 @@ markup."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from importlib import import_module
@@ -23,6 +24,7 @@ DPI: Final = 96
 FONT: Final = 9
 CHAR_INCHES: Final = 0.072  # the average width of a character
 LABEL_CHARS_MAX: Final = 110
+LANES: Final = {"n": "member", "c": "worker"}
 FORMATS: Final = (".png", ".svg", ".pdf")
 INK, GREY, PALE = "#22272e", "#6b7280", "#e5e7eb"
 RED, GREEN, BLUE, AMBER = "#c62828", "#2e7d32", "#2f62a8", "#b45309"
@@ -119,6 +121,21 @@ def legend(axes: Drawing, *, below_points: float = 22) -> None:
     style = {"frameon": False, "fontsize": FONT, "labelcolor": INK, "borderpad": 0, "borderaxespad": 0}
     if unique:
         axes.legend(unique.values(), unique, loc="upper left", bbox_to_anchor=(0, below), ncols=6, **style)
+
+
+def name_lanes(figure: Drawing) -> None:
+    """Say below a finished picture what the story calls the lanes that the picture names."""
+    shown = " ".join(label.get_text() for axes in figure.axes for label in axes.texts)
+    found = {word: re.findall(rf"\b{letter}(\d+)\b", shown) for letter, word in LANES.items()}
+    pairs = [
+        f"{letter}{min(found[word])} is {word} {min(found[word])}"
+        for letter, word in LANES.items()
+        if found[word]
+    ]
+    if pairs:
+        bottom = figure.get_tightbbox().y0 / figure.get_figheight()
+        key = f"In the story, {', and '.join(pairs)}."
+        figure.text(1, bottom, key, ha="right", va="top", size=FONT - 1, color=GREY)
 
 
 def term_color(term: int) -> str:

@@ -47,7 +47,7 @@ def draw_explanation(figure: c.Drawing, story: Story, title: str, limit: int) ->
     if type(limit) is not int or not 1 <= limit <= LIMIT_MAX:
         raise InvalidInput(f"limit is {limit!r}: it must be from 1 to {LIMIT_MAX}")
     steps = chosen_steps(story, _rows(story, violation.number, limit))
-    events = folded(steps)
+    events = [replace(each, text=story.names.renamed(each.text)) for each in folded(steps)]
     sends = {each.number for each in events if each.kind is K.SEND} | {*filter(None, map(sending_of, events))}
     arrivals = {sending_of(each): each for each in (*reversed(story.events), *events)}
     drawn = (*events, *(story[each] for each in sends))

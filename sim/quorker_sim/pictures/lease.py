@@ -60,6 +60,7 @@ class Leases:
         self._names: dict[int, str] = {}  # by session
         self._seen: set[tuple[int, int]] = set()  # A command that is sent again gets the same reply.
         self._now_ns = 0
+        self._short = story.names
         for applied in story.facts.applied:
             self._read(applied)
 
@@ -124,11 +125,12 @@ class Leases:
                 "this run has no lease to draw, because no worker got a job: "
                 "use a simulation of an App, or a scenario with [jobs] that enqueues one"
             )
-        if job_id is not None and job_id not in self.by_job:
-            raise InvalidInput(
-                f"no worker got the job {job_id!r} in this run: try {shortened([*self.by_job])}"
-            )
-        return max(self.by_job.values(), key=_interest) if job_id is None else self.by_job[job_id]
+        if job_id is None:
+            return max(self.by_job.values(), key=_interest)
+        by_name = {self._short.job(each): leases for each, leases in self.by_job.items()}
+        if job_id not in (known := by_name | self.by_job):
+            raise InvalidInput(f"no worker got the job {job_id!r} in this run: try {shortened([*by_name])}")
+        return known[job_id]
 
 
 def _interest(leases: Sequence[Lease]) -> tuple[bool, ...]:
@@ -148,11 +150,15 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, job_id: str | None) 
     length_ns = max(MS, max(times) - leases[0].from_ns)
     window = (max(0, leases[0].from_ns - length_ns // 30), max(times) + length_ns // 5)
     part = f", the last {LEASES_MAX} of {len(every)} leases" if len(every) > LEASES_MAX else ""
-    axes = c.axes_of(figure, f"{title}: job {grant.job_id}{part}", len(leases), 0.95)
+    axes = c.axes_of(figure, f"{title}: job {story.names.job(grant.job_id)}{part}", len(leases), 0.95)
     char_ms = c.time_axis(axes, *window)
-    tokens, spans = _short_tokens([str(lease.grant.token) for lease in leases]), spans_of(story)
+    tokens, spans = (
+        _short_tokens([str(story.names.token(lease.grant.token)) for lease in leases]),
+        spans_of(story),
+    )
     for row, (lease, token) in enumerate(zip(leases, tokens, strict=True)):
-        c.write_left(axes, row + 0.4, f"worker {c.printable(lease.worker, 24)}", weight="bold")
+        worker = lease.worker.removeprefix("c") if story.sentences else lease.worker
+        c.write_left(axes, row + 0.4, f"worker {c.printable(worker, 24)}", weight="bold")
         c.write_left(axes, row + 0.6, f"token {token}", color=c.GREY)
         _draw_bar(axes, lease, row + 0.42, char_ms, is_last=lease is leases[-1])
         _draw_reports(axes, lease, row + 0.42, char_ms)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from quorker_sim.cases.units import instant_ns
 from quorker_sim.pictures.calls import draw_calls
-from quorker_sim.pictures.canvas import Picture
+from quorker_sim.pictures.canvas import Picture, name_lanes
 from quorker_sim.pictures.explanation import draw_explanation
 from quorker_sim.pictures.lease import draw_lease
 from quorker_sim.pictures.logs import draw_logs
@@ -32,11 +32,11 @@ class Pictures(Questions):
         """
         picture, end_ns = Picture(f"members of {self.title}"), None if end is None else instant_ns(end)
         draw_members(picture.figure, self.story, self.title, instant_ns(begin), end_ns, messages=messages)
-        return picture
+        return self._finished(picture)
 
     def plot_logs(self, *instants: str | int, first: int | None = None) -> Picture:
-        """Draw the members' logs side by side. A member that is down shows the log that it had in
-        memory when it crashed.
+        """Draw the members' logs side by side, 28 entries wide. A member that is down shows the log
+        that it had in memory when it crashed.
 
         Args:
             *instants: When to look. The default is before the first fault, before members first
@@ -45,32 +45,33 @@ class Pictures(Questions):
         """
         picture = Picture(f"logs of {self.title}")
         draw_logs(picture.figure, self.story, self.title, [*map(instant_ns, instants)], first)
-        return picture
+        return self._finished(picture)
 
     def plot_lease(self, job_id: str | None = None) -> Picture:
         """Draw which workers held a job with which token, and which reports the store refused.
 
         Args:
-            job_id: The job. The default is the first job that had a refused report, or else a lost
-                lease.
+            job_id: The job's id, or its name in the story, such as "A". The default is the first
+                job that had a refused report, or else a lost lease.
         """
         picture = Picture(f"leases of {self.title}")
         draw_lease(picture.figure, self.story, self.title, job_id)
-        return picture
+        return self._finished(picture)
 
     def plot_torn_write(self, number: int = 1) -> Picture:
-        """Draw a write to the log of which a power cut kept only some sectors.
+        """Draw a write to the log of which a power cut kept only some sectors. The run needs
+        `files = true` under `[disk]`, and no `real`.
 
         Args:
             number: Which torn write of the run, counted from 1.
         """
         picture = Picture(f"torn write of {self.title}")
         draw_torn_write(picture.figure, self.story, self.title, number)
-        return picture
+        return self._finished(picture)
 
     def plot_calls(self, begin: str | int = 0, end: str | int | None = None) -> Picture:
         """Draw each call of the clients with its result, each fault, and each line of
-        `cluster.log`.
+        `cluster.log`. Of more than 40, the last 40 are drawn.
 
         Args:
             begin: The first instant.
@@ -78,14 +79,20 @@ class Pictures(Questions):
         """
         picture, end_ns = Picture(f"calls of {self.title}"), None if end is None else instant_ns(end)
         draw_calls(picture.figure, self.story, self.title, instant_ns(begin), end_ns)
-        return picture
+        return self._finished(picture)
 
     def plot_explanation(self, limit: int = 40) -> Picture:
-        """Draw the events that led to the violation, as a sequence diagram.
+        """Draw the events that led to the violation, as a sequence diagram. Each session of
+        PostgreSQL or Redis has its own line.
 
         Args:
             limit: The highest number of events.
         """
         picture = Picture(f"explanation of {self.title}")
         draw_explanation(picture.figure, self.story, f"{self.title}: what led to the violation", limit)
+        return self._finished(picture)
+
+    def _finished(self, picture: Picture) -> Picture:
+        if self.story.sentences:
+            name_lanes(picture.figure)
         return picture

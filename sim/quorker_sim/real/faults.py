@@ -15,7 +15,7 @@ import trio
 from quorker_sim.cases.case import Fault, FaultKind, Target
 from quorker_sim.cases.fault_rules import PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS
-from quorker_sim.cases.fault_words import fault_words
+from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
@@ -56,6 +56,9 @@ class Strike:
         if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
             await self._wait_for_write()
         name = self._target()
+        if name == NO_HOLDER:
+            text, details = self._words(name)
+            site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, missed=1, **details)
         if name not in self._deployment.processes:  # a member can be added before it starts
             return
         self._process = self._deployment.processes[name]
@@ -107,6 +110,9 @@ class Strike:
 
     def _target(self) -> str:
         fault, leader, hosts = self._fault, self._deployment.leader, self._deployment.hosts_of_clients
+        if fault.target is Target.HOLDER:
+            holder = self._deployment.leases.beliefs.job_holder()
+            return hosts[holder - 1] if holder else NO_HOLDER
         if fault.kind in OF_CLIENTS:
             return hosts[struck_client(fault, self._deployment.knobs) - 1]
         other = self._members[fault.node % len(self._members)]

@@ -15,6 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_core.jobs.store import JobStore
 from quorker_core.wire.recording import read_recording
 from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
+from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.deployment import Deployment
@@ -103,7 +104,7 @@ class RealStack(ABC):
         """Wait until each client is served and all jobs have ended."""
         site, deployment = self.site, self.deployment
         site.tell(RUN, EventKind.PHASE, text)
-        deadline_ns = site.now_ns() + site.case.calm_ns
+        deadline_ns = site.now_ns() + site.case.calm_ns + waiting_ns(site.case)
         deployment.workload.begin_recovery()
         self._set_wall_clocks()
         while missing := self._missing():

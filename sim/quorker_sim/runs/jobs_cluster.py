@@ -93,6 +93,9 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
     def strikes(self) -> Mapping[FaultKind, Strike]:
         return {**super().strikes(), FaultKind.UPGRADE: install_version, FaultKind.DOWNGRADE: install_version}
 
+    def job_holder(self) -> int:
+        return self.beliefs.job_holder()
+
     def _jump(self, clock: NodeClock, by_ms: int) -> None:
         if by_ms < 0 and self.jobs.are_running:
             self.world.note("clock set back while jobs run")

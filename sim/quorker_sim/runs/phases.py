@@ -17,6 +17,7 @@ from simpy.events import ProcessGenerator
 from quorker_core.raft.messages import ConfState, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Case, ClockKnobs, DiskKnobs, Fault, FaultKind, NetworkKnobs
 from quorker_sim.cases.limits import obstacle
+from quorker_sim.cases.long_work import event_budget, waiting_ns
 from quorker_sim.cases.sizes import resized
 from quorker_sim.disks.disk import DurableLog, SimDisk, SnapshotState
 from quorker_sim.disks.file_disk import FileDisk
@@ -76,7 +77,7 @@ class Phases(ABC, Generic[HostT]):
         self.nodes: dict[NodeId, HostT] = {
             node_id: self._build(node_id, durables[node_id]) for node_id in case.nodes
         }
-        self.nemesis = Nemesis(self.world, self.nodes, self.strikes(), self.client_of)
+        self.nemesis = Nemesis(self.world, self.nodes, self.strikes(), self.client_of, self.job_holder)
 
     # ------------------------------------------------------------------ for subclasses
 
@@ -94,6 +95,10 @@ class Phases(ABC, Generic[HostT]):
     def client_of(self, fault: Fault) -> str:
         """Return the name of the client that a fault of clients strikes."""
         return "the client"
+
+    def job_holder(self) -> int:
+        """Return the number of the client that holds a job, or 0."""
+        return 0
 
     @abstractmethod
     def begin(self) -> None:
@@ -119,7 +124,7 @@ class Phases(ABC, Generic[HostT]):
     def live(self) -> None:
         """Runs all phases and leaves the members running. Raises Violation."""
         self.suffer()
-        self.phase("calm", self.case.calm_ns, self.begin_recovery())
+        self.phase("calm", self.case.calm_ns, self.begin_recovery(), waiting_ns(self.case))
         self._demand_steadiness()
 
     def _check_disks(self) -> None:
@@ -174,16 +179,17 @@ class Phases(ABC, Generic[HostT]):
             world.trace.record(world.kernel.now, DELIVERED, target, source)
             node.deliver(item)
 
-    def phase(self, name: str, length_ns: int, goal: Recovery | None = None) -> None:
+    def phase(self, name: str, length_ns: int, goal: Recovery | None = None, extra_ns: int = 0) -> None:
         """Run a phase for `length_ns`, or until `goal` is reached. Raise a violation if the goal is
-        not reached in time, or if too many events indicate a livelock."""
-        kernel, budget = self.world.kernel, self.case.events_max
+        not reached in time, or if too many events indicate a livelock. The goal may take `extra_ns`
+        longer, which the digest of the run leaves out."""
+        kernel, budget = self.world.kernel, event_budget(self.case, length_ns + extra_ns)
         self.world.trace.record(kernel.now, What.PHASE, 0, length_ns)
         if goal is None:
             phase = kernel.process(self._last_for(length_ns))
         else:
             phase = kernel.process(goal.watch())
-            kernel.process(self._limit(phase, length_ns, goal))
+            kernel.process(self._limit(phase, length_ns + extra_ns, goal))
         if not kernel.finish(phase, budget):
             raise Violation("event budget", f"{budget} events in the {name} phase at {kernel.now} ns")
 

@@ -57,6 +57,12 @@ def content_of(story: Story) -> dict[str, Any]:
         "messages": messages,
         "events": _columns(story, lanes, kinds, messages, begin_ns),
         "outline": _outline(story),
+        "sentences": _sentences(story),
+        "renamed": {
+            each.number: text
+            for each in story.events
+            if (text := story.names.renamed(each.text)) != each.text
+        },
         "subject": _about_violation(story),
         "probes": [position for position, lane in enumerate(lanes) if PROBE.fullmatch(lane)],
         "spans": [
@@ -86,6 +92,13 @@ def _outline(story: Story) -> list[int]:
             if each.kind not in OF_THINGS - {EventKind.VIOLATION} or each.number in about
         ]
     return [event.number for event in events]
+
+
+def _sentences(story: Story) -> list[tuple[int, str]]:
+    """Return the sentences of a scenario's story and its violation, each with its event."""
+    violations = [each for each in story.events if each.kind is EventKind.VIOLATION]
+    ends = [(each.number, story.names.renamed(f"{each.lane} {each.text}")) for each in violations]
+    return [*story.sentences, *ends] if story.sentences else []
 
 
 def _about_violation(story: Story) -> list[int]:

@@ -25,7 +25,9 @@ class Questions(ABC):
     """Answers questions about a finished run. `Run` and `SimulationRun` have these methods.
 
     A table is a list of dicts, which `pandas.DataFrame` accepts. Its times are milliseconds of
-    simulated time since the start of the run.
+    simulated time since the start of the run. The story of a scenario calls jobs A, B, C and
+    tokens 1, 2, 3, and the columns that begin with `story_` have these names. The story's worker 1
+    is client 1 or the lane c1, and its member 1 is the lane n1.
     """
 
     @cached_property
@@ -58,10 +60,16 @@ class Questions(ABC):
         return self.story.events
 
     def table(self, *kinds: EventKind | str) -> Rows:
-        """Return a table of the events of these kinds, such as "fault" and "commit", or of all."""
+        """Return a table of the events of these kinds, such as "fault" and "commit", or of all.
+        `story_text` is an event's `text` with the story's names."""
         wanted = [EventKind(kind) for kind in kinds] or list(EventKind)
         return [
-            {**asdict(event), "kind": event.kind.value, "at_ms": event.at_ns / MS}
+            {
+                **asdict(event),
+                "kind": event.kind.value,
+                "at_ms": event.at_ns / MS,
+                "story_text": self.story.names.renamed(event.text),
+            }
             for event in self.events
             if event.kind in wanted
         ]
@@ -70,8 +78,21 @@ class Questions(ABC):
         """Return a table of the clients' calls of these kinds, such as "enqueue", or of all.
 
         The columns are `client`, `kind`, `request`, `called_ms`, `returned_ms`, `wait_ms`,
-        `outcome` and `result`. The outcome is "ok", "failed", "unknown" or "skipped". Raises
-        `InvalidInput` if the run has no call of one of the kinds.
+        `outcome`, `result` and `story_result`. The outcome is "ok", "failed", "unknown" or
+        "skipped". `returned_ms` is None if the call never returned, for example because its client
+        crashed. Raises `InvalidInput` if the run has no call of one of the kinds.
+
+        What counts as a call depends on the run:
+
+        * In a scenario with `[jobs]`, a call is a command or query that an operation sends, and its
+          kind is that of the operation. Reports of workers, releases of locks and the simulator's
+          own probes are not calls. A `lock` with `wait` is acknowledged when it joins the waiting
+          list, or with `real = true` when it gets the lock.
+        * Without `[jobs]`, each `propose` and `read` is a call inside the member that `client`
+          names, or 0 if there was no leader. It is not retried.
+        * In your own simulation, the kind is the client's method, such as `submit` or `ask`. The
+          calls of `setup` and `check` count too.
+        * Membership changes, and the operations `close` and `use`, are not recorded as calls.
         """
         return [
             {
@@ -83,6 +104,7 @@ class Questions(ABC):
                 "wait_ms": None if call.wait_ns is None else call.wait_ns / MS,
                 "outcome": call.outcome,
                 "result": call.result,
+                "story_result": self.story.names.renamed(call.result),
             }
             for call in self._calls(kinds)
         ]
@@ -125,7 +147,8 @@ class Questions(ABC):
 
     def leases(self) -> Rows:
         """Return a table of the periods in which a scenario's client believed that it held a job or
-        a lock, with the columns `client`, `what`, `token`, `from_ms` and `to_ms`."""
+        a lock, with the columns `client`, `what`, `token`, `from_ms` and `to_ms`. The columns
+        `story_what` and `story_token` have the story's names, such as "job A" and 1."""
         story = self.story
         return [
             {
@@ -134,6 +157,8 @@ class Questions(ABC):
                 "token": story[span.number].details["token"],
                 "from_ms": span.from_ns / MS,
                 "to_ms": span.to_ns / MS,
+                "story_what": story.names.renamed(str(story[span.number].details["what"])),
+                "story_token": story.names.token(int(str(story[span.number].details["token"]))),
             }
             for span in spans_of(story)
             if span.kind == "hold" and story[span.number].details["what"] not in story.facts.probe_jobs
@@ -141,7 +166,7 @@ class Questions(ABC):
 
     def explain(self, limit: int = EVENTS_MAX) -> str:
         """Return the events that led to the violation, with messages and disk writes."""
-        return "\n".join(explain(self.story, limit=limit))
+        return self.story.names.with_key("\n".join(explain(self.story, limit=limit)))
 
     def save_timeline(self, path: str | Path) -> None:
         """Write the run as a space-time diagram into an HTML file."""

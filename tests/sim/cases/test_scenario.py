@@ -157,7 +157,7 @@ def test_job_store_with_default_settings_survives_writing_and_reading() -> None:
         ("clocks = [{ rate = 0.2 }, {}, {}]", r"clocks\[0\].rate: 0.2 must be from -0.09 to 0.09"),
         ("plan = 3", r"plan: 3 is not a list"),
         ("[[plan]]", r"plan\[0\]: 'at' is missing"),
-        ('[[plan]]\nat="1ms"\nfor="1ms"\nkind="crush"', r"plan\[0\].kind: 'crush' is not allowed; one of: crash, "),
+        ('[[plan]]\nat="1ms"\nfor="1ms"\nkind="crush"', r"plan\[0\].kind: 'crush' is not allowed; did you mean 'crash'"),
         ('[[plan]]\nat="1ms"\nfor="1ms"\nkind="crash"\nnode=4', r"plan\[0\].node: 4 must be one of the nodes 1 to 3"),
         ('[[plan]]\nat="-1ms"\nfor="1ms"\nkind="crash"', r"plan\[0\].at: it and `for` must not be negative"),
         ('[[plan]]\nat="1ms"\nfor="1ms"\nkind="split"\namount=3', r"plan\[0\].amount: 3 is not a group of nodes"),

@@ -16,7 +16,45 @@ from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/simulate/measure.md"
-INCIDENTS = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
+STALL, FROZEN, DRAWING = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
+INCIDENTS = [
+    STALL,
+    '''\
+partition = run("""
+timing = "default"
+jobs = { clients = 2, colocated = 2, reliable = true }
+ops = [{ kind = "enqueue", node = 2, at = "2s", every = "250ms", times = 24, patience = "2s" }]
+plan = [
+    { kind = "campaign", node = 1, at = "100ms" },
+    { kind = "link", node = 1, peer = 2, at = "2s", for = "6s" },
+    { kind = "link", node = 2, peer = 1, at = "2s", for = "6s" },
+]
+""").check()
+
+assert [each["member"] for each in partition.leaders()] == [1]
+''',
+    '''\
+pause = run("""
+timing = "default"
+jobs = { clients = 2, colocated = 0 }
+ops = [
+    { kind = "lock", node = 1, at = "3s", hold = "18s" },
+    { kind = "lock", node = 2, at = "4s", hold = "18s", wait = true },
+]
+plan = [{ kind = "client-pause", client = 1, at = "5s", for = "15s" }]
+""").check()
+
+assert [each["client"] for each in pause.leases()] == [1, 2]
+''',
+    """\
+lies = [{"kind": "roll-back", "node": n, "at": "3s", "for": "2s", "amount": 1} for n in (1, 2, 3)]
+writes = [{"kind": "propose", "node": 0, "at": "3s", "every": "100ms", "times": 10}]
+loss = run({"timing": "default", "chaos": "6s", "ops": writes, "plan": lies})
+
+assert loss.violation.oracle == "leader completeness"
+""",
+    FROZEN,
+]
 ONE_JOB = """
 jobs = { clients = 2, colocated = 0, reliable = true }
 ops = [{ kind = "enqueue", node = 1, at = "500ms" }]
@@ -38,9 +76,10 @@ def outcomes(finished, *kinds):
         (1, ("[1]", "[1, 3]"), ('"link", node = 1, peer = 2', '"isolate", node = 1')),
         (2, ("[1, 2]", "[1]"), ('client = 1, at = "5s"', 'client = 2, at = "5s"')),
         (3, ("leader completeness", "one vote"), None),
+        (4, ("[1, 2]", "[1]"), ('for = "12s"', 'for = "2s"')),
     ],
 )
-def test_incident_of_the_manual_holds_and_fails_if_it_is_wrong(number, wrong_expectation, other_incident):
+def test_incident_holds_and_fails_if_it_is_wrong(number, wrong_expectation, other_incident):
     incident, expectation = INCIDENTS[number].split("assert ")
     names = {"run": run}
     exec(incident, names)  # noqa: S102  # the code comes from our own docs
@@ -49,6 +88,13 @@ def test_incident_of_the_manual_holds_and_fails_if_it_is_wrong(number, wrong_exp
     if other_incident:
         exec(incident.replace(*other_incident), names)  # noqa: S102
         assert not eval(expectation, names)
+
+
+@pytest.mark.slow
+def test_picture_of_the_manual_is_saved(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    exec(FROZEN + DRAWING, {"run": run})  # noqa: S102
+    assert (tmp_path / "lease.png").read_bytes().startswith(b"\x89PNG")
 
 
 def test_story_follows_the_lock_of_a_paused_holder():

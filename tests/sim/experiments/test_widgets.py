@@ -52,6 +52,16 @@ def test_changing_a_control_runs_the_case_again_with_the_new_value(widgets, cras
     assert not picture.value
 
 
+def test_scenario_with_jobs_has_controls_for_the_lease_and_its_holder(widgets):
+    plan = [{"kind": "client-pause", "target": "holder", "at": "400ms", "for": "1.2s"}]
+    jobs = {"clients": 2, "colocated": 0, "work": "1.5s", "reliable": True}
+    frozen = run({"jobs": jobs, "ops": [{"kind": "enqueue", "node": 1, "at": "300ms"}], "plan": plan})
+    plotted, drawn = [], SimpleNamespace(png=lambda: b"picture")
+    widgets.explore(frozen, lambda shown: plotted.append(shown.check()) or drawn, lease_ms=3_000)
+    assert plotted[0].case.plan == frozen.case.plan
+    assert (len(frozen.leases()), len(plotted[0].leases())) == (2, 1)
+
+
 def test_explore_starts_with_the_given_values_and_says_why_a_picture_is_missing(widgets, crash):
     panel, verdict, picture = widgets.explore(crash, Run.plot_lease, fault="pause", for_ms=7).children
     assert [control.value for control in panel.children][3:] == ["pause", "leader", 150, 7]

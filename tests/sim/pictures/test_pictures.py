@@ -140,11 +140,10 @@ def test_logs_of_a_long_run_begin_shortly_before_their_first_difference():
 @pytest.mark.sim_self_test
 def test_lease_shows_the_freeze_the_refused_token_and_the_accepted_result():
     shown = texts(ran("freeze").plot_lease())
-    story = ["worker c1", "lease expires", "result refused: lease lost", "the worker is frozen"]
-    story += ["worker c2", "result accepted"]
+    story = ["worker 1", "lease expires", "result refused: lease lost", "the worker is frozen"]
+    story += ["worker 2", "result accepted"]
     assert [text for text in shown if text in story] == story
-    held = [str(row["details"]["token"]) for row in ran("freeze").table("hold")[:2]]
-    assert [text for text in shown if text.startswith("token")] == [f"token …{each[-6:]}" for each in held]
+    assert [text for text in shown if text.startswith("token")] == ["token 1", "token 2"]
 
 
 @pytest.mark.sim_self_test
@@ -224,6 +223,7 @@ def test_run_of_an_app_on_the_real_stack_has_members_logs_and_leases():
     finished = Simulation(app, Naps, faults=[]).run(0).check()
     assert any(text.startswith("leader, term") for text in texts(finished.plot_members()))
     assert "result accepted" in texts(finished.plot_lease())
+    assert any(text.startswith("token …") for text in texts(finished.plot_lease()))
     assert {"worker c1", "worker c2"} & set(texts(finished.plot_lease()))
     assert sum(row[0].startswith(("leader", "follower")) for row in rows(finished.plot_logs())) == 3
     assert set(finished.story.facts.log_at(1, finished.report.true_ns)[0]) > {IN_SNAPSHOT}

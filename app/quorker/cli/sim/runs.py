@@ -42,7 +42,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
-from quorker_sim.experiments.narration.summary import summary
+from quorker_sim.experiments.narration.summary import narrated, summary
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
@@ -355,8 +355,9 @@ def html(
 ) -> int:
     """Draw a run as a space-time diagram. Exit code 1 means that it breaks a guarantee."""
     check_writable(to)
+    story = Story()
     with with_bug(mutant):
-        story, report = story_of(which.case(source, mutant))
+        report, _ = narrated(which.case(source, mutant), story)
     with writing(to):
         to.write_text(page_of(story, which.name(source), _subtitle(report, mutant)), encoding="utf-8")
     wrong = str(report.violation or "")

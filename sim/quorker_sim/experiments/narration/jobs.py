@@ -20,6 +20,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.job_checks import Order, name_in
+from quorker_sim.stories.names import Names
 
 
 @dataclass(slots=True)
@@ -52,7 +53,7 @@ class JobBoard:
         self._probes = probes
         self._locks: dict[str, tuple[int, int]] = {}  # the session and the worker that hold each lock
         self.lost_locks: set[str] = set()  # those whose last holder lost them with its session
-        self._tokens: dict[int, int] = {}
+        self.names = Names()
         self._reports: set[tuple[str, int]] = set()
 
     def row(self, arguments: bytes) -> ShownJob:
@@ -62,7 +63,7 @@ class JobBoard:
 
     def token(self, token: int) -> int:
         """Return the small number that the page shows instead of this lease token."""
-        return self._tokens.setdefault(token, len(self._tokens) + 1)
+        return self.names.tokens.setdefault(token, len(self.names.tokens) + 1)
 
     def follow(self, committed: list[Entry]) -> None:
         """Add the jobs that clients have asked for, and apply newly committed entries."""
@@ -80,6 +81,7 @@ class JobBoard:
             if job.id not in self.by_id and job.id not in self._probes:
                 row = self.by_id[job.id] = self.row(job.spec.args or job.id.encode())
                 row.id, row.entry = job.id, entry
+                self.names.jobs[job.id] = row.name
                 self._tell(f"Job {row.name} is committed at index {entry.index}, and so acknowledged.", "")
         for command in commands_in(entry):
             if isinstance(command, c.CompleteJob):

@@ -47,6 +47,7 @@ class Sentence(NamedTuple):
     text: str
     tone: str
     is_minor: bool = False
+    event: int = 0  # the number of the event at which it is told, if there is one
 
 
 def sentence_of(words: str) -> str:
@@ -74,7 +75,7 @@ class Narration:
         self.has_jobs = isinstance(cluster, JobsCluster)
         self._case, self._story, self._own_instants = case, story, own_instants
         self._committed: Sequence[Entry] = () if cluster is None else cluster.world.oracles.committed
-        self._events = self._deliveries = self._at_ns = 0
+        self._events = self._deliveries = self._at_ns = self._number = 0
         self._index = FIRST  # the last committed entry that was told
         self._roles: dict[str, str] = {}
         self._index_at: dict[int, int] = {}  # the value of `_index` when each fault began
@@ -90,14 +91,14 @@ class Narration:
         self.sentences.append(Sentence(self._story.now(), text, tone))
 
     def _say(self, text: str, tone: str = "", *, is_minor: bool = False) -> None:
-        self.sentences.append(Sentence(self._at_ns, text, tone, is_minor))
+        self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number))
         self._restarted = []
 
     def follow(self, last: int | None = None) -> None:
         """Read the entries and events that are new since the last call, up to event `last`."""
         events, self._events = self._story.events[self._events : last], last or len(self._story.events)
         for event in events:
-            self._at_ns = event.at_ns
+            self._at_ns, self._number = event.at_ns, event.number
             if event.kind is EventKind.CRASH:
                 self._roles.pop(event.lane, None)
             if event.kind in (EventKind.SEND, EventKind.DELIVER):

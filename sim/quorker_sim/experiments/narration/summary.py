@@ -70,9 +70,10 @@ _PARTICULARS: Final = re.compile(
 )
 
 
-def summary(scenario: Scenario, case: Case) -> list[str]:
-    """Run a case of a scenario, and return the lines that tell it."""
-    story, clusters = Story(), list[AnyPhases]()
+def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
+    """Run a case, and record its events, names and sentences in `story`. A run of a simulation or
+    of a store alone has no narration."""
+    clusters = list[AnyPhases]()
 
     def build_and_keep(case: Case, trace: Trace) -> AnyPhases:
         clusters.append(build(case, trace))
@@ -80,10 +81,25 @@ def summary(scenario: Scenario, case: Case) -> list[str]:
 
     report = run_case(case, story=story, build=build_and_keep)
     if case.simulation or case.store:
-        return [*outline(story), *experience(story.calls), *_guarantees(scenario, report)]
+        return report, None
     narration = Narration(case, story, clusters[0] if clusters else None)
     with resized(case.sizes), suppress(*BUGS if report.violation else ()):  # A store with a bug may raise.
         narration.follow(_last_event(story))
+    story.names = narration.board.names
+    story.sentences = [
+        (each.event, _PROBE.sub(_as_extra_worker, each.text))
+        for each in narration.sentences
+        if not each.is_minor
+    ]
+    return report, narration
+
+
+def summary(scenario: Scenario, case: Case) -> list[str]:
+    """Run a case of a scenario, and return the lines that tell it."""
+    story = Story()
+    report, narration = narrated(case, story)
+    if narration is None:
+        return [*outline(story), *experience(story.calls), *_guarantees(scenario, report)]
     told = [*narration.sentences, *_situations(scenario, story), *_first_failures(story)]
     sentences = sorted(told, key=lambda each: each.at_ns)
     panels = _panels(story)

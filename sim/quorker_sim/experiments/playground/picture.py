@@ -18,6 +18,7 @@ from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.oracles.checks import has_quorum
 from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.stories.names import Names
 from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.clock import EPOCH_MS
@@ -67,7 +68,9 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
             }
             for ends in combinations(cluster.nodes, 2)
         ],
-        "messages": [_message(event, now_ns, network.knobs.median_ns) for event in flights],
+        "messages": [
+            _message(event, now_ns, network.knobs.median_ns, narration.board.names) for event in flights
+        ],
         "jobs": [_job(row, cluster, narration, views) for row in list(narration.board.rows.values())[-ROWS:]],
         "events": [sentence._asdict() for sentence in narration.sentences[-ROWS:]],
     }
@@ -160,7 +163,7 @@ def ends_of(message: StoryEvent) -> tuple[int, int]:
     return int(message.lane[1:]), int(str(message.details["to"])[1:])
 
 
-def _message(event: StoryEvent, now_ns: int, latency_ns: int) -> Data:
+def _message(event: StoryEvent, now_ns: int, latency_ns: int, names: Names) -> Data:
     """Describe a message in flight. A message that takes longer than `latency_ns` is drawn at the
     end of its path until it arrives."""
     sender, receiver = ends_of(event)
@@ -172,7 +175,7 @@ def _message(event: StoryEvent, now_ns: int, latency_ns: int) -> Data:
         "is_refusal": " not vote" in event.text or "no match" in event.text,
         "is_lost": "lost" in event.details,
         "progress": min(1.0, (now_ns - event.at_ns) / max(1, latency_ns)),
-        "text": re.sub(r"^\S+ \S+ |session \d+: ", "", event.text),
+        "text": names.renamed(re.sub(r"^\S+ \S+ |session \d+: ", "", event.text)),
     }
 
 

@@ -192,7 +192,7 @@ function searchFor(words) {
   if (wanted) {
     for (let event = 0; event < story.count; event++) {
       const text = `#${event + 1} ${describe(scene, event).text} ${story.kinds[story.events.kind[event]]}`.toLowerCase();
-      if (text.includes(wanted)) scene.matches.push(event);
+      if (text.includes(wanted) || story.trace[event].toLowerCase().includes(wanted)) scene.matches.push(event);
     }
   }
   $("found").textContent = wanted ? `${scene.matches.length.toLocaleString("en")} found` : "";

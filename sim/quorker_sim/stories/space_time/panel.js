@@ -26,13 +26,20 @@ function showDetails(scene, act) {
     panel.append(
       element("h2", {}, "Story"),
       element("div", { className: "note" }, `${story.count.toLocaleString("en")} events, ${story.arrows.length.toLocaleString("en")} messages, ${timeText(story.endNs)}. Click an event or a message for its causes and effects.`));
-    if (story.outline.length) panel.append(element("h2", {}, "What happened"), outlineOf(scene, act));
+    const steps = story.sentences.length ? story.sentences : story.outline.map((event) => ({ event, text: describe(scene, event).text }));
+    if (steps.length) panel.append(element("h2", {}, "What happened"), outlineOf(story, steps, act));
+    if (story.sentences.length) panel.append(element("div", { className: "note" }, laneKey(story)));
     return;
   }
   const event = scene.selected, said = describe(scene, event), details = scene.story.events.details[event];
   panel.append(element("div", { className: "what" }, said.text), element("div", { className: "where" }, said.where));
   const pairs = element("dl", { className: "pairs" });
-  for (const [name, value] of Object.entries(details)) pairs.append(element("dt", {}, name), element("dd", {}, String(value)));
+  const traced = scene.story.trace[event];
+  if (traced !== scene.story.events.text[event]) pairs.append(element("dt", {}, "with ids"), element("dd", {}, traced));
+  for (const [name, value] of Object.entries(details)) {
+    const isRounded = Number.isInteger(value) && !Number.isSafeInteger(value); // a token, which the text has in full
+    if (!isRounded) pairs.append(element("dt", {}, name), element("dd", {}, String(value)));
+  }
   if (scene.story.events.lost[event]) pairs.append(element("dt", {}, "lost"), element("dd", {}, scene.story.events.lost[event]));
   panel.append(pairs);
   panel.append(element("div", { className: "note" }, `causal past ${(sizeOf(scene.focus.past) - 1).toLocaleString("en")} · future ${(sizeOf(scene.focus.future) - 1).toLocaleString("en")} of ${scene.story.count.toLocaleString("en")} events`));
@@ -40,11 +47,15 @@ function showDetails(scene, act) {
   addSteps(panel, scene, "Effects", scene.story.effects[event], act);
 }
 
-function outlineOf(scene, act) {
-  const { story } = scene, list = element("ul", { className: "steps" });
-  for (const event of story.outline) {
+function laneKey({ lanes }) {
+  return `The lane n1 is member 1, and d1 is its disk.${lanes.includes("c1") ? " The lane c1 is worker 1, which tables call client 1." : ""}`;
+}
+
+function outlineOf(story, steps, act) {
+  const list = element("ul", { className: "steps" });
+  for (const { event, text } of steps) {
     const when = element("b", {}, `${Math.round(story.events.at[event] / 1e6).toLocaleString("en")} ms `);
-    const row = element("li", { className: event === story.violation ? "broken" : "" }, when, describe(scene, event).text);
+    const row = element("li", { className: event === story.violation ? "broken" : "" }, when, text);
     row.addEventListener("click", () => act.visit(event));
     list.append(row);
   }

@@ -8,6 +8,10 @@ function readStory(content) {
     count: events.at.length, kindOf: {}, spans: content.spans.map(spanOf),
   };
   story.outline = content.outline.map((number) => number - 1);
+  story.sentences = content.sentences.map(([number, text]) => ({ event: number - 1, text }));
+  // The page shows the story's names for jobs and tokens. The trace has their ids.
+  story.trace = events.text;
+  events.text = story.trace.map((text, event) => content.renamed[event + 1] ?? text);
   story.outlined = new Set(story.outline);
   story.subject = new Set(content.subject.map((number) => number - 1));
   story.probes = content.probes;

@@ -1,0 +1,34 @@
+"""Gives a run the time and the events that long jobs and long leases need.
+
+When all faults end, a worker may have just begun a job, and a dead worker may still have its
+lease. The cluster can only wait for both, so that wait must not count as a failure to recover.
+Cases with short jobs and short leases keep their limits, and so do their saved failures.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorker_sim.cases.case import Case
+from quorker_sim.world.kernel import MS
+
+SHORT_WORK_MS: Final = 5_000
+USUAL: Final = Case()
+
+
+def waiting_ns(case: Case) -> int:
+    """Return how much longer than `calm` the recovery may take."""
+    jobs = case.jobs
+    if jobs is None or case.simulation:
+        return 0
+    # A new leader renews all sessions, so that of a dead client may last twice its time to live.
+    longest_ns = (jobs.work_ms * (1 if jobs.reliable else 4) + 2 * jobs.ttl_ms) * MS
+    outlasts_default = longest_ns >= case.calm_ns == USUAL.calm_ns
+    return longest_ns if outlasts_default or jobs.work_ms > SHORT_WORK_MS else 0
+
+
+def event_budget(case: Case, length_ns: int) -> int:
+    """Return how many events a phase may have. Heartbeats alone would use up the default."""
+    if not waiting_ns(case) or case.events_max < USUAL.events_max:
+        return case.events_max
+    return max(case.events_max, USUAL.events_max * length_ns // USUAL.calm_ns)

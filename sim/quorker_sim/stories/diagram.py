@@ -16,7 +16,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import events_about
+from quorker_sim.stories.subjects import JOB, events_about
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
@@ -95,10 +95,16 @@ def _outline(story: Story) -> list[int]:
 
 
 def _sentences(story: Story) -> list[tuple[int, str]]:
-    """Return the sentences of a scenario's story and its violation, each with its event."""
-    violations = [each for each in story.events if each.kind is EventKind.VIOLATION]
-    ends = [(each.number, story.names.renamed(f"{each.lane} {each.text}")) for each in violations]
-    return [*story.sentences, *ends] if story.sentences else []
+    """Return the sentences of a scenario's story, each with its event. Lines of the trace add the
+    violation, and the jobs that the story does not follow, as on the real stack."""
+    if not story.sentences:
+        return []
+    untold = [
+        (each.number, story.names.renamed(f"{each.lane} {each.text}"))
+        for each in map(story.__getitem__, _outline(story))
+        if each.kind is EventKind.VIOLATION or (not story.names.jobs and JOB.search(each.text))
+    ]
+    return sorted([*story.sentences, *untold], key=lambda each: each[0])
 
 
 def _about_violation(story: Story) -> list[int]:

@@ -28,7 +28,7 @@ from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
-from quorker_sim.stories.explain import outline, outlined
+from quorker_sim.stories.explain import OUTLINE_MAX, outline, outlined
 from quorker_sim.stories.logs import logs_at
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.stories.trace import Trace
@@ -86,11 +86,9 @@ def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
     with resized(case.sizes), suppress(*BUGS if report.violation else ()):  # A store with a bug may raise.
         narration.follow(_last_event(story))
     story.names = narration.board.names
-    story.sentences = [
-        (each.event, _PROBE.sub(_as_extra_worker, each.text))
-        for each in narration.sentences
-        if not each.is_minor
-    ]
+    major = [each for each in narration.sentences if not each.is_minor]
+    shown = _about_few_jobs(major) if len(major) > OUTLINE_MAX else major
+    story.sentences = [(each.event, _PROBE.sub(_as_extra_worker, each.text)) for each in shown]
     return report, narration
 
 

@@ -27,12 +27,13 @@ function showDetails(scene, act) {
       element("h2", {}, "Story"),
       element("div", { className: "note" }, `${story.count.toLocaleString("en")} events, ${story.arrows.length.toLocaleString("en")} messages, ${timeText(story.endNs)}. Click an event or a message for its causes and effects.`));
     const steps = story.sentences.length ? story.sentences : story.outline.map((event) => ({ event, text: describe(scene, event).text }));
-    if (steps.length) panel.append(element("h2", {}, "What happened"), outlineOf(story, steps, act));
     if (story.sentences.length) panel.append(element("div", { className: "note" }, laneKey(story)));
+    if (steps.length) panel.append(element("h2", {}, "What happened"), outlineOf(story, steps, act));
     return;
   }
   const event = scene.selected, said = describe(scene, event), details = scene.story.events.details[event];
   panel.append(element("div", { className: "what" }, said.text), element("div", { className: "where" }, said.where));
+  for (const each of scene.story.sentences) if (each.event === event && each.text !== said.text) panel.append(element("div", {}, each.text));
   const pairs = element("dl", { className: "pairs" });
   const traced = scene.story.trace[event];
   if (traced !== scene.story.events.text[event]) pairs.append(element("dt", {}, "with ids"), element("dd", {}, traced));

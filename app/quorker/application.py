@@ -125,10 +125,6 @@ class Includable(Protocol):
 class App(AppConnections, WorkerHooks, DeclaresSteps):
     """An App holds the tasks of an application, and sends its calls to the cluster.
 
-    A folder or bucket of `large_values` gets at least three seconds to answer, even if the caller's
-    timeout is shorter. The transfer then gets at least three more seconds, plus one second for each
-    MiB. So a job with a shorter `timeout` can time out in `parent_result()`.
-
     A task in a worker process can use another App. If that App is connected, in the worker or in
     the task, its calls use that connection. Otherwise they go to the worker's cluster in these
     cases:
@@ -148,7 +144,10 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         imports: The modules that register tasks. Members, workers and worker processes import them.
         payload_bytes_max: The size limit for a job's arguments, and for its result.
         large_values: The folder or bucket for arguments and results above `payload_bytes_max`, as
-            an absolute path or an fsspec URL. Without it, such values are refused.
+            an absolute path or an fsspec URL. Without it, such values are refused. The folder gets
+            at least three seconds to answer, even if the caller's timeout is shorter. The transfer
+            then gets at least three more seconds, plus one second for each MiB. So a job with a
+            shorter `timeout` can time out in `parent_result()`.
         large_values_grace: How long the file of a large value is kept after its job is gone.
         enqueue_timeout: How long a call that enqueues may wait for the cluster before it raises
             `NotApplied` or `Unknown`. The default is 5 seconds in web servers, and otherwise the
@@ -403,6 +402,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         so either all of them run or none. If a part fails, the process dies, or sending takes more
         than 10 minutes, the stored jobs are deleted and the batch ends as failed. A job whose
         `after` points outside the batch does not wait for the gate, so it can run even then.
+
+        The body of a durable task can record a batch of up to 1,000 jobs. Create a larger batch in
+        a step that returns its id, and wait with `app.batch_by_id(batch_id).wait_ended()`.
 
         Args:
             name: The name under which the batch is listed.

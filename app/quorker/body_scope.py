@@ -356,9 +356,7 @@ class DurableCalls:
         The async branches of `agather` run concurrently.
 
         Results count against the size limit of the records, so read many large results with
-        `app.results`, and not in branches. A body can record a batch of up to 1,000 jobs. Create a
-        larger batch in a step that returns its id, and wait with
-        `app.batch_by_id(batch_id).wait_ended()`.
+        `app.results`, and not in branches.
         """
         return run_now(_sync_body("gather").gather(branches))
 

@@ -103,9 +103,9 @@ class WorkerHooks(TracedApp):
         return self._add_hook(self.process_hooks, function)
 
     def on_process_stop(self, function: Hook) -> Hook:
-        """Run the function in each worker process that exits. It has 10 seconds.
+        """Run the function in each worker process that exits.
 
-        All these functions and the `atexit` handlers of the process share that time.
+        All these functions and the `atexit` handlers of the process have 10 seconds in total.
         """
         _at_process_stop.append(function)
         self.at_process_stop.append(function)

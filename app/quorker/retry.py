@@ -74,8 +74,7 @@ class Retry:
     By default, retry n waits `round((n-1)**4 + 15 + r*n)` seconds, where r is a random number from
     0 to 29. This is Hangfire's curve.
 
-    A delay function belongs in `@app.task`, not in `using`. The rule for exception groups also
-    covers nested groups, and the steps of durable jobs.
+    A delay function belongs in `@app.task`, not in `using`.
 
     Args:
         max: How many retries may follow the first attempt.
@@ -87,7 +86,8 @@ class Retry:
         on: Retry only these exception types and their subclasses. Names work as well:
             `"requests.exceptions.Timeout"`.
         not_on: Retry all exception types except these. With `on` or `not_on`, an exception group
-            is retried only if each of its errors would be retried alone.
+            is retried only if each of its errors would be retried alone. That also holds for nested
+            groups, and for the steps of durable jobs.
         on_exceed: After the last retry, "fail" keeps the job as Failed, and "delete" deletes it.
         jitter: Make each delay a random value between 50% and 100% of the computed one. By default,
             jitter is on for `base` and off for a list.

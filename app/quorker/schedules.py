@@ -77,8 +77,8 @@ class Schedules:
         Give either `cron` or `every`. Returns whether the definition changed. The next due time
         stays if only the call changes. A paused job stays paused. Raises `InvalidInput`.
 
-        After any other change, the schedule continues with its first due time after the current
-        time. An interval starts anew only if you change `every` or `start_date`.
+        If more than the call changes, the schedule continues with its first due time after the
+        current time. An interval starts anew only if you change `every` or `start_date`.
 
         Args:
             recurring_id: The id of the recurring job.

@@ -220,8 +220,8 @@ class Task(Generic[P, R]):
         `expires` drops that option of the task. Other options stay if they are None, and a warning
         says so. Raises `InvalidInput`.
 
-        A zero is followed or refused: `Retry(base=0)` retries at once, `unique_for=0` holds a key
-        for only a millisecond, and `timeout=0` is an error.
+        Zero does not turn an option off: `Retry(base=0)` retries at once, `unique_for=0` holds a
+        key for only a millisecond, and `timeout=0` is an error.
         """
         kinds = (*map(type, options.values()),)
         key = (kinds, *options.items()) if _SIMPLE.issuperset(kinds) else None

@@ -42,6 +42,7 @@ LONE_SETTING = re.compile(r"`([a-z_]+)=(?!=)")
 CALL = re.compile(r"\bapp((?:\.[a-z_]+)+)\(")
 
 OF_OTHERS = {
+    "--autogenerate": "alembic",
     "--backend": "manage.py quorker",
     "--collect-only": "pytest",
     "--help": "all commands",

@@ -11,16 +11,8 @@ ends. Three rules keep a held job from waiting behind a long one:
   measures its speed anew.
 
 Free slots of other workers are filled first. A held job returns to the front of its queue, and no
-attempt is counted. In a worker process, the timeout, the cancellation or the memory limit of a
-prefetched job can take effect up to 20 ms late. If that process dies, only the job that was running
-uses up an attempt.
-
-A job is never prefetched in these cases:
-
-* It is durable, or has a tenant, an ordered key, a concurrency limit, a mutex, a rate limit,
-  `expires` or `unique_while="queued"`.
-* It has more than 32 KiB of arguments, or it has lost a worker before.
-* The worker has separate slots for each queue, or the store has `--max-lost 1`.
+attempt is counted. If a worker process dies, only the job that was running uses up an attempt. The
+guide to workers lists the jobs that are never prefetched.
 """
 
 from __future__ import annotations

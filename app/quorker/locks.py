@@ -14,20 +14,13 @@ from quorker.client.gateway import (
     async_library,
     refuse_blocking,
 )
-from quorker.client.lock_requests import (
-    WATCH_SECONDS,
-    GrantedLock,
-    Hold,
-    LockRequest,
-    OnLost,
-    notify_lost,
-    why_over,
-)
+from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, notify_lost
 from quorker.client.operations import Operation, OperationHost, run_operation, run_operation_sync
 from quorker.errors import LockLost
 from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_transport.clock import monotonic_ms
+from quorker_transport.lease_watch import WATCH_SECONDS, OnLost, why_over
 
 
 class HeldLock:

@@ -491,14 +491,20 @@ def test_failed_jobs_have_their_own_retention(quorker: Callable[..., str]) -> No
     job = fail.using(retention={"Failed": 0.1}).enqueue("soon forgotten")
     until(lambda: is_forgotten(job), "it is forgotten")
     usual = json.loads(quorker("store", "show", "-o", "json"))
-    limits = "--keep-failed=100ms", "--keep-at-least=1s"
+    limits = "--keep-failed=100ms", "--keep-at-least=1s", "--fetch-lease=90s"
     changed = json.loads(quorker("store", "set", *limits, "-o", "json"))
     try:
-        assert changed == usual | {"failed_ttl_ms": 100, "least_retention_ms": 1000}
+        assert changed == usual | {
+            "failed_ttl_ms": 100,
+            "least_retention_ms": 1000,
+            "invisibility_ms": 90_000,
+        }
         job = fail.enqueue("forgotten like all")
         until(lambda: is_forgotten(job), "that one is forgotten too")
     finally:
-        assert "failed jobs are kept" in quorker("store", "set", "--keep-failed=7d", "--keep-at-least=0s")
+        shown = quorker("store", "set", "--keep-failed=7d", "--keep-at-least=0s", "--fetch-lease=5m")
+        assert "failed jobs are kept" in shown
+        assert "lease of a fetch 5 min" in " ".join(shown.split())
     assert json.loads(quorker("store", "show", "-o", "json")) == usual
 
 

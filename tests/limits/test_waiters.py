@@ -9,7 +9,6 @@ import trio
 import trio.testing
 
 from quorker import App, LockTimeout
-from quorker.client import lock_requests
 from quorker.client.lock_requests import LockRequest, take_lock
 from quorker.connection_context import attach
 from quorker.options import WorkerSettings
@@ -20,7 +19,7 @@ from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_core.wire.requests import UNANSWERED_MAX, WAITS_MAX
 from quorker_jepsen_like.waiting import wait_until
-from quorker_transport import lock_waits
+from quorker_transport import lease_watch, lock_waits
 from quorker_transport.client.client import open_client
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.hangfire_api.storage import StorageConnection
@@ -98,11 +97,11 @@ async def test_held_locks_share_one_timer_and_all_notice_their_loss(autojump_clo
         for number in range(100):
             await app.lock(f"lock {number}", on_lost=lost.append).__aenter__()
         trio.lowlevel.add_instrument(steps)
-        await trio.sleep(10 * lock_requests.WATCH_SECONDS)
+        await trio.sleep(10 * lease_watch.WATCH_SECONDS)
         assert steps.count < 30
         connection.vanish()
         memory.advance(9_000)
-        await trio.sleep(1.1 * lock_requests.WATCH_SECONDS)
+        await trio.sleep(1.1 * lease_watch.WATCH_SECONDS)
         assert len(lost) == 100
 
 

@@ -39,7 +39,7 @@ class _Callers:
 
 class LockWaits:
     """Tracks the callers of one connection that wait for locks. `holders` has the tasks that watch
-    whether a held lock is lost, which plan their checks themselves."""
+    whether a held lock or fetch is lost, which plan their checks themselves."""
 
     def __init__(self) -> None:
         self.holders = Line[Any](math.inf)

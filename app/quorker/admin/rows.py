@@ -95,6 +95,7 @@ class StoreLimitsRow(ReplyRow):
     max_jobs: int
     max_state_bytes: int
     max_lost_deliveries: int
+    invisibility_ms: int
     least_retention_ms: int = 0
     untaken_ms: int = 0
 

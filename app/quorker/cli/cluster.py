@@ -241,7 +241,15 @@ def _store_fields(limits: StoreLimitsRow) -> Fields:
         "maximum memory for jobs": f"{limits.max_state_bytes / 2**20:.0f} MiB",
         "lost workers until quarantine": limits.max_lost_deliveries,
         "wait for a task's worker": duration_text(untaken_ms) if untaken_ms else "",
+        "lease of a fetch": duration_text(limits.invisibility_ms),
     }
+
+
+def _positive_ms(given: DurationOption, name: str) -> int | None:
+    found = None if given is None else milliseconds(given, name)
+    if found == 0:
+        raise InvalidInput(f"{name} is 0: give at least 1ms")
+    return found
 
 
 @store_program.command(name="show")
@@ -268,16 +276,19 @@ async def set_store(
     wait_for_task: Annotated[
         DurationOption, option("Quarantine a job after no worker has had its task for this long.")
     ] = None,
+    fetch_lease: Annotated[
+        DurationOption,
+        option("Requeue a job of the storage API if its fetch was not renewed for this long. Default: 5m."),
+    ] = None,
     client: ClientOptions = ClientOptions(),
 ) -> None:
     """Change limits of the store, for the whole cluster and permanently.
 
     The `retention=` of a task or job takes precedence. Jobs that have finished keep their expiry.
+    A shorter `--fetch-lease` also applies to jobs that are already fetched; they may run twice.
     """
     for name, given in {"--max-jobs": max_jobs, "--max-mib": max_mib, "--max-lost": max_lost}.items():
         check_range(name, given, 1, LIMIT_MAX)
-    if wait_for_task is not None and not wait_for_task:
-        raise InvalidInput("--wait-for-task is 0: give at least 1ms")
     kept = {"succeeded": keep_succeeded, "deleted": keep_deleted, "failed": keep_failed}
     wanted = {
         f"{state}_ttl_ms": None if value is None else milliseconds(value, f"--keep-{state}")
@@ -286,7 +297,8 @@ async def set_store(
         "max_jobs": max_jobs,
         "max_state_bytes": None if max_mib is None else max_mib * 2**20,
         "max_lost_deliveries": max_lost,
-        "untaken_ms": None if wait_for_task is None else milliseconds(wait_for_task, "--wait-for-task"),
+        "untaken_ms": _positive_ms(wait_for_task, "--wait-for-task"),
+        "invisibility_ms": _positive_ms(fetch_lease, "--fetch-lease"),
         LEAST_RETENTION: None if keep_at_least is None else milliseconds(keep_at_least, "--keep-at-least"),
     }
     limits = {name: value for name, value in wanted.items() if value is not None}

@@ -16,7 +16,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeAlias, TypeVar
 
 from quorker.body_scope import current_body
-from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock, why_lost
+from quorker.client.lock_requests import GrantedLock, Hold, LockRequest, hold_lock, take_lock
 from quorker.context import sole_job
 from quorker.errors import BlockingCall, JobPending, NotConnected
 from quorker.runtime.app_origin import AppIdentity
@@ -34,6 +34,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
+from quorker_transport.lease_watch import why_lost
 
 if TYPE_CHECKING:  # Worker processes start sooner without these imports.
     from quorker_transport.client.coalescing import OnAnswer

@@ -1,7 +1,7 @@
 """Acquires, watches and releases locks in the event loop of their connection.
 
 A lock without a time to live belongs to the session and is lost with it. This process notices the
-loss on its own clock before another process can get the lock (guarantee T3). A lock with a time to
+loss on its own clock before another process can get the lock (`lease_watch`). A lock with a time to
 live does not depend on the session, and lasts until it is released or that time is over.
 """
 
@@ -22,20 +22,23 @@ from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AcquireLock, KeepAlive, ReleaseLock
 from quorker_core.jobs.queries.rows import LockRow, TicketRow
 from quorker_core.packing import Decoded
-from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
+from quorker_transport.lease_watch import (
+    NO_SESSION,
+    OVER,
+    GrantedLease,
+    OnLost,
+    local_deadline_ms,
+    until_lost,
+)
 
 log = logging.getLogger("quorker.app.lock_line")
 T = TypeVar("T")
 JOIN_SECONDS: Final = 30.0  # The store has this long to reply, even if the lock's timeout is shorter.
 RETRY_SECONDS: Final = 0.05
-WATCH_SECONDS: Final = 0.2  # short, because timers stop while the machine is suspended
 RELEASE_SECONDS: Final = 1.0
-NO_SESSION: Final = 0
-OVER: Final = "its time to live is over"
-OnLost: TypeAlias = Callable[[str], object]
-"""Gets the reason why a lock was lost."""
+GrantedLock: TypeAlias = GrantedLease
 
 
 class LockRequest(NamedTuple):
@@ -45,19 +48,6 @@ class LockRequest(NamedTuple):
     resource: str
     ttl_ms: int
     timeout: float | None
-
-
-class GrantedLock(NamedTuple):
-    """Describes a granted lock. Unless `session_id` is 0, the lock ends when that session ends. A
-    lock with a time to live may be lost once `monotonic_ms()` has passed `until_ms`."""
-
-    token: int
-    session_id: int
-    until_ms: int = 0
-
-    @property
-    def is_of_session(self) -> bool:
-        return self.session_id != NO_SESSION
 
 
 class Hold:
@@ -105,7 +95,7 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
     try:
         if hold.granted.set_running_or_notify_cancel():
             hold.granted.set_result(held)
-            reason = await _until_lost(connection, held, hold.release)
+            reason = await until_lost(connection, held, hold.release)
             if reason:
                 hold.notify_lost(reason)
                 await hold.release.wait()
@@ -237,7 +227,7 @@ async def _patiently(ask: Callable[[], Awaitable[T]]) -> T:
 
 
 def _with_ttl(token: int, since_ms: int, ttl_ms: int) -> GrantedLock:
-    return GrantedLock(token, NO_SESSION, since_ms + int(ttl_ms * LEASE_SHARE))
+    return GrantedLock(token, NO_SESSION, local_deadline_ms(since_ms, ttl_ms))
 
 
 async def _of_session(connection: Connection, request: LockRequest, token: int) -> GrantedLock:
@@ -251,49 +241,6 @@ async def _read_lock(connection: Connection, request: LockRequest, token: int, w
     if found is None or found["token"] != token:
         raise NotApplied(f"{request.resource} was granted, but {why_gone}: try again")
     return LockRow.of(found)
-
-
-def why_lost(connection: Connection, held: GrantedLock) -> str:
-    """Return why the lock may be lost, or "" if it is certainly still held. This function only
-    reads numbers, so any thread may call it."""
-    if not held.is_of_session:
-        return why_over(held)
-    if connection.session_id != held.session_id:
-        return "the session that held it has ended"
-    return "" if connection.lease_seconds > 0 else "its session could not be renewed in time"
-
-
-def why_over(held: GrantedLock) -> str:
-    """Return why a lock with a time to live is lost, or "" if it is still held. This needs no
-    connection."""
-    return OVER if monotonic_ms() >= held.until_ms else ""
-
-
-async def _until_lost(connection: Connection, held: GrantedLock, release: trio.Event) -> str:
-    """Return why the lock was lost, or "" if it should be released."""
-    holders = connection.locks.holders
-    with holders.place(held._replace(token=0)) as place:  # Without tokens, the locks of a session are equal.
-        while not (reason := why_lost(connection, held)) and not release.is_set():
-            holders.check_within(_seconds_to_check(connection, held))
-            if await holders.sleep(place, release.wait):
-                _check_holders(connection)
-    return reason
-
-
-def _check_holders(connection: Connection) -> None:
-    """Wake the holders whose locks are lost, and plan the next check."""
-    holders = connection.locks.holders
-    different: set[GrantedLock] = {place.subject for place in holders}
-    left = {held: _seconds_to_check(connection, held) for held in different if not why_lost(connection, held)}
-    holders.check_within(min(left.values(), default=WATCH_SECONDS))
-    for place in holders:
-        if place.subject not in left:
-            place.wake()
-
-
-def _seconds_to_check(connection: Connection, held: GrantedLock) -> float:
-    left = connection.lease_seconds if held.is_of_session else (held.until_ms - monotonic_ms()) / 1000
-    return max(0.001, min(left, WATCH_SECONDS))
 
 
 async def release_lock(connection: Connection, resource: str, number: int, seconds: float) -> str:

@@ -22,7 +22,7 @@ from quorker.client.gateway import (
     refuse_blocking,
     wait_for,
 )
-from quorker.client.lock_requests import GrantedLock, why_lost
+from quorker.client.lock_requests import GrantedLock
 from quorker.filters import NO_FILTERS, CallHooks, FilterChain, call_hooks, call_hooks_blocking
 from quorker.values.aliases import CoroutineOf
 from quorker_core.frozen import record
@@ -30,6 +30,7 @@ from quorker_core.jobs.queries.rows import Fields, JobPage, JobSummaryRow
 from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
+from quorker_transport.lease_watch import why_lost
 
 T = TypeVar("T")
 R = TypeVar("R")

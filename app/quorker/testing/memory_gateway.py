@@ -21,7 +21,7 @@ from quorker.client.gateway import (
     async_library,
     perform,
 )
-from quorker.client.lock_requests import NO_SESSION, OVER, GrantedLock, LockRequest, submit_release
+from quorker.client.lock_requests import GrantedLock, LockRequest, submit_release
 from quorker.context import current_job
 from quorker.errors import JobPending, LockTimeout
 from quorker.testing.stepped_loop import SteppedLoop, stepped_loop
@@ -30,6 +30,7 @@ from quorker_core.errors import NotApplied, Rejected
 from quorker_core.jobs.commands.catalogue import AcquireLock, Command
 from quorker_core.jobs.queries.rows import LockRow, TicketRow
 from quorker_core.packing import Decoded
+from quorker_transport.lease_watch import NO_SESSION, OVER
 from quorker_transport.member.memory import MemoryConnection, MemoryStore
 
 _is_in_process: ContextVar[bool] = ContextVar("quorker_test_of_worker_process", default=False)

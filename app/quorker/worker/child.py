@@ -24,7 +24,7 @@ from typing import Final, NoReturn
 from quorker.client.gateway import Request, SubmitOne, TakeLock, inherit_gateway
 from quorker.client.job_threads import note_threads_of_jobs
 from quorker.client.large_values import reading_arguments
-from quorker.client.lock_requests import GrantedLock, why_over
+from quorker.client.lock_requests import GrantedLock
 from quorker.context import JobContext, JobLogWriter, enter_job, job_context, sole_job
 from quorker.durable.run import BodyCode, BodyRun
 from quorker.durable.runner import RunEnded, body_function
@@ -92,6 +92,7 @@ from quorker_core.jobs.commands.catalogue import ReleaseLock, encode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
+from quorker_transport.lease_watch import why_over
 
 _READ_BYTES: Final = 65536
 _NOTES_PAUSE_SECONDS: Final = 0.1

@@ -14,7 +14,7 @@ import trio
 
 from quorker.application import App
 from quorker.client.gateway import LoopGateway
-from quorker.client.lock_requests import Hold, LockRequest, hold_lock, why_lost
+from quorker.client.lock_requests import Hold, LockRequest, hold_lock
 from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure
@@ -32,6 +32,7 @@ from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_transport.connection import Connection
+from quorker_transport.lease_watch import why_lost
 
 TASKS: Final = ("task", "tick", "tock", POISON)
 FAILURES: Final = 0.1  # the chance that an attempt fails, if its job would be retried soon

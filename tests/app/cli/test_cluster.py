@@ -18,6 +18,8 @@ from quorker_core.errors import EXIT_OK
         (("--max-mib", "-1"), "--max-mib is -1: give 1 to"),
         (("--max-lost", "0"), "--max-lost is 0: give 1 to"),
         (("--wait-for-task", "0s"), "--wait-for-task is 0: give at least 1ms"),
+        (("--fetch-lease", "0s"), "--fetch-lease is 0: give at least 1ms"),
+        (("--fetch-lease", "99999999d"), "--fetch-lease"),
     ],
 )
 def test_store_set_refuses_invalid_limits(

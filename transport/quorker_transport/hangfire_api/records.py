@@ -6,6 +6,8 @@
     └── DistributedLockTimeout   another owner held the lock `resource` until the timeout
     InvalidInput
     └── TransactionClosed        a write transaction was used after its commit
+    QuorkerError
+    └── LeaseLost                another process may have the fetched job
 
 Times: `*_wt` in ms since the epoch, `*_ms` a duration in ms.
 """
@@ -16,7 +18,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final, TypeVar, cast
 
-from quorker_core.errors import InvalidInput, NotApplied, Rejected
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Rejected
 from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import Command, decode, encode
 
@@ -33,6 +35,18 @@ class DistributedLockTimeout(NotApplied):
 
     def __str__(self) -> str:
         return f"the lock on {self.resource!r} was not obtained in time"
+
+
+class LeaseLost(QuorkerError):
+    """Another process may have the fetched job `job_id`. `reason` says why the lease was lost."""
+
+    def __init__(self, job_id: str, reason: str) -> None:
+        super().__init__(job_id, reason)
+        self.job_id = job_id
+        self.reason = reason
+
+    def __str__(self) -> str:
+        return f"the lease of the fetched job {self.job_id} is lost: {self.reason}"
 
 
 class ServerGone(Rejected):

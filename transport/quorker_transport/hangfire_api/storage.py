@@ -71,7 +71,8 @@ class WakesOnApply(Protocol):
 class StorageConnection:
     """Provides the storage API. The tasks of one trio loop can share an instance.
 
-    `consistency` applies to all reads, which use the time of the last applied entry.
+    `consistency` applies to all reads, which use the time of the last applied entry. The attribute
+    `monitoring` is Hangfire's `MonitoringApi`.
     """
 
     def __init__(self, connection: Connection, consistency: Consistency = "local") -> None:
@@ -133,7 +134,7 @@ class StorageConnection:
             await self._wait_change(answer.applied_index)
 
     async def try_fetch_next_job(self, queues: Sequence[str]) -> LeasedJob | None:
-        """Lease a job if there is one now."""
+        """Lease a job if there is one now, or return None."""
         return await self._fetch(checked(FetchNext(tuple(queues))))
 
     async def _fetch(self, command: FetchNext) -> LeasedJob | None:
@@ -197,7 +198,8 @@ class StorageConnection:
         raise DistributedLockTimeout(resource)
 
     async def try_lock(self, resource: str, owner: str, lease_ms: int) -> int:
-        """Acquire or renew a lock for `owner`; returns its token, 0 if another one holds it."""
+        """Acquire or renew a lock that belongs to `owner` for `lease_ms`, and not to the session.
+        Return its token, or 0 if another owner holds it."""
         return int(await self._submit(TryLock(resource, owner, lease_ms)))
 
     async def unlock(self, resource: str, owner: str) -> bool:
@@ -314,7 +316,11 @@ class StorageConnection:
         return WriteTransaction(self.connection, self.acquire_distributed_lock)
 
     async def maintain(self, invisibility_ms: int) -> dict[str, int]:
-        """Remove expired data, and requeue fetched jobs not renewed for `invisibility_ms`."""
+        """Remove expired data, and requeue fetched jobs not renewed for `invisibility_ms`.
+
+        The leader does both by itself, with the store's `--fetch-lease`. A shorter time takes jobs
+        from holders that have not reached their local deadline.
+        """
         counts = await self._submit(Maintain(invisibility_ms))
         return dict(zip(MAINTENANCE_COUNTS, counts, strict=True))
 

@@ -4,6 +4,8 @@ them."""
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from contextlib import AbstractAsyncContextManager, ExitStack
+from inspect import iscoroutinefunction
 from secrets import token_hex
 from types import TracebackType
 from typing import Self, TypeAlias
@@ -46,19 +48,34 @@ from quorker_core.jobs.commands.catalogue import (
     TrimList,
 )
 from quorker_core.packing import Decoded
+from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
-from quorker_transport.hangfire_api.records import Invocation, State, TransactionClosed, checked, pairs
+from quorker_transport.hangfire_api.records import (
+    Invocation,
+    State,
+    TransactionClosed,
+    checked,
+    pairs,
+    require,
+)
+from quorker_transport.hangfire_api.renewal import RenewedLease, Settlement
+from quorker_transport.lease_watch import GrantedLease, OnLost
 
 
 class LeasedJob:
     """Holds a leased job. Leaving its `async with` block requeues it, unless it was
-    acknowledged."""
+    acknowledged.
 
-    __slots__ = ("_connection", "_settled", "job_id", "queue", "token")
+    The lease ends with the session, or if it is not renewed within the store's `--fetch-lease`,
+    which is five minutes by default. `token` is its fencing token.
+    """
+
+    __slots__ = ("_connection", "_session_id", "job_id", "queue", "settlement", "token")
 
     def __init__(self, connection: Connection, job_id: str, queue: str, token: int) -> None:
         self._connection = connection
-        self._settled = False
+        self._session_id = connection.session_id
+        self.settlement = Settlement()
         self.job_id = job_id
         self.queue = queue
         self.token = token
@@ -75,9 +92,34 @@ class LeasedJob:
         """Renew the lease. Return False if it was lost, so that the job may run elsewhere."""
         return bool(await self._connection.submit(RenewFetched(self.token)))
 
+    def renewing(self, *, on_lost: OnLost | None = None) -> AbstractAsyncContextManager[RenewedLease]:
+        """Renew the lease in the background during an `async with` block, which receives a
+        `RenewedLease`.
+
+        The lease is renewed when the block begins, and then after each third of its length, but at
+        least every 10 seconds. Acknowledging or requeuing the job inside the block ends the
+        renewal. The block itself does neither.
+
+        A lost lease does not interrupt the block. Entering raises `LeaseLost` if the lease is
+        already lost, and `NotApplied` or `Unknown` if the cluster does not answer. Leaving raises
+        `LeaseLost` if the lease was lost, unless the block has its own error, or the store has
+        accepted its acknowledgement or requeue.
+
+        Args:
+            on_lost: Is called once, with the reason, if the lease is lost during the block. It runs
+                in the event loop, so it must not block. It can cancel a `trio.CancelScope`.
+        """
+        require(on_lost is None or callable(on_lost), f"on_lost is {on_lost!r}: give a function, or None")
+        require(
+            not iscoroutinefunction(on_lost), "on_lost is async and would never run: give a sync function"
+        )
+        require(not self.settlement.is_done, f"job {self.job_id} is already acknowledged or requeued")
+        granted = GrantedLease(self.token, self._session_id, monotonic_ms())  # until the first renewal
+        return RenewedLease(self._connection, self.job_id, granted, self.settlement).kept(on_lost)
+
     def settled(self) -> None:
         """Record that a transaction has acknowledged the job, so that it is not requeued."""
-        self._settled = True
+        self.settlement.finish(was_held=True)
 
     async def dispose(self) -> None:
         """Requeue the job unless it was already acknowledged or requeued. Errors are ignored,
@@ -86,7 +128,7 @@ class LeasedJob:
             try:
                 await self.requeue()
             except OperationError:
-                self._settled = True
+                self.settlement.finish(was_held=False)
 
     async def __aenter__(self) -> Self:
         return self
@@ -97,10 +139,11 @@ class LeasedJob:
         await self.dispose()
 
     async def _settle(self, command: AckFetched | RequeueFetched) -> bool:
-        if self._settled:
+        if self.settlement.is_done:
             return False
-        held = bool(await self._connection.submit(command))
-        self._settled = True
+        with self.settlement.attempt():
+            held = bool(await self._connection.submit(command))
+        self.settlement.finish(was_held=held)
         return held
 
 
@@ -313,7 +356,10 @@ class WriteTransaction:
 
     async def _apply(self) -> list[Decoded]:
         batch = checked(Transaction(tuple(self._preconditions), tuple(self._ops)))
-        values = list(await self._connection.submit(batch))
+        with ExitStack() as attempts:
+            for fetched in self._fetched:
+                attempts.enter_context(fetched.settlement.attempt())
+            values = list(await self._connection.submit(batch))
         for fetched in self._fetched:
             fetched.settled()
         return values

@@ -59,6 +59,7 @@ FIELDS: Final = {
     "least_retention_ms": LimitField("Minimum retention in a full store", "duration"),
     "max_lost_deliveries": LimitField("Lost workers until quarantine", "count"),
     "untaken_ms": LimitField("Wait for a worker that has the task", "duration"),
+    "invisibility_ms": LimitField("Lease of a fetch in the storage API", "duration"),
 }
 
 

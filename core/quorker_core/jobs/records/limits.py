@@ -25,7 +25,8 @@ class StoreLimits:
     Work that finishes jobs may use `reserve_percent` of `max_state_bytes`. A worker may report a
     job until `timeout_grace_ms` after its timeout. One maintenance command handles `piece` records.
     A job whose task no worker has is quarantined after `untaken_ms`, which is 0 at the first format
-    level, where a job is granted even to a worker that lacks its task.
+    level, where a job is granted even to a worker that lacks its task. The leader takes back a
+    fetch of the storage API that was not renewed for `invisibility_ms`.
     """
 
     max_jobs: int = 1_000_000

@@ -34,6 +34,18 @@ async def test_full_store_accepts_jobs_after_its_limit_is_raised(open_embedded, 
 
 
 @pytest.mark.trio
+async def test_lease_of_a_fetch_is_shown_and_changed(open_embedded):
+    async with open_embedded() as (browser, _):
+        assert (await browser.get(STORE)).json()["limits"]["invisibility_ms"] == 300_000
+        await browser.post("/store", data={"invisibility_ms": "2h"})
+        assert (await browser.get(STORE)).json()["limits"]["invisibility_ms"] == 7_200_000
+        assert "Lease of a fetch" in (await browser.get("/store")).text
+        changed = await browser.post(STORE, json={"invisibility_ms": 90_000})
+        assert changed.json()["limits"]["invisibility_ms"] == 90_000
+        assert (await browser.post(STORE, json={"invisibility_ms": 0})).status_code == 400
+
+
+@pytest.mark.trio
 async def test_bad_or_forbidden_request_changes_no_limit(shop, open_embedded):
     async with open_embedded() as (browser, _):
         before = (await browser.get(STORE)).json()["limits"]

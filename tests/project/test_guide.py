@@ -55,6 +55,7 @@ RUN_ELSEWHERE = {
     "simulate/tutorial-raft.md",
     "simulate/tutorial-web.md",
     "simulate/workloads.md",
+    "start/trio-cluster.md",  # by test_reference_examples.py
     "start/tutorial.md",
 }
 

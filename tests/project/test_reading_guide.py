@@ -61,11 +61,25 @@ def test_whole_guide_fits_an_afternoon():
     assert sum(lines_to_read(number, text) for number, _, text in PARTS) <= LINES_MAX
 
 
+def test_functions_of_the_three_drivers_exist():
+    files = {
+        "Driver": "transport/quorker_transport/member/driver.py",
+        "LogWriter": "transport/quorker_transport/member/log_writer.py",
+        "Replica": "core/quorker_core/member/replica.py",
+        "MemberHost": "sim/quorker_sim/members/host.py",
+        "SimNode": "sim/quorker_sim/members/node.py",
+    }
+    table = re.search(r"^\| What a driver does.*?\n\n", GUIDE, re.MULTILINE | re.DOTALL)[0]
+    for name in re.findall(r"`([\w.]+)`", table):
+        file = files[name.partition(".")[0]] if "." in name else "examples/smallest_driver/driver.py"
+        definition(module(ROOT, file), name)
+
+
 def test_files_in_the_reading_guide_exist():
     files = {
         name
         for name in NAMED
-        if name.endswith((".py", "/")) and name.partition("/")[0] not in ("core", "sim")
+        if name.endswith((".py", "/")) and name.partition("/")[0] not in ("core", "sim", "transport")
     }
     assert files
     assert {name for name in files if not any((each / name).exists() for each in PACKAGES)} == set()

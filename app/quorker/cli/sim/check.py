@@ -170,7 +170,8 @@ def check(
 ) -> int:
     """Try every order of messages, disk writes and crashes in a small cluster of real Raft cores.
 
-    Exit code 1 means that a state is unsafe, or that the search gave up.
+    The defaults make about 32,000 states, and each further election, proposal or crash multiplies
+    that number. Exit code 1 means that a state is unsafe, or that the search gave up.
     """
     if file:
         raise InvalidInput(

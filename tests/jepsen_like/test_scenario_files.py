@@ -6,13 +6,17 @@ import shlex
 import sys
 from html import unescape
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from quorker.cli import main
+from quorker.demo.ledger import DemoLedger
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_jepsen_like.chaos import run as chaos_run
 from quorker_jepsen_like.real import run as real_run
+from quorker_jepsen_like.real.pace import LEASE_SECONDS, pace_of
+from quorker_jepsen_like.real.workers import job_holder
 from quorker_sim import run
 from quorker_sim.cases.real_processes import NOT_BUILT, left_out, obstacles
 from quorker_sim.cases.scenario import find, load, parse
@@ -97,6 +101,34 @@ def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
     ops = [{"kind": "enqueue", "node": 1, "at": "1s", "every": "10ms", "times": 30, "jitter": True}]
     run({"real": True, "chaos": "3s", "jobs": jobs, "ops": ops}).check()
     assert worked == [0.03] * 30 + [0]  # The last job probes the recovery.
+
+
+@pytest.mark.parametrize(("nodes", "refused"), [([1], []), ([1, 2, 3], ["the key plan.roll-back.amount"])])
+def test_disks_of_real_members_cannot_roll_back_unnoticed_together(nodes, refused):
+    plan = [{"kind": "roll-back", "node": node, "at": "1s", "for": "1s", "amount": 1} for node in nodes]
+    assert [*obstacles(parse({"plan": plan}))] == refused
+
+
+def test_fault_as_long_as_a_simulated_lease_is_as_long_as_a_real_one():
+    plan = [{"kind": "client-pause", "client": 2, "at": "1s", "for": "1s"}]
+    assert (
+        pace_of(parse({"jobs": {"ttl": "1s"}, "raft": {"election": "200ms"}, "plan": plan}).case).stretch
+        == LEASE_SECONDS
+    )
+
+
+def test_holder_is_the_client_that_has_last_started_a_job_which_still_runs(tmp_path):
+    def running(node, job, fence):
+        return DemoLedger(str(tmp_path), node).execution(SimpleNamespace(id=job, fence=fence, attempt=1))
+
+    assert job_holder(tmp_path) is None
+    with running(1, "a", 5):
+        with running(103, "b", 6):
+            assert job_holder(tmp_path) == 3
+        assert job_holder(tmp_path) == 1
+        with running(102, "a", 7):
+            assert job_holder(tmp_path) == 2
+        assert job_holder(tmp_path) is None
 
 
 def test_report_without_matplotlib_is_refused_before_the_run(tmp_path, monkeypatch, capsys):

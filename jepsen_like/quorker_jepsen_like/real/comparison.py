@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from itertools import groupby
 
 from quorker_jepsen_like.real.pace import LEASE_SECONDS, TIMING, TimeScale
+from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import NO_EFFECT, Observations
 from quorker_sim.cases.case import Case, OpKind
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
@@ -25,7 +26,7 @@ from quorker_sim.world.phrases import time_words
 
 
 def compare(
-    simulated: Run, calls: Sequence[CallRecord], broken: Sequence[str], seen: Observations, pace: TimeScale
+    simulated: Run, calls: Sequence[CallRecord], verdict: RealVerdict, seen: Observations, pace: TimeScale
 ) -> list[tuple[str, str, str]]:
     """Return rows with a name, the simulated value and the real value."""
     faults = len(simulated.case.plan)
@@ -34,17 +35,25 @@ def compare(
         "Guarantees": f"broken: {simulated.violation}" if simulated.violation else "all hold",
         "Faults that had an effect": f"{faults - len(simulated.report.missed)} of {faults}",
         "Leaders, in turn": _in_turn([each["member"] for each in elections]),
+        "Jobs that went to another worker": str(_taken_over(simulated)),
         **_of_calls(simulated.story.calls, 1),
     }
     struck = sum(each.kind not in OF_MEMBERSHIP and each.detail != NO_EFFECT for each in seen.faults)
     right = [
-        "; ".join(broken) or "all hold",
+        "; ".join(verdict.broken) or "all hold",
         f"{struck} of {faults}",
         _in_turn([member for _, member in seen.leaders]),
+        str(verdict.taken_over),
         # The simulator does not count the release of a lock as a call.
         *_of_calls([call for call in calls if call.kind != "release"], pace.stretch).values(),
     ]
     return list(zip(left.keys(), left.values(), right, strict=True))
+
+
+def _taken_over(simulated: Run) -> int:
+    holders = {(str(each["what"]), each["client"]) for each in simulated.leases()}
+    counts = Counter(what for what, _ in holders if not what.startswith("lock "))
+    return sum(count > 1 for count in counts.values())
 
 
 def _in_turn(leaders: Sequence[object]) -> str:

@@ -22,7 +22,7 @@ from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.disks import DAMAGE, DiskFaults
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.pace import TimeScale
-from quorker_jepsen_like.real.workers import SupervisedWorker
+from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
@@ -37,7 +37,7 @@ from quorker_sim.world.randomness import Stream
 K = FaultKind
 Strike: TypeAlias = Callable[[int, Fault], Awaitable[bool | None]]
 """Injects a fault into a member, and ends it. It returns False if the fault had no effect."""
-ELECTION_SECONDS: Final = 5.0  # how long a fault of the leader waits for a leader
+ELECTION_SECONDS: Final = 5.0  # how long a fault waits for a leader, or for the holder of a job
 SYNC_SECONDS: Final = 1.0  # how long a power cut waits for a write to tear
 TRANSFER_SECONDS: Final = 2.0
 SLICE_SECONDS: Final = 0.005  # how long a slow member runs between two freezes
@@ -81,6 +81,11 @@ class RealNemesis:
     async def _strike(self, fault: Fault, started: float) -> None:
         await self._cluster.stopwatch.sleep_until(started + self._pace.seconds(fault.at_ns))
         fault = replace(fault, for_ns=length_of(fault, self._case))
+        if fault.target is Target.HOLDER:
+            fault = replace(fault, client=await self._holder())
+            if not fault.client:
+                self.missed[fault.kind] += 1
+                return
         is_in_member = self._case.jobs is not None and 0 < fault.client <= self._case.jobs.colocated
         kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
         target = fault.client or await self._target(fault)
@@ -113,6 +118,17 @@ class RealNemesis:
         with self._cluster.stopwatch.held(), trio.move_on_after(ELECTION_SECONDS):
             return await poll(self._cluster.leader, "a member leads", math.inf)
         return None
+
+    async def _holder(self) -> int:
+        """Return the client that runs a job, or 0. A real worker may start it a moment later than a
+        simulated one."""
+
+        async def ask() -> int | None:
+            return await trio.to_thread.run_sync(job_holder, self._cluster.ledger)
+
+        with self._cluster.stopwatch.held(), trio.move_on_after(ELECTION_SECONDS):
+            return await poll(ask, "a worker runs a job", math.inf)
+        return 0
 
     def _handlers(self) -> dict[FaultKind, Strike]:
         links, disks = self._links, DiskFaults(self._cluster, self._case, self._pace)

@@ -46,9 +46,10 @@ def pace_of(case: Case, chaos_seconds_max: float | None = None) -> TimeScale:
 
 def stretch_for_leases(case: Case) -> float:
     """Return the scale at which the case's leases last as long as real ones, or 0 if none of its
-    faults outlasts a lease."""
+    faults outlasts a lease. A lease counts from its last renewal, so it ends during a fault of its
+    own length."""
     jobs = case.jobs
-    if jobs is None or all(fault.for_ns <= jobs.ttl_ms * MS for fault in case.plan):
+    if jobs is None or all(fault.for_ns < jobs.ttl_ms * MS for fault in case.plan):
         return 0
     return TIMING.session_ttl_ms / jobs.ttl_ms
 

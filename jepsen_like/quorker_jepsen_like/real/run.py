@@ -229,7 +229,7 @@ def _run_with_report(
         seen.differences, seen.story = differences(scenario.case, pace), simulated.tell()
         found = trio.run(run_real, scenario, seed, directory, chaos_seconds_max, seen)
         _say_counts(found, say)
-        seen.comparison = compare(simulated, found.calls, found.verdict.broken, seen, pace)
+        seen.comparison = compare(simulated, found.calls, found.verdict, seen, pace)
         seen.broken, seen.details = found.verdict.broken or _untested(scenario, found), found.verdict.lines()
     say("\n".join(seen.details))
     return seen.broken
@@ -247,7 +247,8 @@ def _warnings(scenario: Scenario, pace: TimeScale) -> list[str]:
     if pace.stretch < stretch_for_leases(case):
         found.append("with so few --seconds, the faults may end before a lease expires")
     lockers = {op.node for op in case.ops if op.kind is OpKind.LOCK}
-    if any(fault.kind is FaultKind.CLIENT_PAUSE and fault.client in lockers for fault in case.plan):
+    frozen = {fault.client for fault in case.plan if fault.kind is FaultKind.CLIENT_PAUSE}
+    if lockers & frozen or (lockers and 0 in frozen):  # 0 is the holder of a job
         found.append("client-pause freezes only a client's worker, so that client keeps its locks")
     return found
 

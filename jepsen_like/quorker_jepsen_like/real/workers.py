@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from typing import Final
 
 import trio
 
-from quorker.demo.ledger import ledger_environment
+from quorker.demo.ledger import ledger_environment, read_ledger
 from quorker.members.local_members import MemberProcess
 from quorker_jepsen_like.real.cluster import SLOTS, LinkedCluster
 from quorker_jepsen_like.real.machine import PROGRAM, SETTINGS
@@ -28,6 +29,14 @@ def separate_workers(case: Case) -> range:
     if case.jobs is None or not (is_hit or len(case.clocks) > len(case.nodes)):
         return range(0)
     return range(case.jobs.colocated + 1, case.jobs.clients + 1)
+
+
+def job_holder(ledger: Path) -> int | None:
+    """Return the client that has last started a job which has neither ended nor been taken over.
+    A client inside a member has the number of that member."""
+    newest = {run.job_id: run for run in read_ledger(ledger)}
+    running = [run for run in newest.values() if not run.ending]
+    return max(running, key=lambda run: run.fence).node % LEDGER_OFFSET if running else None
 
 
 class SupervisedWorker:

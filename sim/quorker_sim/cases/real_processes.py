@@ -14,7 +14,7 @@ from dataclasses import is_dataclass
 from typing import Any, Final, cast
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind, Target
+from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_table import On, kinds_on
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
@@ -45,6 +45,7 @@ OPS: Final = {
 
 _ON_TCP: Final = "TCP does not lose, repeat or reorder single messages"
 _IN_THE_CORE: Final = "nothing outside a member can time its snapshots or slow its state machine"
+_UNNOTICED: Final = "plan.roll-back.amount"
 REASONS: Final[dict[str, str]] = {
     "traps": "real members have no crash points between their steps",
     **dict.fromkeys(
@@ -54,8 +55,8 @@ REASONS: Final[dict[str, str]] = {
     **dict.fromkeys(("network.loss", "network.duplicate", "network.late", F.FILTER), _ON_TCP),
     **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
     F.CAMPAIGN: "nothing outside a member can make its election timer run out",
-    Target.HOLDER: "the runner does not know who holds a job; write `client = N`",
     K.SWAP: "real clusters change one member at a time",
+    _UNNOTICED: "real members notice an old copy of a directory, so the runner rolls back one at a time",
     "simulation": "your own simulation needs the simulator's clients, hosts and oracles",
 }
 """Says why only the simulator has these keys, faults and operations."""
@@ -114,8 +115,9 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     keys = [
         key for key in keys_of(scenario) if key not in HONOURED | LEFT_OUT and not key.startswith(of_these)
     ]
+    if sum(fault.kind is F.ROLL_BACK and fault.amount == 1 for fault in case.plan) > 1:
+        keys.append(_UNNOTICED)
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
-    parts["target"] = [fault.target for fault in case.plan if fault.target is Target.HOLDER]
     return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 
 

@@ -104,8 +104,8 @@ def test_holder_is_refused_where_it_means_nothing(scenario, message):
         parse(scenario)
 
 
-def test_real_processes_refuse_the_holder_by_name():
-    assert "client = N" in obstacles(parse(one_job(FREEZE)))["the target holder"]
+def test_real_processes_accept_the_holder():
+    assert obstacles(parse(one_job(FREEZE))) == {}
 
 
 def test_host_may_be_called_holder():

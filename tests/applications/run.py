@@ -1,9 +1,16 @@
-"""Installs real applications, and checks that each runs unchanged and without a false alarm."""
+"""Installs real applications, and checks that each runs unchanged and without a false alarm.
+
+Each workload adds about six items. After the faults, the application must accept another item, and
+list all that it has confirmed. huey and django-tasks-db do not repeat the job of a crashed worker,
+so they must list only the last item. healthchecks and linkding are cloned with git.
+
+The CPU time per seed includes the imports, the seeds that a search repeats, and PostgreSQL's
+processes and migrations. docs/reference/simulator-limits.md names the refused applications.
+"""
 
 import argparse
 import json
 import os
-import re
 import shlex
 import shutil
 import subprocess
@@ -16,7 +23,6 @@ from tests.applications.catalogue import APPLICATIONS
 from tests.published_bugs.catalogue import installed
 
 HERE = Path(__file__).absolute().parent
-PAGE = HERE.parents[1] / "docs/simulate/applications.md"
 SEEDS = 20
 
 
@@ -54,40 +60,30 @@ def search(name, seeds):
         return json.loads((folder / "result.json").read_text())
 
 
-def row_of(application, result):
-    """Return the row for the manual, or None if the result is not the expected one."""
-    start = f"| {application.requirements.split()[0].replace('==', ' ')} | {application.about} |"
+def summary_of(application, result):
+    """Return one line about the result, or None if the result is not the expected one."""
+    start = f"{application.requirements.split()[0].replace('==', ' ')} ({application.about})"
     if refusal := application.refusal:
-        return f"{start} is refused: it {refusal} | |" if refusal in result["failure"] else None
+        return f"{start} is refused: it {refusal}" if refusal in result["failure"] else None
     if result["failure"]:
         return None
     outcome = "passes" if result["is_deterministic"] else "passes, but is not deterministic"
-    return f"{start} {outcome} | {result['seconds']:.1f} |"
-
-
-def write_row(name, row):
-    text, count = re.subn(rf"^\| {name} \d.*", row, PAGE.read_text(), flags=re.MULTILINE)
-    assert count == 1, f"{PAGE.name} has {count} rows that begin with {name} and a version, and needs one"
-    PAGE.write_text(text)
+    return f"{start} {outcome}; {result['seconds']:.1f} CPU seconds per seed"
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("names", nargs="*", help=f"some of {', '.join(APPLICATIONS)}")
-    choice = parser.add_mutually_exclusive_group()
-    choice.add_argument("--seeds", type=int, default=SEEDS)
-    choice.add_argument("--write", action="store_true", help=f"update the table in {PAGE.name}")
+    parser.add_argument("--seeds", type=int, default=SEEDS)
     options, wrong = parser.parse_args(), []
     if unknown := [name for name in options.names if name not in APPLICATIONS]:
         parser.error(f"{unknown[0]} is not one of {', '.join(APPLICATIONS)}")
     for name in options.names or APPLICATIONS:
         print(f"\n{name}", flush=True)
-        row = row_of(APPLICATIONS[name], result := search(name, options.seeds))
-        print(row or f"NOT AS EXPECTED: {result['failure'] or 'it passes'}", flush=True)
-        if row is None:
+        summary = summary_of(APPLICATIONS[name], result := search(name, options.seeds))
+        print(summary or f"NOT AS EXPECTED: {result['failure'] or 'it passes'}", flush=True)
+        if summary is None:
             wrong.append(name)
-        elif options.write:
-            write_row(name, row)
     return f"not as expected: {', '.join(wrong)}" if wrong else 0
 
 

@@ -1,5 +1,4 @@
-"""The code of the README and of docs/simulate/fuzz.md runs, and all command lines in the docs are
-valid.
+"""The code of the README and of some pages runs, and all command lines in the docs are valid.
 
 Other pages: `tests/project/test_guide.py`, `test_command_guide.py`, `test_frameworks.py`.
 """
@@ -61,10 +60,11 @@ def run_quorker(command, folder):
 
 @pytest.mark.slow
 @needs_postgres
-def test_race_of_the_readme_is_found_and_its_fix_passes(tmp_path):
+def test_race_of_the_database_guide_is_found_and_its_fix_passes(tmp_path):
     """Shrinking is cut short to save time, so lines are compared without their numbers."""
-    _, likes = blocks(ROOT / "README.md", "python")
-    command, *printed = blocks(ROOT / "README.md", "console")[1].replace("...\n", "").splitlines()
+    page = ROOT / "docs/simulate/databases.md"
+    likes = blocks(page, "python")[0]
+    command, *printed = blocks(page, "console")[0].replace("...\n", "").splitlines()
     (tmp_path / "likes.py").write_text(likes)
     found = run_quorker(command.removeprefix("$ quorker ") + " --jobs 1 --runs 1", tmp_path)
     assert found.returncode == 1, found.stdout
@@ -115,7 +115,7 @@ def test_three_members_of_the_readme_run_as_written(tmp_path):
 
 def test_code_of_the_simulation_page_runs() -> None:
     """The comments in the code show what the calls return."""
-    text = blocks(ROOT / "docs/simulate/fuzz.md", "python")[0]
+    text = blocks(ROOT / "docs/simulate/search.md", "python")[-1]
     names: dict[str, Any] = {}
     exec(text, names)  # noqa: S102  # the code comes from our own docs
     assert repr(names["r"].at("430ms").leader) in text

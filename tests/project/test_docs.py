@@ -27,7 +27,6 @@ FOR_CONTRIBUTORS = [
     ROOT / "docs/internals/change-the-store.md",
     ROOT / "docs/internals/extend-the-simulator.md",
     ROOT / "bench/README.md",
-    ROOT / "docs/simulate/fuzz.md",
     ROOT / "docs/reference/performance.md",
     *sorted((ROOT / "docs/decisions").glob("*.md")),
 ]

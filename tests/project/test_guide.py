@@ -42,14 +42,11 @@ RUN_ELSEWHERE = {
     "frameworks/fastapi-flask.md",
     "frameworks/outbox.md",
     "internals/extend-the-simulator.md",
-    "simulate/applications.md",
+    "simulate/bugs-found.md",  # by the campaign `published-bugs`, which installs its library
     "simulate/databases.md",
-    "simulate/fuzz.md",
     "simulate/measure.md",
     "simulate/programs.md",
     "simulate/protocols.md",
-    "simulate/real-bugs.md",  # by the campaign `published-bugs`, which installs its library
-    "simulate/redis.md",
     "simulate/search.md",
     "simulate/state-machines.md",
     "simulate/tutorial-raft.md",

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -27,8 +28,11 @@ def play_in_project(session, language, block):
     return play(session, language, block)
 
 
-def run_guide(page, folder):
+def run_guide(page, folder, section=""):
+    """Play a whole page, or only the section with the given heading."""
     session, guide = FreshSession(folder), (DOCS / page).read_text()
+    if section:
+        guide = guide.split(f"\n## {section}\n")[1].partition("\n## ")[0]
     try:
         counted = sum(play_in_project(session, language, block) for language, block in BLOCK.findall(guide))
     finally:
@@ -45,11 +49,22 @@ def run_guide(page, folder):
         "simulate/workloads.md",
         "simulate/search.md",
         "simulate/programs.md",
-        "simulate/applications.md",
         "simulate/protocols.md",
-        "simulate/redis.md",
     ],
 )
 def test_guide_runs_as_printed(page, tmp_path):
     shutil.copy(DOCS.parent / "examples/key_value/key_value.py", tmp_path)
     run_guide(page, tmp_path)
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_redis_example_runs_as_printed(tmp_path):
+    """`test_code_in_docs.py` runs the other example of this page, which needs PostgreSQL."""
+    run_guide("simulate/databases.md", tmp_path, "Simulate Redis")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(600)
+def test_lost_update_of_django_jobs_on_sqlite_is_found_and_its_fix_passes(tmp_path):
+    run_guide(Path(__file__).with_name("django_on_sqlite.md"), tmp_path)

@@ -2,7 +2,7 @@
 
     python -m tests.published_bugs.run [NAME ...]
 
-docs/simulate/real-bugs.md has the results, and this campaign also runs the example of that page.
+docs/simulate/bugs-found.md has the results, and this campaign also runs the example of that page.
 """
 
 import os
@@ -55,7 +55,7 @@ def main(names):
     if not names:
         os.environ["PYTHONPATH"] = installed("redis==4.5.1")
         with tempfile.TemporaryDirectory() as folder:
-            run_guide("simulate/real-bugs.md", Path(folder))
+            run_guide("simulate/bugs-found.md", Path(folder), "A cancelled command answers the next caller")
     return 0
 
 

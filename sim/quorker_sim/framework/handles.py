@@ -192,6 +192,8 @@ class SimulatedCluster(ABC):
 
     def query(self, host: str, sql: str, *parameters: object) -> list[tuple[UserValue, ...]]:
         """Return rows of the committed data of a `Postgres`, at once and whatever the faults.
+        Numbers, booleans, bytes, JSON, UUIDs, dates and times become Python values, and other types
+        are text.
 
         Args:
             host: The name of the database's host in `Programs`.
@@ -311,6 +313,9 @@ class SimulatedClient:
         `Programs`, it is also `Unknown` if the function raises an I/O error or that of a library.
         There, `function` can also be "module:function". The client then imports its own copy of the
         module, whose variables last until the client crashes.
+
+        The call has failed if its client is down when it begins, or if the function raises
+        quorker's `Rejected` or `NotApplied`.
         """
         if any(isinstance(each, ClientCall) for each in args):
             warn(

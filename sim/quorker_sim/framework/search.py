@@ -87,11 +87,13 @@ class Search:
     _number: int = field(default=0, repr=False, compare=False)  # among the searches of its test
     is_replay: bool = field(default=False, repr=False)
     errors: Counter[str] = field(default_factory=Counter[str])
-    """The number of errors of `Programs` that did not fail their run, by class and line."""
+    """The number of errors of `Programs` that did not fail their run, by class and line. That
+    includes expected errors and the attempts of jobs. Each log record of an error counts."""
     unknown: Counter[str] = field(default_factory=Counter[str])
-    """The number of unknown calls, by cause."""
+    """The number of unknown calls, by cause. The errors of clients' functions count here."""
     server_errors: Counter[str] = field(default_factory=Counter[str])
-    """The number of HTTP answers with status 5xx, by status and host."""
+    """The number of HTTP answers with status 5xx, by status and host, also over the TLS of Python's
+    `ssl`. HTTP/2 is not read, nor an answer that begins in the middle of a write."""
     jobs: Counter[str] = field(default_factory=Counter[str])
     """The number of jobs by their last state, such as "succeeded" or "failed"."""
     runs_without_success: int = 0

@@ -1,4 +1,4 @@
-"""The search finds the bugs of the gallery about as often as docs/simulate/bugs-found.md says.
+"""The search finds the bugs of the gallery about as often as bench/bug_rates.toml says.
 
 A change to the drawing of faults gives these tests new samples, so their bounds come from
 statistics. A bug must fail twice within the seeds in which the table expects 15 failures. The
@@ -10,6 +10,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from itertools import islice
 from pathlib import Path
 from pkgutil import resolve_name
@@ -24,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).resolve().parents[3]
 GALLERY = ROOT / "examples/bug_gallery"
-ROW = re.compile(r"^\| `(\w+)\.py:(\w+)` \|[^|]+\| (\d+)/(\d+) \|", re.MULTILINE)
+ROW = re.compile(r"^\| `(\w+)\.py:(\w+)` \|", re.MULTILINE)
 FAILURES, EXPECTED_FAILURES = 2, 15
 EFFORT_MAX = 2.5  # the seeds that a bug takes, divided by the seeds that the table predicts
 
@@ -45,12 +46,13 @@ def gallery(monkeypatch):
 
 
 def documented_rates():
-    rows = ROW.findall((ROOT / "docs/simulate/bugs-found.md").read_text())
-    return {f"{module}:{name}": int(failures) / int(seeds) for module, name, failures, seeds in rows}
+    rows = tomllib.loads((ROOT / "bench/bug_rates.toml").read_text())["gallery"]
+    return {name: row["failures"] / row["seeds"] for name, row in rows.items()}
 
 
-def test_table_lists_each_bug(gallery):
-    assert {*documented_rates()} == {name for name in gallery if ":correct" not in name}
+def test_page_and_table_of_rates_list_each_bug(gallery):
+    shown = {":".join(row) for row in ROW.findall((ROOT / "docs/simulate/bugs-found.md").read_text())}
+    assert shown == {*documented_rates()} == {name for name in gallery if ":correct" not in name}
 
 
 @pytest.mark.parametrize("kind", [Hosts, Programs])
@@ -69,7 +71,8 @@ def test_bugs_are_found_at_their_rates_and_correct_versions_pass(gallery, kind):
 
 
 def test_commands_of_the_page_run_as_printed(tmp_path):
-    run_guide("simulate/bugs-found.md", shutil.copytree(GALLERY, tmp_path / "gallery"))
+    folder = shutil.copytree(GALLERY, tmp_path / "gallery")
+    run_guide("simulate/bugs-found.md", folder, "A gallery of textbook bugs")
 
 
 def story_of(simulation):

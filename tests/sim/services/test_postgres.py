@@ -6,7 +6,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime
 from decimal import Decimal
-from pathlib import Path
 from random import Random
 
 import asyncpg
@@ -162,12 +161,6 @@ def test_the_story_shows_binary_values_and_keeps_text_harmless():
         'c1#1 TABLE missing -> error 42P01: relation "missing" does not exist',
         "c1#1 INSERT INTO t SELECT generate_series(3, 9) RETURNING id -> (3), (4), (5) of 7 rows, and commits",
     ]
-
-
-def test_the_manual_finds_its_lost_update():
-    page, names = (Path(__file__).parents[3] / "docs/simulate/databases.md").read_text(), {}
-    exec(page.split("```python\n")[1].partition("```")[0], names)  # noqa: S102
-    assert "a like is lost" in str(names["simulation"].search(range(100)).failure.violation)
 
 
 def test_a_connection_of_an_earlier_run_is_refused():

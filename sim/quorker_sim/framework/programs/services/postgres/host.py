@@ -36,7 +36,17 @@ class Postgres(Service):
     """Describes a host of `Programs` that runs a real, private PostgreSQL server.
 
     Each run starts from the data that `extensions`, `sql` and `setup` have made, in this order.
-    They run only once in a process.
+    They run only once in a process. The setup begins a minute before the runs. It can reach a
+    `Redis`, whose keys are not kept.
+
+    `now()`, `clock_timestamp()`, `CURRENT_TIMESTAMP` and their relatives read the clock of the
+    host, with its faults. `statement_timeout`, `lock_timeout`, `transaction_timeout`,
+    `idle_session_timeout` and `idle_in_transaction_session_timeout` count simulated time.
+    `random()`, `gen_random_uuid()`, `uuidv7()` and `uuid_generate_v4()` follow the seed.
+    `pg_backend_pid()` is the number of the session.
+
+    The outline of a run leaves out what drivers ask by themselves, such as the server's version,
+    and a poll that finds nothing for the third time. `run.story` has those statements too.
 
     Args:
         setup: A program that prepares the database, such as "manage.py migrate", or a list of

@@ -16,6 +16,9 @@ INSTALL: Final = 'pip install "quorker[sim-redis]"'
 class Redis(Service):
     """Describes a host of `Programs` that imitates Redis. It needs the extra `sim-redis`.
 
+    A crash or a restart always loses connections, subscriptions, cached scripts and the changes by
+    `CONFIG SET`. Keys that remain keep their expiry times.
+
     Args:
         durable: Whether a crash keeps all keys, as with `appendfsync always`, or none.
         port: The port on which it listens.

@@ -33,7 +33,7 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 F, K = FaultKind, OpKind
-OF_TRIALS: Final = ("lock", "free-lock", "work", "prefetch", "lend", "fetch", "revoke")
+OF_TRIALS: Final = ("lock", "free-lock", "work", "prefetch", "lend", "fetch", "renewed-fetch", "revoke")
 EVERYTHING: Final = (
     *(action for action in ACTIONS if action not in ("fill", *OF_TRIALS)),
     *3 * ("enqueue", "workflow"),

@@ -30,7 +30,7 @@ ACTIONS: Final = (
     "enqueue", "workflow", "chain", "batch", "burst", "revise", "schedule", "change", "recall", "bulk", "limit", "retain",
     "read", "search", "monitor", "storage-api", "hand-over", "back-up", "restore", "damage-history",
     "recipe", "broadcast", "misconnect", "copy-member", "api", "fill", "restart-worker", "lock", "work", "prefetch",
-    "lend", "fetch", "revoke", "free-lock",
+    "lend", "fetch", "revoke", "free-lock", "renewed-fetch",
 )  # fmt: skip
 MANY: Final = 1 << 20
 NODES_MAX: Final = 16

@@ -51,6 +51,8 @@ TIMINGS: Final = (*3 * (("default", 10_000),), ("fast", 5_000))  # each with its
 SETTLED_NS: Final = 5 * SECOND  # By then, clients with the default timing have moved to the leader.
 MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is cancelled
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
+FETCHES: Final = ("fetch", "renewed-fetch", "renewed-fetch")
+FETCH_PERCENTS: Final = (50, 50, 100, 400)  # A fetch may end before its session, with it or after it.
 HOLDER, RIVAL = 1, 2
 CROWD: Final = 4  # the number of clients when one member fails
 APP_PERCENT: Final = {
@@ -187,7 +189,7 @@ class _Trial:
             at = 60 * (moment - 1)
             self._fault(at, F.CLIENT_CANCEL, 50, amount=moment)
             if self._held is Held.FETCH:
-                self._use(at + 10, "fetch")
+                self._use(at + 10, self._draw.choice(FETCHES))
                 continue
             if not self._draw.below(3):
                 self._take_lock(at + 1, RIVAL, 2, 20)
@@ -279,13 +281,16 @@ class _Trial:
         self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
 
     def _fetch(self) -> None:
-        """Callers of the storage API fetch jobs, and renew or forget them."""
+        """Callers of the storage API fetch jobs, and renew them by hand, in the background or not
+        at all."""
         times = (-120, -90, -40, self._in_flight(), self._inside())
         if self._case.application:
-            self._set(endless_ppm=500_000)
+            percent = self._draw.choice(FETCH_PERCENTS)
+            self._set(endless_ppm=700_000, invisibility_ms=self._jobs.ttl_ms * percent // 100)
             for at in times:
-                self._use(at, "fetch")
-            self._use(self._inside(), "fetch", RIVAL)
+                self._use(at, self._draw.choice(FETCHES))
+            self._use(-100, "renewed-fetch", RIVAL)
+            self._use(self._inside(), self._draw.choice(FETCHES), RIVAL)
             return
         self._set(invisibility_ms=self._draw.choice((150, 400, 900)))
         for at in times:

@@ -65,6 +65,7 @@ OF_JOBS: Final = {
     "no job for who is gone [T5]": "a leader that knows that a member is gone grants it no job",
     "no overlap [T3]": "a holder that stops at its deadline never overlaps with the next one",
     "one failure costs no lease": "one failed member of three makes no healthy process lose a job or lock",
+    "renewals keep a fetch": "a healthy process that renews a fetch in the background does not lose it",
     "calls leave nothing behind": "no lock, ticket or slot outlasts its call, even a cancelled one",
     "tokens grow [C6]": "tokens of jobs and of each lock only grow",
     "applied once [C2]": "a repeated command takes effect once, and gets the same answer each time",
@@ -209,6 +210,7 @@ _BY_LOSS: Final = {
     "A healthy worker could lose its jobs and locks too early, so that its work is repeated.": (
         "time goes on", "log time is slow enough", "not before its time", "leases last", "told ends are true",
         "one failure costs no lease",
+        "renewals keep a fetch",
     ),
     "A job could start too early, too late or out of its order.": (
         "not before it is due", "no slot before it is due", "callbacks come last", "not too late",

@@ -13,6 +13,7 @@ from quorker_core.member import restore
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
+from quorker_sim.cases.lease_situations import Held
 from quorker_sim.mutants.mutant import Argument, Original, always, around, before, bug, instead
 
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ ENQUEUES: Final = "quorker_transport.client.coalescing.Enqueues"
 RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
 SESSION: Final = "quorker_transport.client.session_driver.SessionDriver"
 WORKER: Final = "quorker.worker.worker.Worker"
+RENEWAL: Final = "quorker_transport.hangfire_api.renewal"
 ROUTE: Final = "quorker_transport.client.route"
 DRIVER: Final = "quorker_transport.member.driver.Driver"
 WRITER: Final = "quorker_transport.member.log_writer.LogWriter"
@@ -52,6 +54,20 @@ def real(seed: int) -> Case:
 
 def trial(seed: int) -> Case:
     return expand(seed, LEASES)
+
+
+def fetch_trial(seed: int) -> Case:
+    """Return the trials about fetches, one after another."""
+    return trial(seed * len(Held) + [*Held].index(Held.FETCH))
+
+
+async def _extend_without_renewing(lease: Argument) -> None:
+    limits = (await lease._connection.query("store_limits", {})).value
+    lease._extend(resolve_name(RENEWAL).monotonic_ms(), limits["invisibility_ms"])
+
+
+def _forget_the_session(lease: Argument, *_: object) -> None:
+    lease._granted = lease._granted._replace(session_id=0)
 
 
 def _dial_again(route: Argument) -> None:
@@ -113,6 +129,14 @@ REAL_STACK: Final = (
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
         instead("quorker.client.lock_requests._Joining", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
         oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),
+    bug("real-fetch-outlives-its-limit", "The holder of a fetch trusts it for twice the store's limit.",
+        instead(RENEWAL, "local_deadline_ms", lambda sent_ms, ttl_ms: sent_ms + 2 * ttl_ms), oracles=("no overlap [T3]",), case=fetch_trial),
+    bug("real-fetch-outlives-its-session", "The holder of a fetch forgets that the fetch ends with its session.",
+        before(f"{RENEWAL}.RenewedLease", "_extend", _forget_the_session), oracles=("no overlap [T3]",), budget=60, case=fetch_trial),
+    bug("real-fetch-renewal-is-not-sent", "Any answer of the cluster counts as the renewal of a fetch.",
+        instead(f"{RENEWAL}.RenewedLease", "_renew", _extend_without_renewing), oracles=("no overlap [T3]",), case=fetch_trial),
+    bug("real-fetch-is-renewed-too-late", "A fetch is renewed only after its local deadline.",
+        instead(RENEWAL, "RENEW_SHARE", 0.9), oracles=("renewals keep a fetch",), case=fetch_trial),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
     bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",

@@ -73,7 +73,8 @@ class Deployment:
                 "prompt: the checks of promptness cannot watch real processes, and are skipped", stacklevel=2
             )
         self.site, self.knobs = site, knobs
-        self.leases = LeaseChecks(site)
+        self.processes: dict[str, Process] = {}
+        self.leases = LeaseChecks(site, self.processes)
         self.members: list[str] = []
         self.recordings: list[Path] = []
         self.committed = 0  # committed entries, including those before a restore
@@ -93,7 +94,6 @@ class Deployment:
             self.computers[name].first_members = {
                 node: address_of(node) for node in case.nodes[: case.voters]
             }
-        self.processes: dict[str, Process] = {}
         self._stores: dict[str, JobStore] = {}
         self._nodes: dict[Process, Node] = {}
         self._newest: dict[str, Node] = {}  # unlike `_nodes`, also those that are still opening

@@ -1,14 +1,14 @@
 """Judges the holders of jobs and locks on the real stack, in true time.
 
-Each task and each block of a lock reports to a `Holder`. `Beliefs` compares the holders with each
-other, and with the leases that the committed log has ended. No verdict about an overlap asks the
-product how long it believes that a lease lasts.
+Each task, each block of a lock and each renewed fetch reports to a `Holder`. `Beliefs` compares the
+holders with each other, and with the leases that the committed log has ended. No verdict about an
+overlap asks the product how long it believes that a lease lasts.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Generator
+from collections.abc import Generator, Mapping
 from contextlib import contextmanager
 from functools import partial
 from typing import Final
@@ -16,13 +16,14 @@ from typing import Final
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.store import JobStore
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cases.lease_trials import has_one_failure_at_most
 from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.situations import Situations
-from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
 from quorker_transport.connection import Connection
 from quorker_transport.member.config import TIMINGS
@@ -31,18 +32,19 @@ from quorker_transport.member.config import TIMINGS
 # a lease is overdue only after this much log time, and this many entries.
 OVERDUE_MS: Final = 1_000
 OVERDUE_ENTRIES: Final = 8
+LATENCIES_PER_LEASE: Final = 500  # Even the slowest answer of a healthy cluster renews such a lease.
 GIVE_BACK_SECONDS: Final = 5.0  # In a healthy cluster, an abandoned lock is released within this time.
 
 
 class LeaseChecks:
     """Follows the leases and locks of the committed log, and the processes that hold them."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: Site, processes: Mapping[str, Process]) -> None:
         self.beliefs, self.spares_leases = Beliefs(site), _spares_leases(site.case)
         self.holders: dict[int, Holder] = {}
         self.situations = Situations(site, self.holders)
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
-        self._site = site
+        self._site, self._processes = site, processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._overdue = Counter[str]()  # for how many entries each lease has been overdue
         self._left_at: dict[str, float] = {}  # when each leftover was first seen
@@ -54,6 +56,8 @@ class LeaseChecks:
             if isinstance(news, Cancellation) and news.reason != TIMED_OUT:
                 self.beliefs.revoke(news.job_id, news.token)
         before, self._held = self._held, {token: (each.session, 0) for token, each in store.leases.items()}
+        for lease in map(store.leases.__getitem__, store.leases.fetched):
+            self._held[lease.token] = (lease.session, lease.since_lt + store.limits.invisibility_ms)
         for lock in store.locks.values():
             self._held[lock.token] = (0, lock.expires_lt) if lock.expires_lt else (lock.session, 0)
         for token, (session, end_lt) in before.items():
@@ -67,6 +71,13 @@ class LeaseChecks:
         for what, entries in self._overdue.items():
             if entries > OVERDUE_ENTRIES:
                 raise Violation("leases end in time [T5]", f"{what} has been overdue for {entries} entries")
+
+    def catch_up(self) -> None:
+        """Check the entries that members have committed since their last I/O. A lone member that
+        takes back a fetch sends nothing, so its holder could otherwise stop too late unnoticed."""
+        for process in self._processes.values():
+            if not process.is_dead:
+                process.on_io()
 
     def on_restored(self, store: JobStore) -> None:
         self.first_token, self._held = store.first_future_token, {}
@@ -162,6 +173,25 @@ class Holder:
         if self.is_spared:
             problem = f"c{self.id} is healthy and has a majority, but loses {what} with its lease"
             self._site.fail(Violation("one failure costs no lease", problem))
+
+    def let_go_of_fetch(self, what: str, token: int) -> None:
+        self._leases.catch_up()
+        self.let_go(what, token)
+
+    def on_fetch_lost(self, problem: str, lease_ms: int) -> None:
+        """Check that a fault can explain why a renewed fetch of this length is lost."""
+        case = self._site.case
+        is_usual = case.jobs is not None and lease_ms >= case.jobs.ttl_ms
+        if self.process.is_running and ((self.is_spared and is_usual) or self._is_undisturbed(lease_ms)):
+            self._site.fail(Violation("renewals keep a fetch", f"c{self.id} is healthy, but {problem}"))
+
+    def _is_undisturbed(self, lease_ms: int) -> bool:
+        """Return whether the cluster answers this process in a small part of the lease."""
+        case = self._site.case
+        spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and case.voters == 1
+        is_fast = max(case.network.median_ns, case.disk.median_ns) * LATENCIES_PER_LEASE <= lease_ms * MS
+        is_alone = case.jobs is not None and not case.jobs.colocated and not self._leases.first_token
+        return spares_members and is_fast and is_alone and self.process.name not in self._site.struck
 
     def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""

@@ -73,10 +73,10 @@ class Situations:
     def _jobs_of(self, holder: Holder) -> Iterator[tuple[int, Held]]:
         leases = self._store.leases
         for token, lease in leases.items():
-            if token in holder.tokens:
-                yield token, Held.LENDING if lease.lent_to in leases else Held.RUNNING
-            elif lease.session == holder.session_id and token in leases.fetched:
+            if token in leases.fetched and (token in holder.tokens or lease.session == holder.session_id):
                 yield token, Held.FETCH
+            elif token in holder.tokens:
+                yield token, Held.LENDING if lease.lent_to in leases else Held.RUNNING
             elif lease.session == holder.session_id and token in self.prefetched:
                 yield token, Held.PREFETCHED
 

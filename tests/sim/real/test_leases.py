@@ -156,6 +156,20 @@ def test_slot_that_a_waiting_job_never_returns_is_noticed():
         assert "keeps slot" in next(filter(None, verdicts)).detail
 
 
+@pytest.mark.parametrize(
+    ("name", "lease_ms", "plan"),
+    [
+        ("real-fetch-outlives-its-limit", 300, (CUT_OFF,)),
+        ("real-fetch-outlives-its-session", 4_000, (CUT_OFF,)),
+        ("real-fetch-renewal-is-not-sent", 500, ()),
+        ("real-fetch-is-renewed-too-late", 500, ()),
+    ],
+)
+def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan):
+    case = with_jobs(of_app(replace(ALONE, plan=plan), "renewed-fetch", 1), invisibility_ms=lease_ms)
+    assert verdict(case, *MUTANTS[name].changes).oracle in MUTANTS[name].oracles
+
+
 def test_fetch_that_nobody_takes_back_is_noticed():
     cases = (expand(seed, LEASES) for seed in count())
     fetches = islice((case for case in cases if case.jobs.invisibility_ms < 1_000), 5)

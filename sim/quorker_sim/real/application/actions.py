@@ -39,7 +39,12 @@ from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.locks import LockUser
 from quorker_sim.real.application.program import Program, Work
-from quorker_sim.real.application.storage_api import HOUR_MS, hold_fetched_job, use_storage_api
+from quorker_sim.real.application.storage_api import (
+    HOUR_MS,
+    hold_fetched_job,
+    hold_renewed_fetch,
+    use_storage_api,
+)
 from quorker_sim.real.application.timeline import ENDED
 from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.real.threads import run_in_thread
@@ -246,6 +251,9 @@ class Actions:
 
     async def fetch(self) -> None:
         await hold_fetched_job(self._program, self._draw)
+
+    async def renewed_fetch(self) -> None:
+        await hold_renewed_fetch(self._program, self._draw)
 
     async def work(self) -> None:
         """Enqueue a job that works until it is stopped, or one with any task and options."""

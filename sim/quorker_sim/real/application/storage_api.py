@@ -1,7 +1,8 @@
 """Makes the same random calls of the storage API on the cluster and on a store in memory.
 
 The calls use keys of their own, so both must give the same answers, whatever else happens.
-`hold_fetched_job` instead competes with other callers for the jobs of one queue.
+`hold_fetched_job` and `hold_renewed_fetch` instead compete with other callers for the jobs of one
+queue.
 """
 
 from __future__ import annotations
@@ -12,13 +13,22 @@ from typing import Final
 
 import trio
 
+from quorker.admin import changes
+from quorker.admin.reads import run
+from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.real.application.program import Program
-from quorker_sim.real.application.timeline import RIGHT, require
+from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.connection import Connection
-from quorker_transport.hangfire_api.records import DistributedLockTimeout, Invocation, ServerContext, State
+from quorker_transport.hangfire_api.records import (
+    DistributedLockTimeout,
+    Invocation,
+    LeaseLost,
+    ServerContext,
+    State,
+)
 from quorker_transport.hangfire_api.storage import StorageConnection
-from quorker_transport.hangfire_api.transaction import WriteTransaction
+from quorker_transport.hangfire_api.transaction import LeasedJob, WriteTransaction
 from quorker_transport.member.memory import MemoryStore
 
 HOUR_MS: Final = 3_600_000
@@ -161,16 +171,67 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
             require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")
 
 
-async def hold_fetched_job(program: Program, draw: Stream) -> None:
-    """Offer a job, fetch any job, and work on it. Each caller offers a job before it waits for one,
-    so every wait must end."""
-    storage = StorageConnection(program.connection)
+async def _offer_and_fetch(storage: StorageConnection) -> LeasedJob:
+    """Offer a job, and fetch any job. Each caller offers a job before it waits for one, so every
+    wait must end."""
     job_id = await storage.create_expired_job(Invocation("foreign", b"", FETCH_QUEUE), {}, HOUR_MS)
     async with storage.create_write_transaction() as write:
         write.persist_job(job_id)
         write.add_to_queue(FETCH_QUEUE, job_id)
         await write.commit()
-    async with await storage.fetch_next_job([FETCH_QUEUE]) as fetched:
+    return await storage.fetch_next_job([FETCH_QUEUE])
+
+
+async def hold_fetched_job(program: Program, draw: Stream) -> None:
+    """Work on a fetched job without a local deadline, and renew its lease only afterwards."""
+    async with await _offer_and_fetch(StorageConnection(program.connection)) as fetched:
         await trio.sleep(program.holder.work_seconds(draw.log_uniform(5, 400) / 1000))
         if await fetched.renew() and draw.below(3):
             await fetched.remove_from_queue()
+
+
+async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
+    """Work on a fetched job while its lease is renewed in the background, and stop when it is lost.
+
+    Every such holder first sets the same limit, because guarantee T3 does not cover a limit that is
+    lowered during a fetch.
+    """
+    storage, holder = StorageConnection(program.connection), program.holder
+    lease_ms = (program.ledger.site.case.jobs or JobsKnobs()).invisibility_ms
+    await run(program.connection, changes.set_store_limits("holder", {"invisibility_ms": lease_ms}))
+    async with await _offer_and_fetch(storage) as fetched:
+        what, work = f"the fetch of {fetched.job_id}", trio.CancelScope()
+
+        def on_lost(reason: str) -> None:
+            work.cancel()
+            holder.on_fetch_lost(f"loses {what}: {reason}", lease_ms)
+
+        try:
+            async with fetched.renewing(on_lost=on_lost) as lease:
+                holder.hold(what, fetched.token)
+                try:
+                    with work:
+                        await trio.sleep(holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
+                finally:
+                    holder.let_go_of_fetch(what, fetched.token)
+                is_settled = await _settle(storage, fetched, draw)
+                await trio.sleep(draw.choice((0, 0, lease_ms)) / 1000 if lease_ms < 1_000 else 0)
+        except LeaseLost as lost:
+            on_lost(lost.reason)
+        else:
+            require(is_settled or not lease.is_lost, AS_ASKED, f"{what} is lost without an error")
+
+
+async def _settle(storage: StorageConnection, fetched: LeasedJob, draw: Stream) -> bool:
+    """Acknowledge the job, requeue it or do neither. Return whether that has ended its lease."""
+    match draw.below(4):
+        case 0:
+            return await fetched.remove_from_queue()
+        case 1:
+            return await fetched.requeue()
+        case 2:
+            async with storage.create_write_transaction() as write:
+                write.remove_from_queue(fetched)
+                return bool(await write.commit())
+        case _:
+            return False

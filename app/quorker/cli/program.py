@@ -43,7 +43,7 @@ def default_text(value: object) -> str | None:
 
 def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel) -> None:
     """Print the list of commands in the help, under the headings of `COMMANDS`."""
-    from cyclopts.help import DefaultFormatter
+    from cyclopts.help import DefaultFormatter, InlineText
     from rich.console import Group as Lines  # Only the help needs this slow import.
     from rich.panel import Panel
     from rich.table import Column, Table
@@ -61,7 +61,9 @@ def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel)
     for heading, group in groups.items():
         table = Table.grid(Column(width=12, style="cyan"), Column())
         for entry in group:
-            table.add_row(" ".join([*entry.names, *entry.shorts]), entry.description)
+            part = PARTS.get(entry.names[0])
+            summary = InlineText.from_format(part[1], format="markdown") if part else entry.description
+            table.add_row(" ".join([*entry.names, *entry.shorts]), summary)
         lines += ["", f"[bold]{heading}:", table]
     console.print(Panel(Lines(*lines[1:]), title=str(panel.title), title_align="left"))
 
@@ -149,8 +151,9 @@ The module defines the command as `<name>_program`. Only the module of the comma
 imported, because importing all of them takes a second. For the same reason, this module imports the
 rest of quorker only inside its functions."""
 PARTS: Final = {name: part for commands in COMMANDS.values() for name, part in commands.items()}
-for _name, (_module, _summary) in PARTS.items():
-    program.command(f"{_module}:{_name}_program", name=_name, help=_summary)
+for _name, (_module, _) in PARTS.items():
+    # Do not pass the summary as `help=`, which would replace the docstring in the command's own help.
+    program.command(f"{_module}:{_name}_program", name=_name)
 sim.register(program)
 
 

@@ -1,5 +1,6 @@
 """The help and the version load almost nothing, and `python -m quorker` is the command."""
 
+import re
 import subprocess
 import sys
 from importlib import import_module
@@ -9,7 +10,7 @@ import pytest
 
 import quorker
 from quorker import public_names
-from quorker.cli.program import PARTS
+from quorker.cli.program import PARTS, run
 
 pytestmark = pytest.mark.slow
 
@@ -27,6 +28,11 @@ NEEDED = {
 
 def python(*words):
     return subprocess.run([sys.executable, *words], capture_output=True, text=True, check=False, timeout=120)
+
+
+def letters(text):
+    """Remove what the help changes: line breaks, markup and borders."""
+    return re.sub(r"\W", "", text)
 
 
 @pytest.mark.parametrize(
@@ -47,6 +53,20 @@ def test_command_list_shows_the_summary_from_the_help_of_each_command(name):
     module, summary = PARTS[name]
     text = getattr(import_module(module), f"{name}_program").help
     assert summary == " ".join(text.strip().partition("\n\n")[0].split())
+
+
+@pytest.mark.parametrize("name", PARTS)
+def test_help_of_each_command_shows_its_whole_docstring(name, capsys):
+    module, summary = PARTS[name]
+    command = getattr(import_module(module), f"{name}_program").default_command
+    text = command.__doc__ if command else summary  # A group of commands has only its summary.
+    assert run([name, "--help"]) == 0
+    assert letters(text) in letters(capsys.readouterr().out)
+
+
+def test_command_list_has_all_summaries_before_any_command_is_imported():
+    shown = letters(python("-m", "quorker", "--help").stdout)
+    assert [name for name, (_, text) in PARTS.items() if letters(name + text) not in shown] == []
 
 
 def test_python_dash_m_quorker_runs_the_command_line():

@@ -4,9 +4,6 @@ The store has no counters by task, and the check runs every second, so it reads 
 Some of the jobs that wait for a retry name the suspects. For each suspect, the latest failed
 attempts are compared with the successes in the same time. The failed attempts of a job that has
 since succeeded do not count, so a task whose retries work is not reported.
-
-A task is reported after ten failed attempts, or five of one job, if it has had four failures for
-each success since the latest ten jobs began to fail.
 """
 
 from __future__ import annotations

@@ -152,7 +152,7 @@ imported, because importing all of them takes a second. For the same reason, thi
 rest of quorker only inside its functions."""
 PARTS: Final = {name: part for commands in COMMANDS.values() for name, part in commands.items()}
 for _name, (_module, _) in PARTS.items():
-    # Do not pass the summary as `help=`, which would replace the docstring in the command's own help.
+    # Do not pass the summary as `help=`, which would replace the command's docstring.
     program.command(f"{_module}:{_name}_program", name=_name)
 sim.register(program)
 

@@ -13,9 +13,11 @@ from quorker_jepsen_like.processes import running
 from quorker_jepsen_like.waiting import PROCESS_PATIENCE_SECONDS, poll
 from quorker_transport import lock_waits
 from quorker_transport.client.client import open_client
+from quorker_transport.hangfire_api.records import LeaseLost
 from tests.e2e.upgrades.test_backup_of_a_long_history import Member
 from tests.e2e.upgrades.test_rolling_upgrade import RELEASED_APP, RELEASED_CODE
 from tests.support.calls import enqueue
+from tests.transport.hangfire_api.test_renewal import fetch
 
 pytestmark = [pytest.mark.slow, pytest.mark.trio]
 
@@ -64,3 +66,18 @@ async def test_waiters_for_locks_and_results(tmp_path, monkeypatch, request, kin
             await client.submit(command)
         nursery.cancel_scope.deadline = trio.current_time() + PROCESS_PATIENCE_SECONDS
     assert not nursery.cancel_scope.cancelled_caught
+
+
+async def test_first_release_sets_renews_and_takes_back_the_lease_of_a_fetch(tmp_path, released_python):
+    async with (
+        running(MemberOfFirstRelease(tmp_path, released_python)) as cluster,
+        open_client([cluster.addresses[1]], default_timeout=PROCESS_PATIENCE_SECONDS) as client,
+    ):
+        holder = await fetch(client, 60_000)
+        assert (await client.query("store_limits", {})).value["invisibility_ms"] == 60_000
+        async with holder.renewing() as lease:
+            assert not lease.is_lost
+        await holder.storage.maintain(0)
+        with pytest.raises(LeaseLost, match="taken the job back"):
+            async with holder.renewing():
+                pass

@@ -45,11 +45,23 @@ class MonitoringApi:
     # ------------------------------------------------------------------ pages
 
     async def enqueued_jobs(self, queue: str, start: int, count: int) -> list[Entry]:
-        """Return a queue's entries from its head. `in_state` says if the job is still Enqueued."""
+        """Return a queue's entries from its head. `in_state` says if the job is still Enqueued.
+
+        Args:
+            queue: The name of the queue.
+            start: How many jobs to skip.
+            count: The largest number of jobs to return.
+        """
         return _entries(await self._read("enqueued_jobs", queue=queue, start=start, count=count))
 
     async def fetched_jobs(self, queue: str, start: int, count: int) -> list[Entry]:
-        """Return the jobs that were fetched and not acknowledged, with their `lease`."""
+        """Return the jobs that were fetched and not acknowledged, with their `lease`.
+
+        Args:
+            queue: The name of the queue.
+            start: How many jobs to skip.
+            count: The largest number of jobs to return.
+        """
         return _entries(await self._read("fetched_jobs", queue=queue, start=start, count=count))
 
     async def scheduled_jobs(self, start: int, count: int) -> list[Entry]:

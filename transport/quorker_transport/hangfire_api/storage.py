@@ -86,7 +86,13 @@ class StorageConnection:
         self, invocation: Invocation, parameters: Mapping[str, str | None], expire_in_ms: int
     ) -> str:
         """Create a job without a state, and return its id. The job expires after `expire_in_ms`,
-        unless a transaction calls `persist_job`."""
+        unless a transaction calls `persist_job`.
+
+        Args:
+            invocation: The task, arguments and queue of the job.
+            parameters: The first parameters of the job, by name.
+            expire_in_ms: How long the job is kept unless it is persisted.
+        """
         command = CreateJob(
             "",
             invocation.task,
@@ -98,7 +104,13 @@ class StorageConnection:
         return str(await self._submit(command))
 
     async def set_job_parameter(self, job_id: str, name: str, value: str | None) -> None:
-        """Set or replace a parameter of a job. An unknown job is ignored."""
+        """Set or replace a parameter of a job. An unknown job is ignored.
+
+        Args:
+            job_id: The id of the job.
+            name: The name of the parameter.
+            value: Its new value.
+        """
         command = SetJobParameter(job_id, name, value)
         await self._submit(command)
 
@@ -199,7 +211,13 @@ class StorageConnection:
 
     async def try_lock(self, resource: str, owner: str, lease_ms: int) -> int:
         """Acquire or renew a lock that belongs to `owner` for `lease_ms`, and not to the session.
-        Return its token, or 0 if another owner holds it."""
+        Return its token, or 0 if another owner holds it.
+
+        Args:
+            resource: The name of the lock.
+            owner: A name that identifies the holder.
+            lease_ms: How long the lock lasts without a renewal.
+        """
         return int(await self._submit(TryLock(resource, owner, lease_ms)))
 
     async def unlock(self, resource: str, owner: str) -> bool:
@@ -231,13 +249,26 @@ class StorageConnection:
         return set(await self._read("set_items", key=key))
 
     async def get_first_by_lowest_score_from_set(self, key: str, low: float, high: float) -> str | None:
-        """Return the value with the lowest score from `low` to `high`, or None."""
+        """Return the value with the lowest score from `low` to `high`, or None.
+
+        Args:
+            key: The name of the set.
+            low: The lowest score that matches.
+            high: The highest score that matches.
+        """
         found = await self.get_lowest_scores_from_set(key, low, high, 1)
         return found[0] if found else None
 
     async def get_lowest_scores_from_set(self, key: str, low: float, high: float, limit: int) -> list[str]:
         """Return up to `limit` values with a score from `low` to `high`, by score, then by
-        value."""
+        value.
+
+        Args:
+            key: The name of the set.
+            low: The lowest score that matches.
+            high: The highest score that matches.
+            limit: The largest number of values to return.
+        """
         require(low <= high, "low: must not be above high")
         require(limit > 0, "limit: must be above 0")
         return list(await self._read("set_lowest", key=key, low=low, high=high, limit=limit))
@@ -254,7 +285,13 @@ class StorageConnection:
         return bool(await self._read("set_contains", key=key, value=value))
 
     async def get_range_from_set(self, key: str, first: int, last: int) -> list[str]:
-        """Return the values of ranks `first` to `last`, inclusive, by score."""
+        """Return the values of ranks `first` to `last`, inclusive, by score.
+
+        Args:
+            key: The name of the set.
+            first: The first position, counted from 0.
+            last: The last position.
+        """
         return list(await self._read("set_range", key=key, first=first, last=last))
 
     async def get_set_ttl(self, key: str) -> int:
@@ -290,7 +327,13 @@ class StorageConnection:
         return list(await self._read("list_items", key=key))
 
     async def get_range_from_list(self, key: str, first: int, last: int) -> list[str]:
-        """Return the items from `first` to `last` inclusive, counted from the newest."""
+        """Return the items from `first` to `last` inclusive, counted from the newest.
+
+        Args:
+            key: The name of the list.
+            first: The first position, counted from 0.
+            last: The last position.
+        """
         return list(await self._read("list_range", key=key, first=first, last=last))
 
     async def get_list_count(self, key: str) -> int:

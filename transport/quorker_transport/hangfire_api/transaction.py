@@ -215,7 +215,13 @@ class WriteTransaction:
     def create_job(
         self, invocation: Invocation, parameters: Mapping[str, str | None], expire_in_ms: int
     ) -> str:
-        """Return the id of a new job, which exists after the commit."""
+        """Return the id of a new job, which exists after the commit.
+
+        Args:
+            invocation: The task, arguments and queue of the job.
+            parameters: The first parameters of the job, by name.
+            expire_in_ms: How long the job is kept unless it is persisted.
+        """
         job_id = token_hex(16)
         self._add(
             CreateJob(
@@ -292,7 +298,13 @@ class WriteTransaction:
         self._add(RemoveFromList(key, value))
 
     def trim_list(self, key: str, keep_from: int, keep_to: int) -> None:
-        """Keep the items `keep_from` to `keep_to`, inclusive, newest first."""
+        """Keep the items `keep_from` to `keep_to`, inclusive, newest first.
+
+        Args:
+            key: The name of the list.
+            keep_from: The first position to keep, counted from 0.
+            keep_to: The last position to keep.
+        """
         self._add(TrimList(key, keep_from, keep_to))
 
     def expire_list(self, key: str, expire_in_ms: int) -> None:

@@ -102,19 +102,19 @@ plugins:
         measure-a-run.md: "simulate/measure.md"
         ordering.md: "jobs/ordering.md"
         performance.md: "reference/performance.md"
-        pictures.md: "simulate/pictures.md"
+        pictures.md: "simulate/measure.md#draw-a-run"
         playground.md: "simulate/playground.md"
         private-apis.md: "project/tests/project/private-apis.md"
         private-parts.md: "project/tests/project/private-apis.md"
         program-limits.md: "reference/simulator-limits.md"
-        program-rules.md: "simulate/program-rules.md"
+        program-rules.md: "simulate/programs.md"
         reading-guide.md: "internals/reading-guide.md"
-        real-bugs.md: "simulate/real-bugs.md"
-        recipes/failure-alerts.md: "operate/failure-alerts.md"
+        real-bugs.md: "simulate/bugs-found.md"
+        recipes/failure-alerts.md: "operate/errors.md#get-notified-when-a-job-fails"
         recipes/fan-out.md: "jobs/workflows.md#split-work-into-chunks-map-reduce"
         recipes/idempotency.md: "jobs/retries.md"
         recipes/large-files.md: "jobs/large-values.md#process-large-files-and-uploads"
-        recipes/sentry.md: "operate/sentry.md"
+        recipes/sentry.md: "operate/errors.md#report-errors-to-sentry"
         recipes/sharding.md: "operate/two-clusters.md"
         reference.md: "reference/python/index.md"
         reference/app.md: "reference/python/app.md"
@@ -136,16 +136,16 @@ plugins:
         scheduling.md: "jobs/schedules.md"
         search.md: "simulate/search.md"
         settings.md: "reference/settings.md"
-        simulate-applications.md: "simulate/applications.md"
+        simulate-applications.md: "simulate/programs.md#stand-in-for-an-https-service"
         simulate-django.md: "simulate/tutorial-web.md"
         simulate-postgres.md: "simulate/databases.md"
         simulate-programs.md: "simulate/programs.md"
         simulate-protocols.md: "simulate/protocols.md"
-        simulate-redis.md: "simulate/redis.md"
-        simulated-drivers.md: "simulate/drivers.md"
+        simulate-redis.md: "simulate/databases.md#simulate-redis"
+        simulated-drivers.md: "simulate/databases.md#connect-with-your-usual-driver"
         simulated-run.md: "simulate/simulated-run.md"
         simulation-tutorial.md: "simulate/tutorial-raft.md"
-        simulation.md: "simulate/fuzz.md"
+        simulation.md: "simulate/search.md#fuzz-quorkers-own-cluster"
         steps.md: "jobs/steps.md"
         storage-api.md: "reference/storage-api.md"
         systemd.md: "operate/systemd.md"
@@ -163,69 +163,29 @@ nav:
   - Start:
       - Overview: index.md
       - start/install.md
+      - start/trio-cluster.md
       - start/tutorial.md
       - start/concepts.md
       - start/comparison.md
-  - Jobs:
-      - jobs/tasks.md
-      - jobs/retries.md
-      - jobs/arguments.md
-      - jobs/large-values.md
-      - jobs/workers.md
-      - jobs/worker-processes.md
-      - jobs/schedules.md
-      - jobs/workflows.md
-      - jobs/steps.md
-      - jobs/limits-and-locks.md
-      - jobs/tenants.md
-      - jobs/ordering.md
-      - jobs/debounce.md
-      - jobs/filters.md
-      - jobs/testing.md
-  - Frameworks:
-      - frameworks/django.md
-      - frameworks/fastapi-flask.md
-      - frameworks/outbox.md
-      - frameworks/celery.md
-      - frameworks/dramatiq.md
-  - Operate:
-      - operate/plan.md
-      - operate/members.md
-      - operate/find-jobs.md
-      - operate/history.md
-      - operate/dashboard.md
-      - operate/monitoring.md
-      - operate/sentry.md
-      - operate/failure-alerts.md
-      - operate/docker.md
-      - operate/kubernetes.md
-      - operate/systemd.md
-      - operate/two-clusters.md
-      - troubleshooting.md
-      - runbook.md
+      - start/migrate.md
   - Simulate:
-      - simulate/index.md
-      - simulate/simulated-run.md
-      - simulate/playground.md
-      - simulate/tutorial-web.md
-      - simulate/tutorial-raft.md
-      - simulate/workloads.md
-      - simulate/programs.md
-      - simulate/program-rules.md
-      - simulate/applications.md
-      - simulate/databases.md
-      - simulate/drivers.md
-      - simulate/redis.md
-      - simulate/protocols.md
-      - simulate/state-machines.md
-      - simulate/faults.md
-      - simulate/search.md
-      - simulate/fuzz.md
-      - simulate/scenarios.md
-      - simulate/measure.md
-      - simulate/pictures.md
-      - simulate/bugs-found.md
-      - simulate/real-bugs.md
+      - Overview: simulate/index.md
+      - quorker's cluster:
+          - simulate/scenarios.md
+          - simulate/simulated-run.md
+          - simulate/measure.md
+          - simulate/playground.md
+      - Your own code:
+          - simulate/tutorial-web.md
+          - simulate/tutorial-raft.md
+          - simulate/workloads.md
+          - simulate/programs.md
+          - simulate/databases.md
+          - simulate/protocols.md
+          - simulate/state-machines.md
+          - simulate/faults.md
+          - simulate/search.md
+          - simulate/bugs-found.md
       - Notebooks:
           - Overview: project/notebooks/README.md
           - project/notebooks/1_an_election.ipynb.md
@@ -238,17 +198,65 @@ nav:
           - project/notebooks/8_your_own_state_machine.ipynb.md
           - project/notebooks/9_plan_a_deployment.ipynb.md
           - project/notebooks/10_two_transactions.ipynb.md
+  - Jobs:
+      - jobs/tasks.md
+      - jobs/retries.md
+      - jobs/arguments.md
+      - jobs/large-values.md
+      - jobs/workers.md
+      - jobs/worker-processes.md
+      - jobs/schedules.md
+      - jobs/workflows.md
+      - jobs/steps.md
+      - jobs/change-running-steps.md
+      - jobs/limits-and-locks.md
+      - jobs/tenants.md
+      - jobs/ordering.md
+      - jobs/debounce.md
+      - jobs/filters.md
+      - jobs/testing.md
+      - jobs/crash-tests.md
+  - Frameworks:
+      - frameworks/django.md
+      - frameworks/fastapi-flask.md
+      - frameworks/outbox.md
+      - frameworks/celery.md
+      - frameworks/dramatiq.md
+  - Operate:
+      - Deploy:
+          - operate/plan.md
+          - operate/docker.md
+          - operate/kubernetes.md
+          - operate/systemd.md
+          - operate/security.md
+          - operate/two-clusters.md
+      - Maintain:
+          - operate/members.md
+          - operate/upgrade.md
+          - operate/backup.md
+          - operate/history.md
+      - Watch:
+          - operate/find-jobs.md
+          - operate/dashboard.md
+          - operate/monitoring.md
+          - operate/errors.md
+      - Repair:
+          - troubleshooting.md
+          - runbook.md
   - Reference:
       - reference/guarantees.md
       - reference/limits.md
       - reference/settings.md
-      - reference/glossary.md
-      - reference/compatibility.md
-      - reference/simulator-limits.md
-      - reference/frozen.md
-      - reference/performance.md
+      - reference/command-line.md
+      - reference/metrics.md
       - reference/http-api.md
       - reference/storage-api.md
+      - reference/faults.md
+      - reference/simulator-limits.md
+      - reference/performance.md
+      - reference/compatibility.md
+      - reference/frozen.md
+      - reference/glossary.md
       - project/CHANGELOG.md
       - Python API:
           - Overview: reference/python/index.md
@@ -264,12 +272,14 @@ nav:
           - reference/python/machines.md
           - reference/python/notebooks.md
           - reference/python/frameworks.md
+          - reference/python/storage.md
           - reference/python/errors.md
           - reference/python/types.md
   - Internals:
       - internals/architecture.md
       - internals/reading-guide.md
       - internals/testing.md
-      - internals/contributing.md
-      - internals/extend-the-simulator.md
       - internals/chaos.md
+      - internals/contributing.md
+      - internals/change-the-store.md
+      - internals/extend-the-simulator.md

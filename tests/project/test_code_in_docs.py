@@ -41,7 +41,7 @@ def command_lines() -> list[str]:
 
 
 def test_first_job_of_the_readme_runs_as_printed(tmp_path):
-    tasks, _ = blocks(ROOT / "README.md", "python")
+    (tasks,) = blocks(ROOT / "README.md", "python")
     session, _ = blocks(ROOT / "README.md", "console")
     (tmp_path / "tasks.py").write_text(tasks)
     ran = subprocess.run(
@@ -49,6 +49,14 @@ def test_first_job_of_the_readme_runs_as_printed(tmp_path):
         cwd=tmp_path, capture_output=True, text=True, check=False, timeout=120,
     )  # fmt: skip
     assert (ran.returncode, f"$ python tasks.py\n{ran.stdout}", ran.stderr) == (0, session, "")
+
+
+def test_story_of_the_readme_is_what_make_replay_prints(tmp_path):
+    command, story = blocks(ROOT / "README.md", "console")[1].split("\n", 1)
+    assert f"$(or $(SCENARIO),{command.split()[-1]})" in (ROOT / "Makefile").read_text()
+    ran = run_quorker(command.removeprefix("$ quorker "), tmp_path)
+    assert ran.returncode == 0, ran.stdout
+    assert re.fullmatch(r"(?:.*\n)+".join(map(re.escape, story.split("...\n"))), ran.stdout), ran.stdout
 
 
 def run_quorker(command, folder):

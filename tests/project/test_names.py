@@ -52,6 +52,7 @@ OF_OTHERS = {
     "--out": "quorker_jepsen_like.chaos",
     "--preload": "gunicorn",
     "--pythonpath": "manage.py",
+    "--report": "quorker_jepsen_like.real",
     "--seconds": "bench/",
     "--settings": "manage.py",
     "--version": "quorker itself",

@@ -212,6 +212,7 @@ class Strike:
         self._undo.callback(setattr, self._process.computer, "disk_slowness", 1)
 
     async def disk_stall(self) -> None:
+        """Delay the disk calls in threads, and freeze a process that syncs in its event loop."""
         computer = self._process.computer
         computer.is_disk_stalled = True
         self._undo.callback(lambda: self._deployment.processes[computer.name].resume())

@@ -7,6 +7,15 @@ way that cannot end before one of those does. No thread may be at work for it ei
 Neither asyncio nor trio says what a task waits for, so this module reads some of their private
 attributes. Whatever it does not recognize counts as work. If those attributes change, jobs lend
 less and say why, but no limit is exceeded.
+
+These jobs are not idle, so they lend only with `lend=True`:
+
+* A thread that the job has started is running, or a `ThreadPoolExecutor` has work from the job.
+  Daemon threads of libraries do not count.
+* The job waits in `asyncio.to_thread` or a similar thread, or in a sync step that has a `timeout`.
+  It can wait in the function of the task instead.
+* The job uses `asyncio.wait`, `asyncio.as_completed` or a semaphore around its waits, or has
+  background tasks such as those of a connection pool.
 """
 
 from __future__ import annotations

@@ -19,6 +19,10 @@ server. In a Django project, the worker can run these tasks on a second trio loo
 leases. A function that awaits can use that ORM on both libraries: see `django_sync_orm`.
 
 The choice is made when it is first needed, so a process that only enqueues never reads any source.
+
+An optional import of trio, in a `try` with `except ImportError`, counts only in the module of the
+task, and only if the task calls trio or nothing imports asyncio. A task that hides its call of
+`asyncio.run` or `async_to_sync`, as in a method of a local object, needs `runs_in="trio"`.
 """
 
 from __future__ import annotations

@@ -5,6 +5,17 @@ than it returns. Its receiver sets the fields without validation. So the sender 
 That is certain only for a field without a validator of its own, whose value must meet the declared
 type and constraints. A validator that raises may just be unable to take its own output, and
 code that runs after the fields are validated may give them any value.
+
+A field's own default is always valid, as in `note: str = None`. An invalid model is stored with a
+warning in these cases:
+
+* The field has a validator, or a model validator fails. There is no warning if the model has a
+  `before`, `wrap` or `plain` validator.
+* A constraint is broken, and the model's own code may have set the value: an `after` or `wrap`
+  model validator, `model_post_init` or `__init__`.
+* The model is a result, so the work is done.
+* A durable job or a step sends the model, because they pass on stored values, or other code passes
+  on a model as it has received it.
 """
 
 from __future__ import annotations

@@ -3,6 +3,19 @@
 `==` cannot tell that: it ignores time zones, the unset fields of a model, and that a `StrEnum` has
 become a string. A description names places and classes but never values, which may be secret.
 The comparison walks both values by columns (`columns.py`).
+
+These changes cause a warning, once in each process that sends such a value:
+
+* A tuple, `StrEnum` or `OrderedDict` without an annotation, or for `Any`, becomes a list, string or
+  dict. An object in a field of type `Any` becomes a dict.
+* A UUID for `UUID | str` becomes a string.
+* An object that is not of the annotated class or one of its subclasses becomes the annotated class.
+* An excluded field, a private attribute of a model, or an attribute that is no field gets its
+  default, or is missing.
+* A datetime with a zone of pytz or dateutil becomes the same instant with a fixed offset.
+
+The receiver warns if it has not imported a subclass, and so cannot keep it. Enums and named tuples
+are told apart by their values, so the receiver also warns if two in a union fit.
 """
 
 from __future__ import annotations

@@ -6,6 +6,10 @@ one entry for each map and each string that follows in the data: a mark, the nam
 nothing. Earlier releases ignore the table, and read the same plain data as without it.
 
 The order in which `_mapped` visits the data is part of the stored format.
+
+A list of bare datetimes is not compressed. If the details still do not fit, `enqueue` raises
+`BadPayload` for arguments with unset fields. Results, signals, and values that lose only zones or
+class names are stored with a warning.
 """
 
 from __future__ import annotations

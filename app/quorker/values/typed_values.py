@@ -19,6 +19,10 @@ then read back again.
     conversion        rebuilds a value
     differences       compares it with the value that was sent
     earlier_releases  rebuilds it as 0.3.0 or 0.4.0 did, for their sleeping jobs
+
+A pydantic model may be strict or have aliases, validators, paths and secrets. Annotations may use
+`type` aliases, `NewType`, and names under `if TYPE_CHECKING:`. A caller can pass a tuple for a
+`Sequence`, or an `IntEnum` for an `int`.
 """
 
 from __future__ import annotations

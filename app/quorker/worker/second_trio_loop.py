@@ -4,6 +4,9 @@ In a Django project, that code waits for the database. On the worker's own trio 
 would keep leases from being renewed. These jobs share one other loop, so that they still take turns
 only at an `await`. If one job blocks that loop for long, the jobs behind it return to their queue,
 where another worker can take them. So does a job whose timeout ends before its turn has come.
+
+Jobs return after five seconds, are postponed by a second, and keep their attempts. The worker keeps
+receiving jobs meanwhile.
 """
 
 from __future__ import annotations

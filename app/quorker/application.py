@@ -673,6 +673,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             queues: The queues to take jobs from, with the most urgent first, or with weights as in
                 `{"mail": 3, "default": 1}`. The default is all queues that the code names.
             shutdown_timeout: How long running jobs may take to finish when the block ends.
+                Cancelled async tasks, and then remaining threads, get 5 more seconds each.
             lease: How long the cluster keeps this process's jobs and locks for it while it is
                 silent. The default is 10 seconds.
             preload: Fork worker processes from a process that has imported the app, so that they
@@ -768,7 +769,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             queues: The queues to take jobs from, as for `node`.
             shutdown_timeout: How long running jobs may take to finish when the block ends.
             lease: How long the cluster keeps this process's jobs and locks for it while it is
-                silent. The default is 10 seconds.
+                silent. The default is 10 seconds. It can be 5 seconds to 24 hours. One dead, frozen
+                or slow member of three stops no job of another worker, because the worker turns to
+                another member after three seconds of silence, or three tenths of a shorter lease.
             preload: Fork worker processes from a process that has imported the app.
             grace_period: How long a sync task may clean up, as for `node`.
             keep_processes: How many idle worker processes are kept.

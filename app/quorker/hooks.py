@@ -68,7 +68,10 @@ class WorkerHooks(TracedApp):
     def on_worker_stop(self, *, runs_in: Loop | None = None) -> Callable[[Hook], Hook]: ...
     def on_worker_stop(self, function: UserFunction | None = None, *, runs_in: Loop | None = None) -> object:
         """Run the function when a worker has stopped its jobs. `runs_in` is as for
-        `on_worker_start`."""
+        `on_worker_start`.
+
+        An error in the function is logged.
+        """
         return self._add_worker_hook(self.at_worker_stop, function, runs_in)
 
     def _add_worker_hook(
@@ -106,6 +109,8 @@ class WorkerHooks(TracedApp):
         """Run the function in each worker process that exits.
 
         All these functions and the `atexit` handlers of the process have 10 seconds in total.
+
+        An error in the function is logged.
         """
         _at_process_stop.append(function)
         self.at_process_stop.append(function)

@@ -198,6 +198,8 @@ class CurrentJob(DurableCalls):
     earlier job or a hook has started. Pass the job to such a thread with
     `contextvars.copy_context().run`. Do the same for the threads of async tasks and of tasks with
     `runs_in="thread"`.
+
+    A thread also needs `copy_context().run` if the jobs that it enqueues should inherit the tenant.
     """
 
     __slots__ = ()

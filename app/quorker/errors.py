@@ -173,4 +173,13 @@ class NotInJob(QuorkerError, RuntimeError):
 
 class JobInterrupted(KeyboardInterrupt):
     """Raised in a sync task when its grace period begins, so that it can clean up before its worker
-    process is killed. `except Exception` does not catch it, and libraries treat it like Ctrl-C."""
+    process is killed. `except Exception` does not catch it, and libraries treat it like Ctrl-C.
+
+    The task's result is dropped, even if it catches the exception. The exception reaches only the
+    main thread, and waits for C code to return. Other threads can check `current_job.is_cancelled`.
+
+    After a timeout or at the end of `shutdown_timeout`, the job keeps its lease, slot, limits and
+    keys during the grace period. A cancelled or deleted job keeps only its slot, and is killed when
+    the worker sees that it was requeued. The end of the lease or the death of the worker also ends
+    a grace period that has begun.
+    """

@@ -100,6 +100,9 @@ class WorkerHooks(TracedApp):
         The worker then logs an error, and the job that waits for the process fails with the stack
         of the function. A job without a timeout waits without a limit, and the worker logs a
         warning every ten minutes.
+
+        A process starts with its first job, and the function does not count against that job's
+        timeout.
         """
         _at_process_start.append(function)
         self.at_process_start.append(function)

@@ -35,10 +35,11 @@ class JobOptions(TypedDict, total=False):
     """How long the job is kept after it succeeded or was deleted. Default: a day. A dict sets a
     time for each final state: `{"Succeeded": 3600, "Failed": 30 * 86400}`."""
     unique: ArgumentKey | None
-    """A key that only one unfinished job can have. Enqueueing another job with the same key
-    returns the existing job. The key can be a format string such as `"sync:{user_id}"`, or a
-    function that gets all arguments and returns the key. A format string can also name a part of
-    an argument, as in `"{order[id]}"`."""
+    """A key that only one unfinished job can have. Enqueueing another job with the same key returns
+    the existing job. The key can be a format string such as `"sync:{user_id}"`, or a function that
+    gets all arguments and returns the key. A format string can also name a part of an argument, as
+    in `"{order[id]}"`. Values that print differently, such as `1` and `1.0`, give different
+    keys."""
     tenant: ArgumentKey | None
     """The customer for whom the job runs. Tenants take turns. A task can derive the tenant from
     its arguments, as in `"{customer}"`. Default: the tenant of the running job that enqueues
@@ -83,7 +84,8 @@ class RegisteringOptions(TypedDict, total=False):
     runs_in: RunsIn | None
     """An `async def` runs on "asyncio" or "trio"; the default is asyncio unless the program uses
     trio. A sync function runs in a worker "process", or in a "thread" of the worker, which cannot
-    be killed at its timeout. `App(runs_in=...)` changes the default."""
+    be killed at its timeout. `App(runs_in=...)` changes the default. If a decorator wraps an async
+    function in a regular function, set `runs_in` on that task."""
     hide: Sequence[str]
     """Arguments that the dashboard and commands show as `<hidden>`, such as `["token"]`. To hide
     everything that `*args` or `**kwargs` takes, name that parameter: `["kwargs"]`."""

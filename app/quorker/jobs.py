@@ -161,6 +161,10 @@ class JobHandle(Generic[R_co]):
 
         A task that waits for more than a second gives up its slot in the worker, for a limited
         number of tasks. Prefer a continuation (`then`), which needs no worker while it waits.
+
+        `app.results`, `batch.results`, `wait_ended` and all async forms take `lend` too. The wait
+        lasts until the place is back, so a timeout or a cancellation takes effect only when the
+        borrower has ended.
         """
         return run_sync(self.host, "job.aresult()", self._result(timeout, lend))
 

@@ -62,6 +62,8 @@ class Rate:
 
     `"10/s"` is short for `Rate(10, per=1)`. The units are ms, s, m, h and d.
 
+    If a job has both a rate limit and a concurrency limit, the two share one key.
+
     Args:
         n: How many jobs may start in a period.
         per: The length of the period.

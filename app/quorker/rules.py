@@ -131,6 +131,9 @@ class Limits:
 
     A name is a limit key such as "export/acme", or a task or group such as "export" for each of its
     keys. Only jobs with `concurrency`, `mutex`, `rate` or `ordered` have a limit key.
+
+    A key is the name of the task or group, followed by `/` and the value of `key=` if there is one.
+    The rule of a key overrides the rule of its task or group.
     """
 
     def __init__(self, host: OperationHost) -> None:

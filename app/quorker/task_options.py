@@ -69,8 +69,10 @@ class LimitOptions(JobOptions, total=False):
     """Merge calls with the same `unique` key into one job, which starts this long after the last
     call and has its arguments."""
     expires: Duration | datetime | None
-    """Delete the job if it has not started after this time, or at this instant. A datetime needs
-    a time zone."""
+    """Delete the job if it has not started after this time, or at this instant. A datetime needs a
+    time zone. The time counts from when the job could first start, after its delay or its parent
+    job. With a datetime, the job is deleted even if it is still delayed. Retries, and jobs that you
+    requeued or rescheduled by hand, never expire."""
 
 
 class RegisteringOptions(TypedDict, total=False):

@@ -564,7 +564,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
 
         Args:
             cron: A cron expression with the fields minute, hour, day of month, month and day of
-                week. With six fields, the first one gives the second.
+                week. With six fields, the first one gives the second. Ranges may wrap around, as in
+                `0 22-2 * * FRI-MON`. `L` is the last day of the month, and `MON#2` is its second
+                Monday. The forms `15W`, `L-3` and `H` are not supported.
             id: The id of the recurring job. The default is the name of the task.
             args: The positional arguments of each job.
             kwargs: The keyword arguments of each job.

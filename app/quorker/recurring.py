@@ -37,10 +37,13 @@ class TimingOptions(TypedDict, total=False):
     """The time between two jobs, instead of a cron expression."""
     tz: str | tzinfo | None
     """The time zone of the cron expression: a name such as "Europe/Berlin", or a `ZoneInfo`.
-    Default: UTC."""
+    Default: UTC. In Berlin, the hour after 02:00 is skipped on one day in spring, and repeated on
+    one day in autumn. `30 2 * * *` then runs at 03:00, and at the first 02:30. `*/30 2 * * *` runs
+    once at 03:00 in spring, and four times in autumn. If the hour field starts with `*`, the
+    skipped times are left out, and the repeated times run twice."""
     start_date: date | None
     """The job is never due before this datetime, or before the beginning of this date in `tz`. The
-    interval `every` counts from this time."""
+    interval `every` counts from this time. A datetime needs a time zone, here and in `end_date`."""
     end_date: date | None
     """The job is never due after this datetime, or after the end of this date in `tz`."""
     misfire: Misfire

@@ -406,6 +406,10 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         The body of a durable task can record a batch of up to 1,000 jobs. Create a larger batch in
         a step that returns its id, and wait with `app.batch_by_id(batch_id).wait_ended()`.
 
+        A job that is being retried is still pending, and so is a continuation that waits for a
+        failed job. If a job has failed, was deleted or was quarantined, `then` keeps waiting,
+        because you may requeue the job. If all jobs have succeeded, `on_failure` is deleted.
+
         Args:
             name: The name under which the batch is listed.
             then: The callback that runs when all jobs have succeeded.

@@ -138,7 +138,9 @@ class UsingOptions(LimitOptions, LabelOptions, total=False):
     after: JobHandle[object] | BatchHandle | str | None
     """Start the job when this job or batch has finished."""
     on: After | None
-    """How `after` must have finished. Default: "success"."""
+    """How `after` must have finished. Default: "success". "failure" means that it has failed and
+    has no retries left. The job is deleted if `after` is deleted (for "success" and "failure"), or
+    if it succeeds (for "failure" and "deleted")."""
     batch: BatchHandle | str | None
     """The batch that the job joins, see `app.batch`."""
     enqueue_timeout: Duration | None

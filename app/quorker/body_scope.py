@@ -199,7 +199,16 @@ def _sync_body(method: str) -> RunningBody:
 
 
 class DurableCalls:
-    """The methods of `current_job` for durable tasks. They raise `NotInJob` in other code."""
+    """The methods of `current_job` for durable tasks. They raise `NotInJob` in other code.
+
+    A body cannot replay the following things, so they quarantine the job:
+
+    * A step, wait or enqueue in `asyncio.gather`, a task, a nursery or a thread. Use `agather`, or
+      a step with a key: `step.using(key="eu")(...)`.
+    * `asyncio.timeout`, `asyncio.wait_for` or a cancel scope around a step or wait. Use the
+      `timeout` of the step or wait.
+    * Other calls to the cluster, such as `job.state()` and `app.lock`. Make the call in a step.
+    """
 
     __slots__ = ()
 

@@ -288,10 +288,15 @@ class JobHandle(Generic[R_co]):
         A failed or quarantined durable job resumes. It needs `from_step` if its body has made
         further recorded calls after the failed step.
 
+        The children of a durable job expire as usual once it has finished. If a wait finds its job
+        missing after a late requeue, requeue from the record that enqueued the child. The same
+        holds for the file of another job's large result.
+
         Args:
             expected: Requeue the job only if it is in one of these states.
             from_step: Drop this step record of a durable job, such as "charge#2", and all later
-                ones, so that they run again.
+                ones, so that they run again. "charge#2" is the second record of the step `charge`.
+                The dropped steps are not undone, and get a new `step_id` when they are repeated.
         """
         return run_sync(self.host, "job.arequeue()", self._requeueing(expected, from_step))
 

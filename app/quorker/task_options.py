@@ -28,7 +28,8 @@ class JobOptions(TypedDict, total=False):
     priority: int | None
     """-100 to 100, default 0. In a queue, higher priorities run first."""
     timeout: Duration | None
-    """How long an attempt may take before it is stopped. Default: no limit."""
+    """How long an attempt may take before it is stopped. Default: no limit. For a durable task,
+    this limits each run between two waits."""
     retry: Retry | None
     """When a failed attempt is repeated. Default: `Retry()`, which has 10 retries."""
     retention: Retention | None
@@ -108,7 +109,10 @@ class TaskOptions(LimitOptions, RegisteringOptions, total=False):
     filters: Sequence[Filter]
     """Filters that apply only to the jobs of this task."""
     durable: bool
-    """Record the steps and waits of each job, so that it can sleep, receive signals and resume."""
+    """Record the steps and waits of each job, so that it can sleep, receive signals and resume. If
+    the body does not catch a recorded error, such as `StepFailed` or `WaitTimeout`, the job fails
+    at once. Other exceptions follow the task's `retry`, so list those with which your body gives up
+    in `Retry(not_on=[...])`."""
     version: int
     """The version of a durable task's code, which `current_job.version` reads. Default: 1."""
     children: Children

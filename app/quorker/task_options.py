@@ -114,7 +114,9 @@ class TaskOptions(LimitOptions, RegisteringOptions, total=False):
     at once. Other exceptions follow the task's `retry`, so list those with which your body gives up
     in `Retry(not_on=[...])`."""
     version: int
-    """The version of a durable task's code, which `current_job.version` reads. Default: 1."""
+    """The version of a durable task's code, which `current_job.version` reads. Default: 1. A job
+    never goes to a worker with a lower version than its own. Such workers can delay the job, by up
+    to 30 seconds at a time, if only they have a free slot."""
     children: Children
     """What happens to the unfinished child jobs of a durable job that is cancelled or has
     failed, before its steps are undone: "cancel" them, "wait" for them, or "leave" them running.

@@ -148,7 +148,10 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             at least three seconds to answer, even if the caller's timeout is shorter. The transfer
             then gets at least three more seconds, plus one second for each MiB. So a job with a
             shorter `timeout` can time out in `parent_result()`.
-        large_values_grace: How long the file of a large value is kept after its job is gone.
+        large_values_grace: How long the file of a large value is kept after its job is gone. A
+            result that a durable job has read stays as long as that durable job exists. A worker
+            removes files about once an hour, but not while a member is unreachable or the history
+            has gaps.
         enqueue_timeout: How long a call that enqueues may wait for the cluster before it raises
             `NotApplied` or `Unknown`. The default is 5 seconds in web servers, and otherwise the
             timeout of the connection.

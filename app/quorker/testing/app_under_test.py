@@ -64,6 +64,10 @@ class AppUnderTest:
     If jobs wait for something that never happens, or enqueue each other endlessly, the test raises
     `TestingStopped`. If a job has not run because its `at` was computed from the real date, the
     test logs a warning at its end.
+
+    Each drain has its own asyncio event loop, even in an asyncio test, so a task cannot use a
+    connection that the test opened on the test's loop. The test itself cannot wait for a lock, and
+    gets `LockTimeout` immediately.
     """
 
     def __init__(self, app: AppHost, memory: MemoryStore, queues: tuple[str, ...] | None) -> None:

@@ -268,6 +268,9 @@ def survives(
 
     pytest passes fixtures to the other parameters of the test.
 
+    coverage.py needs `concurrency = ["greenlet"]`. With Hypothesis, put `@given` above `@survives`,
+    and turn off its deadline.
+
     Args:
         app: The App under test. The default is the fixture `quorker_app`, also for `@survives`
             without parentheses.

@@ -50,6 +50,9 @@ class Filter:
 
     `Retry(on=...)` and `Retry(not_on=...)` are a filter with the order 20, so use a higher order to
     override them.
+
+    `order` is a class attribute that is 0 by default. If `enqueuing` or `enqueued` is async,
+    callers must enqueue with `aenqueue`.
     """
 
     order: int = 0

@@ -788,7 +788,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 timeout, before `NotApplied` or `Unknown` is raised.
             wait: With False, the block starts at once and the client connects in the background,
                 even if no member runs yet.
-            http: A "host:port" that serves health checks and metrics, as for `node`.
+            http: A "host:port" that serves health checks and metrics, as for `node`. If several
+                processes pass the same address, one of them listens there, and reports only its own
+                metrics.
         """
         import_the_rest()
         settings = read_worker_settings(

@@ -781,6 +781,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 silent. The default is 10 seconds. It can be 5 seconds to 24 hours. One dead, frozen
                 or slow member of three stops no job of another worker, because the worker turns to
                 another member after three seconds of silence, or three tenths of a shorter lease.
+                Running jobs outlast an outage of at least 4 seconds with the default lease, and of
+                80 seconds with a lease of 3 minutes. A worker that shuts down returns its jobs at
+                once, whatever its lease.
             preload: Fork worker processes from a process that has imported the app.
             grace_period: How long a sync task may clean up, as for `node`.
             keep_processes: How many idle worker processes are kept.

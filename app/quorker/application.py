@@ -686,7 +686,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             lease: How long the cluster keeps this process's jobs and locks for it while it is
                 silent. The default is 10 seconds.
             preload: Fork worker processes from a process that has imported the app, so that they
-                start faster and share memory.
+                start faster and share memory. If the imports have opened a network connection that
+                quorker cannot take care of, it logs a warning and does not fork. The global
+                generator of `random` is safe to use after the fork.
             grace_period: How long a sync task may clean up after a cancel, a timeout or a shutdown
                 has raised `JobInterrupted` in it. By default, its process is killed at once.
             keep_processes: How many idle worker processes are kept, instead of ending after five

@@ -53,6 +53,12 @@ class Filter:
 
     `order` is a class attribute that is 0 by default. If `enqueuing` or `enqueued` is async,
     callers must enqueue with `aenqueue`.
+
+    Sync hooks, and async hooks on trio, share their thread-local state with a task on trio. quorker
+    adds no `await` between `performing`, the task, `performed` and `electing`, even for large
+    values. A sync task or a task on asyncio runs in another thread or process, and does not see
+    that state. The worker awaits each hook on asyncio as an asyncio task of its own, so other jobs
+    run before and after it.
     """
 
     order: int = 0

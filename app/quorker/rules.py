@@ -87,7 +87,12 @@ class HeldKey:
 
 class Tenants:
     """The tenants of the cluster, by name. The name "*" stands for the defaults of all tenants.
-    Methods that begin with `a` are for async code."""
+    Methods that begin with `a` are for async code.
+
+    A quota never refuses retries and recurring jobs. An `enqueue_many` is refused as a whole, even
+    if it has jobs of other tenants. Even without a quota, one tenant cannot fill the store. When
+    unfinished jobs take 90 % of it, a tenant that has more than half of them is refused.
+    """
 
     def __init__(self, host: OperationHost) -> None:
         self._host = host

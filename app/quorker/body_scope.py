@@ -208,6 +208,11 @@ class DurableCalls:
     * `asyncio.timeout`, `asyncio.wait_for` or a cancel scope around a step or wait. Use the
       `timeout` of the step or wait.
     * Other calls to the cluster, such as `job.state()` and `app.lock`. Make the call in a step.
+
+    Only direct deadlocks are detected, so two jobs that wait for each other wait until a timeout or
+    a cancel. A wait for a chain does not end if an earlier job of the chain fails, so wait for each
+    job in turn. A parent waits until its children fit their tenant's quota, which you may have to
+    raise.
     """
 
     __slots__ = ()

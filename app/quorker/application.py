@@ -569,6 +569,10 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         Above `@app.task`, the options apply only to the scheduled jobs. `concurrency`, `rate` and
         `filters` always belong in `@app.task`.
 
+        In a rolling deploy, a changed schedule applies as soon as the first new process starts. If
+        you roll back, the old schedule returns about 5 seconds after the last new process has
+        stopped.
+
         Args:
             cron: A cron expression with the fields minute, hour, day of month, month and day of
                 week. With six fields, the first one gives the second. Ranges may wrap around, as in

@@ -87,6 +87,9 @@ class QuorkerBackend(BaseTaskBackend):
 
     The worker process sends `task_started` and `task_finished` for each attempt, before the cluster
     stores the result. So the task may still run again after `task_finished`.
+
+    Workers import the module `tasks` of each installed app. To skip one that was written for
+    Celery, list its app in your settings: `QUORKER_SKIP_TASKS_OF = ["django_slack"]`.
     """
 
     supports_defer = True

@@ -774,6 +774,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         Without addresses, QUORKER_ADDRESS, QUORKER_CLUSTER, QUORKER_SECRET_FILE and QUORKER_TLS_*
         describe the cluster, as they do for the commands.
 
+        One dead, frozen or slow member of three stops no job of another worker, because the worker
+        turns to another member after three seconds of silence, or three tenths of a shorter lease.
+
         Args:
             *addresses: The "host:port" or "unix:PATH" of members. Members that do not answer are
                 skipped, and the leader is preferred if it is listed.
@@ -784,12 +787,10 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
             queues: The queues to take jobs from, as for `node`.
             shutdown_timeout: How long running jobs may take to finish when the block ends.
             lease: How long the cluster keeps this process's jobs and locks for it while it is
-                silent. The default is 10 seconds. It can be 5 seconds to 24 hours. One dead, frozen
-                or slow member of three stops no job of another worker, because the worker turns to
-                another member after three seconds of silence, or three tenths of a shorter lease.
-                Running jobs outlast an outage of at least 4 seconds with the default lease, and of
-                80 seconds with a lease of 3 minutes. A worker that shuts down returns its jobs at
-                once, whatever its lease.
+                silent. The default is 10 seconds. It can be 5 seconds to 24 hours. Running jobs
+                outlast an outage of at least 4 seconds with the default lease, and of 80 seconds
+                with a lease of 3 minutes. A worker that shuts down returns its jobs at once,
+                whatever its lease.
             preload: Fork worker processes from a process that has imported the app.
             grace_period: How long a sync task may clean up, as for `node`.
             keep_processes: How many idle worker processes are kept.

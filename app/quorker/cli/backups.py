@@ -75,6 +75,13 @@ async def backup(
     The backup contains the arguments and results of all jobs, including the history on disk. A file
     gets its name when it is complete. In a pipeline, use `set -o pipefail`, or the shell hides a
     failure of this command. The cluster remembers its last complete backup.
+
+    It records a backup when the file is complete and, with --verify, has passed the check. It also
+    records a backup with --no-history, but not one with --stale or --data, or with a gap in its
+    history. If the command warns of such a gap, back up another member.
+
+    During a backup, the member needs about 50 bytes of extra memory for each job. --verify needs as
+    much memory as the store.
     """
     if history and no_history:
         raise InvalidInput("--history and --no-history contradict each other: give one of them")
@@ -278,6 +285,14 @@ def restore(
     The member with the lowest id must be started: the others get the jobs from it. Its clock must
     be right, because it keeps the new job ids and fencing tokens above all earlier ones. With
     --others-join, run it only once: that member has the jobs, whatever its id.
+
+    After --others-join, start the other members on empty directories, with --join and the address
+    of the restored member instead of --members. If you cannot start the member that has the jobs,
+    restore all members again with a --members list that omits it.
+
+    If the command is interrupted, or a backup on standard input breaks off, a member refuses to
+    begin a cluster in that directory until you repeat the command. After any other error, the
+    directory is as it was, and a member that starts in it has none of the backup's jobs.
     """
     addresses = read_members(members)
     for node, address in addresses.items():

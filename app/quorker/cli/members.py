@@ -79,7 +79,11 @@ async def remove(
     force: Annotated[bool, option("Also if the remaining members cannot reach a majority.")] = False,
     client: ClientOptions = ClientOptions(),
 ) -> int:
-    """Remove MEMBER (its id) permanently: it stops, and its id cannot be used again."""
+    """Remove MEMBER (its id) permanently: it stops, and its id cannot be used again.
+
+    The command refuses if too few of the remaining members are running to form a majority. With
+    --force, the cluster is unavailable until more members return.
+    """
     return await _change(MemberChange(Action.REMOVE, member, force=force), client)
 
 
@@ -91,7 +95,11 @@ async def lead(member: int, *, client: ClientOptions = ClientOptions()) -> int:
 
 @member_program.command
 async def update(member: str, *, client: ClientOptions = ClientOptions()) -> int:
-    """Change the address of MEMBER (ID=HOST:PORT)."""
+    """Change the address of MEMBER (ID=HOST:PORT).
+
+    Run this before you start the member at its new address. If another member is down during the
+    move, put the new address into its --members.
+    """
     return await _change(MemberChange(Action.UPDATE, *_id_and_address(member)), client)
 
 

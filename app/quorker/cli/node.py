@@ -92,7 +92,8 @@ class NodeOptions:
     snapshot_mib: Annotated[
         int | None,
         option(
-            "MiB of log between two snapshots. Default: their size, at least 16. More means longer starts."
+            "MiB of log between two snapshots. Default: their size, at least 16. More means longer starts. "
+            "A member also takes a snapshot at least every 75,000 jobs."
         ),
     ] = None
     rejoin: Annotated[

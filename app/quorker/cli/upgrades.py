@@ -64,7 +64,10 @@ def _fields(found: Status) -> Fields:
 
 @upgrade_program.command
 async def status(*, client: ClientOptions = ClientOptions()) -> None:
-    """Show the cluster's format level, each member's newest level, and what delays an upgrade."""
+    """Show the cluster's format level, each member's newest level, and what delays an upgrade.
+
+    The level cannot rise while a member is unreachable, so start or remove that member.
+    """
     found = await seen_by_leader(client)
     print_one(client.output, _document(found), lambda _: _fields(found))
 

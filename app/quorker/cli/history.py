@@ -55,6 +55,16 @@ async def set_limits(
     """Change the limits of the history for the whole cluster.
 
     `quorker store set` changes how long jobs are kept.
+
+    --memory-jobs is the number of the newest succeeded and deleted jobs that stay in memory. While
+    all jobs together take more than 64 MiB, at most 100 stay. Some finished jobs never move to
+    disk: failed and quarantined jobs, jobs that hold a unique key, jobs that a continuation or a
+    batch callback still needs, jobs that were deleted with their parent, and durable jobs with more
+    than 1 MiB of records.
+
+    A job counts towards --max-mib with its arguments, result and log, plus about 400 bytes.
+    `--max-mib 0` deletes the history and turns it off. Finished jobs then stay in memory until they
+    expire or the store is full.
     """
     if max_mib is None and memory_jobs is None:
         raise InvalidInput("no limit was given: give --max-mib or --memory-jobs")

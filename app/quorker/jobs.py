@@ -274,6 +274,10 @@ class JobHandle(Generic[R_co]):
 
         Returns False if the job is not deleted. Raises `Rejected` if it cannot be restored, for
         example because its parent is still deleted.
+
+        A restored job joins the end of its queue, or waits for its due time or its parent again. A
+        job can be restored until its retention ends, unless it had succeeded or expired, its parent
+        is gone, or another job has taken its unique key.
         """
         return bool(run_sync(self.host, "job.arestore()", self._restoration()))
 

@@ -325,6 +325,11 @@ async def list_audit(
     page: PageOptions = PageOptions(),
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """List who changed jobs, queues, workers and members, the newest change first."""
+    """List who changed jobs, queues, workers and members, the newest change first.
+
+    The routine changes of your app are recorded too, such as enqueueing over HTTP and changes
+    through job handles. They never displace the entries of operators. Enqueueing from Python is not
+    recorded.
+    """
     entries = partial(audit.entries, routine=not operators_only)
     await print_page(client, entries, AUDIT_COLUMNS, page, is_about_jobs=False)

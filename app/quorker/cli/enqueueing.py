@@ -81,6 +81,9 @@ async def enqueue(
     The job gets the options that its task declares, if a worker with that task has ever started.
     Arguments are JSON (42, true, '[1, 2]') or else text. With --app, they are parsed according to
     the task's annotations.
+
+    The command needs your code, in --app or QUORKER_APP, only if no worker has ever had the task,
+    or if a key comes from a function. Put `--` before arguments that begin with a minus.
     """
     if job.wait is not None:
         waiting_time(job.wait, "--wait")

@@ -173,6 +173,9 @@ async def list_jobs(
     """List jobs, latest change first; with --tag or --task, newest job first.
 
     When more jobs match, a line on stderr names the --after of the next page.
+
+    A search for a rare job is faster if you also filter by task, tag or state. A search for text in
+    arguments or errors has to read each job, so combine it with a task or a time range.
     """
     search = which.search(wall_ms())
     check_range("--limit", limit, 1)

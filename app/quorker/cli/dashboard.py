@@ -40,6 +40,13 @@ async def dashboard(
     """Show jobs, queues and members in a browser, and change them there.
 
     Only browsers on this machine can open it, unless you give --token-file and --listen.
+
+    A login lasts 12 hours, and changing the token logs all users out. If a proxy sends
+    `X-Forwarded-Proto: https`, the login cookie is `Secure`.
+
+    Pages and searches use the time zone of your browser, or UTC without JavaScript. Exports and the
+    daily bars of charts use UTC. Without a majority of the members, pages show what the connected
+    member knows, and say that it may be out of date.
     """
     serve = pages_at(listen, token_file, "--listen", "--token-file", path_prefix)
 

@@ -27,7 +27,8 @@ if TYPE_CHECKING:  # Importing this package must work without the extra `dashboa
 
 def asgi(app: App, *, allow: Allow | None = None) -> ASGIApp:
     """Return the dashboard as an ASGI app: `web.mount("/quorker", asgi(app))`. It uses the
-    connection that `app` has open.
+    connection that `app` has open, and takes the prefix of its paths from `root_path`. The audit
+    log records the user from `AuthenticationMiddleware`, unless `allow` names one.
 
     Raises `ConfigurationError` without the extra `dashboard`.
 

@@ -198,6 +198,10 @@ async def list_retries(
     rescheduled after its failure is not a retry. Only the number in the dashboard's menu and the
     JSON field `jobs.retries` still count it.
 
+    A requeued retry runs its next attempt early, and gets no additional attempts. If a job runs and
+    fails again while you confirm, it may be left out, so check the groups afterwards. Do not select
+    retries with `--state scheduled`, which also has the jobs that you delayed on purpose.
+
     With more than 2,000 retries, the numbers are estimates, and small groups may be missing.
     Actions always search all jobs, and check each job again directly before they change it. A retry
     that is postponed between the check and the change is still changed. To rule that out, pause the
@@ -259,7 +263,12 @@ def _line_text(line: LogLineRow) -> str:
 
 @job_program.command
 async def show(*ids: str, client: ClientOptions = ClientOptions()) -> None:
-    """Show everything about jobs: call, why they wait, history, result or error, and log."""
+    """Show everything about jobs: call, why they wait, history, result or error, and log.
+
+    Each reason to wait has a remedy, which names what else its command changes. A job that waits
+    for a time, another job or a signal also names the pauses and missing workers that would hold it
+    afterwards. A scheduled job also names the limits that are full at the moment.
+    """
     resource: Resource[JobView] = JOBS
     await show_each(client, resource, ids, partial(reads.job, consistency="linearizable"), print_details)
 

@@ -100,7 +100,11 @@ async def forget_gaps(
     force: Annotated[bool, option("Give the jobs up even if a member has them, or does not answer.")] = False,
     client: ClientOptions = ClientOptions(),
 ) -> None:
-    """Accept that the jobs missing from the history are lost. All members stop looking for them."""
+    """Accept that the jobs missing from the history are lost. All members stop looking for them.
+
+    This cannot be undone, so without --force the command refuses while a member has the jobs or
+    does not answer.
+    """
     await _change(client, history.forget_gaps(client.actor, force=force))
 
 

@@ -173,7 +173,8 @@ ENDPOINTS: Final = (
              "Return a deleted job to its former state and due time."),
     ApiRoute("GET /counts", "countJobs", jobs.count, "Counts", "Count matching jobs by value.", COUNTS),
     ApiRoute("GET /retries", "readRetries", resources.retries, "Jobs",
-             "Read the jobs that wait for another attempt.", PAGE),
+             "Read the jobs that wait for another attempt. Unlike the search `state:retrying`, this also "
+             "lists jobs that were postponed after a failure.", PAGE),
     ApiRoute("GET /retries/groups", "readRetryGroups", resources.retry_groups, "RetryGroups",
              "Count the jobs that wait for another attempt, by task and error."),
 

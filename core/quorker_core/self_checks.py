@@ -7,6 +7,10 @@ process. Any other check is written like this, and costs a real member one attri
 
 That form is for checks that take time, and for those that would fail on all members at the same log
 entry. A wrong check of that kind would stop a whole cluster, or change what a released level does.
+
+Checks of a whole state are too slow for every step. They are in `raft/invariants.py` and in the
+method `problems` of each table, and the oracles call them. A planted bug of the catalogue turns
+these assertions off, because it is there to test an oracle.
 """
 
 from __future__ import annotations

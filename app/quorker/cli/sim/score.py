@@ -55,6 +55,11 @@ def score(
     """Generate bugs (mutants) in quorker_core, and measure the share that simulated runs find.
 
     Each mutant drops a condition, drops a statement or moves a bound. No file is changed.
+
+    The default of 250 mutants takes about 5 CPU minutes. A mutant that changed nothing is not
+    necessarily harmless: the digest of a run covers the times of events, the outcomes of log
+    entries and the answers of surveys, but not all state. The score does not include the unit
+    tests, which also test this code.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     check_range("--sample", sample, 1)
@@ -122,6 +127,11 @@ def decisions(
 
     A bug in such a condition cannot show. The exit code is 1 if a part of the core is below its
     floor. With --only, other profiles or fewer seeds, only the floor of the job store applies.
+
+    A condition decides when a run would go another way without it. Shorten the list by improving
+    the general generators. The floor is 90 % of the job store's conditions, and
+    selftest/score/decisions.py has the floors of the other parts. The command takes about 20 CPU
+    minutes.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     watched = _selected(conditions, only)
@@ -167,6 +177,9 @@ def lines(
     """Measure the line coverage of simulated runs, counting only lines inside functions.
 
     The exit code is 1 if the core, the durable jobs or the transport miss their coverage goal.
+
+    The goals are 90 % of the core, 85 % of `quorker.durable` and 75 % of the transport. The command
+    takes about 5 CPU minutes.
     """
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     measured = measure_lines(plan.profiles, seeds, plan.jobs)

@@ -1,4 +1,12 @@
-"""Finds etcd's transcripts, and lists our deliberate differences."""
+"""Finds etcd's transcripts, and lists our deliberate differences.
+
+To run the transcripts, clone the library, and point `QUORKER_VECTORS` at the clone:
+
+    git clone https://github.com/etcd-io/raft ../etcd-raft
+    QUORKER_VECTORS=../etcd-raft .venv/bin/python -m pytest tests/core/raft -k vectors
+
+The tests pass with etcd's commit `cdfbeed3149e`. Check it out if newer transcripts fail.
+"""
 
 from __future__ import annotations
 

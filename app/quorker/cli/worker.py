@@ -116,6 +116,11 @@ def worker(app: str, *, options: WorkerOptions = WorkerOptions()) -> None:
 
     It waits for the cluster as long as needed. SIGTERM, SIGHUP or Ctrl-C stops it after its running
     jobs; those that take longer than --shutdown-timeout return to their queues.
+
+    Behind a TCP load balancer, choose a --lease of at least three times the time that the
+    balancer's health check needs to remove a member. A worker that loses its member dials the
+    balancer twice a second. With the default lease, it stops its jobs if the balancer picks a
+    silent member four times in a row.
     """
     serving.prepare_process(options.log_level, options.log_format)
     trio.run(serving.serve, partial(_run_worker, serving.load_working_app(app, options.workers), options))

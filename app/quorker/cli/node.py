@@ -172,6 +172,10 @@ def node(app: str | None = None, *, options: NodeOptions = NodeOptions()) -> Non
 
     SIGTERM or Ctrl-C stops it after its running jobs. A second signal ends it at once: other
     members run its jobs again when its session expires.
+
+    If a majority loses its disks before the cluster's first election, no member can rejoin, but the
+    cluster has stored nothing. Only in that case, stop all members, empty their directories, and
+    start them again.
     """
     serving.prepare_process(options.log_level, options.log_format)
     if app is not None:

@@ -8,4 +8,6 @@ the trio loop of a connection, which usually runs in another thread. The gateway
 sends it through a pipe, and the gateway of a test applies it to an in-memory store.
 
 The other modules make jobs from arguments, and hold the operations that need several requests.
+
+`quorker.connection_context` opens and closes the connection.
 """

@@ -316,6 +316,10 @@ class SimulatedClient:
 
         The call has failed if its client is down when it begins, or if the function raises
         quorker's `Rejected` or `NotApplied`.
+
+        With `Programs`, a sync call that runs out of time is interrupted where it waits, by an
+        exception that is no `Exception`. Close its sockets with `with` or `finally`, or they stay
+        open until the client crashes.
         """
         if any(isinstance(each, ClientCall) for each in args):
             warn(

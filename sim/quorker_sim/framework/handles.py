@@ -174,10 +174,13 @@ class SimulatedCluster(ABC):
             kind: The fault, such as "crash" or "isolate". `quorker sim keys` lists them.
             member: Whom it strikes: the number of a member or host, "leader", "follower", or a name
                 in `Programs`. For a fault of clients, it is the number of the client.
-            duration: How long it lasts: seconds, a `timedelta`, or a text such as "400ms".
+            duration: How long it lasts: seconds, a `timedelta`, or a text such as "400ms". It can
+                be up to 10 minutes.
             ms: The same in milliseconds.
             amount: Its size, as in a scenario file: "5s" for a "wall-jump", 0.05 for a
-                "clock-rate", or one side of a "split", such as `[1, 2]` or `["a", "b"]`.
+                "clock-rate", or one side of a "split", such as `[1, 2]` or `["a", "b"]`. Write the
+                unit of a duration. A plain number means microseconds for `slow-pair` and
+                `slow-node`, nanoseconds for `slow-applier`, and milliseconds otherwise.
             peer: The number or the name of the other end of a "link" or a "slow-pair".
             step: A step of `Programs` or `Hosts` for which the fault waits, such as "after-commit".
                 `member` can then be "all". The returned event does not wait for the step.

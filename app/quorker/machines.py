@@ -106,6 +106,10 @@ class MachineConnection:
         """Wait until `read(query)` differs from `seen`, and return the new answer. The query is
         repeated after commands and timers.
 
+        It may skip answers in between. Each read has the `now_ms` of the last log entry, so waiting
+        callers add nothing to the log. If an answer changes with time alone, set a timer, or a
+        waiting caller notices it about a minute late.
+
         Args:
             query: The argument of `read`.
             seen: The answer that the caller already has.
@@ -305,6 +309,8 @@ def open_member(
 ) -> MachineContext:
     """Run a member of `machine`'s cluster during the block.
 
+    The block gets a connection to the cluster.
+
     Args:
         machine: The class of the state machine.
         data_dir: The folder for this member's log and snapshots.
@@ -350,7 +356,7 @@ def connect(
         addresses: The "host:port" of members. The client moves to another when its member fails.
         cluster: The name of the cluster.
         secret: The cluster's shared secret, or its file.
-        tls: The files for TLS.
+        tls: The files for TLS. Pass `TlsPaths(certificate, key, authority)`.
         timeout: The default for each call, in seconds.
     """
 

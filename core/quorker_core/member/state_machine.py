@@ -66,6 +66,14 @@ class StateMachine(ABC):
 
     Commands, queries, results and snapshots consist of None, bool, int, float, str, bytes, lists
     and dicts. A tuple arrives as a list.
+
+    Data that is several versions old, such as a backup, passes through each class of the chain of
+    `previous_code` in order. A class in between can answer calls for a moment.
+
+    A new cluster does the same with the empty state before it answers its first call, so tests and
+    simulations run the newest class. That needs all members. If one is missing, the first call
+    waits for three election timeouts. The cluster then logs a warning, and runs the oldest class
+    until that member arrives.
     """
 
     name = ""
@@ -84,7 +92,18 @@ class StateMachine(ABC):
     @abstractmethod
     def apply(self, command: UserValue) -> object:
         """Change the state and return the result for the caller. Both must depend only on the state
-        and the command. To refuse a command, raise `Rejected` before changing anything."""
+        and the command. To refuse a command, raise `Rejected` before changing anything.
+
+        Ctrl-C waits until `apply` has returned. If your own signal handler exits inside `apply`,
+        that member stops, and repeats the command at its next start. Such a handler must not raise
+        an ordinary `Exception`. If you install `signal.default_int_handler` in a trio program,
+        every `KeyboardInterrupt` counts as a signal. It also ends a simulation.
+
+        Any other exception, even `SystemExit`, `KeyboardInterrupt` or `RecursionError`, leaves the
+        members running with the partial change. A member that alone gets a `MemoryError` stops. All
+        members need the same recursion limit and version of Python to get a `RecursionError` at the
+        same place. quorker uses 150 frames of that limit.
+        """
 
     def read(self, query: UserValue) -> object:
         """Answer a query without changing the state."""
@@ -99,11 +118,26 @@ class StateMachine(ABC):
 
     @abstractmethod
     def snapshot(self) -> object:
-        """Return the whole state. The value is encoded at once, so it need not be a copy."""
+        """Return the whole state. The value is encoded at once, so it need not be a copy.
+
+        Members also compare their snapshots: every second or two while a small state changes, and a
+        further 100 seconds apart for each MB of state. They compare their results every few log
+        entries.
+        """
 
     @abstractmethod
     def restore(self, state: UserValue) -> None:
-        """Give a new instance the state that `snapshot` returned."""
+        """Give a new instance the state that `snapshot` returned.
+
+        Give each instance its own data. If instances share it, for example in a class attribute or
+        in one SQLite database, the trial of a migration can change the running state. The member
+        then passes the earlier state to `restore` of the old class. If that does not bring the
+        state back, the member stops with an error. All members may stop in this way, but their
+        stored data is intact. Roll back, or deploy the new version with an old class whose
+        `restore` replaces all shared data, including the columns of its tables. A member also calls
+        `restore` of each class with the empty state when it starts. That call must not change
+        shared data, or the members differ until the switch.
+        """
 
 
 class MachineError(OperationError):

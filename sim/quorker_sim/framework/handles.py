@@ -225,7 +225,11 @@ class SimulatedCluster(ABC):
         """Restart the members one by one with a new class of the state machine, and let the cluster
         switch to its `code_version`. Return the event of the end. An upgrade stops where it is when
         all faults end. If the class drops a `previous_code`, the restarts begin only when no member
-        needs that code any more."""
+        needs that code any more.
+
+        The simulation proposes the switch itself, and its summary says in how many runs the cluster
+        has switched.
+        """
         raise InvalidInput(f"upgrade({machine!r}) needs a simulation of a state machine")
 
     def log(self, text: str) -> None:

@@ -327,6 +327,10 @@ class SimulatedClient:
         With `Programs`, a sync call that runs out of time is interrupted where it waits, by an
         exception that is no `Exception`. Close its sockets with `with` or `finally`, or they stay
         open until the client crashes.
+
+        With `Programs`, a call in `check` that runs out of time fails the run. If you pass a
+        `timeout_ms` below 5,000, the call counts as a poll, and only stays `unknown`.
+        `expected_errors=[TimeoutError]` allows all timeouts.
         """
         if any(isinstance(each, ClientCall) for each in args):
             warn(

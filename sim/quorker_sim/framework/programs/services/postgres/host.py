@@ -64,6 +64,11 @@ class Postgres(Service):
     `info.host`, show the private socket, whose path differs in each run. Of several hosts, psycopg2
     stays with the first that accepts the TCP connection.
 
+    Each run starts a private server. It has no TCP port, only your user can reach it, and it is
+    removed even if Python is killed. PostgreSQL does not run as root, so root's server gets a user
+    id that no account has. Its programs must then be readable for all users, and so cannot be in
+    `/root`.
+
     Args:
         setup: A program that prepares the database, such as "manage.py migrate", or a list of
             commands. It runs in a simulation without faults, and reaches the host by its name.
@@ -71,6 +76,7 @@ class Postgres(Service):
         user: The owner of the database, who is no superuser. Any password is accepted.
         database: The name of the only database.
         extensions: Installed extensions that only a superuser can create, such as "vector".
+            Migrations can create trusted extensions, such as `btree_gist` and `pg_trgm`.
         port: The port of the simulated host.
     """
 

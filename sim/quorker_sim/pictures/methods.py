@@ -18,6 +18,8 @@ class Pictures(Questions):
 
     An instant is a text such as "430ms", or a number of nanoseconds. Each method raises
     `InvalidInput` if the run has nothing that the picture could show.
+
+    Pictures and the timeline use the story's names for jobs and tokens, such as job A and token 1.
     """
 
     def plot_members(

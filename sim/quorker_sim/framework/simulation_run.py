@@ -45,7 +45,13 @@ def unreliable_words(seed: int, difference: str) -> str:
 
 
 class SimulationRun(Pictures):
-    """Holds one finished run of a `Simulation`."""
+    """Holds one finished run of a `Simulation`.
+
+    The story of a program shows each message when it is sent. It also shows when the receiver reads
+    the message, if the message was held, took 50 ms or more, or changed places with another one. A
+    long story keeps the faults, the calls, and the steps in which a host writes or sends something
+    new.
+    """
 
     history: list[ClientCall]
     """All calls of the clients."""

@@ -18,7 +18,11 @@ from quorker_sim.world.violation import plain_name
 
 
 class CourseChanged(UserWarning):
-    """Warns that a saved failure passes, but may no longer reach its bug."""
+    """Warns that a saved failure passes, but may no longer reach its bug.
+
+    A replay warns if both quorker's version and the execution differ from those in the file's table
+    `[found]`. The JSON of `quorker sim run` and `replay` has the warning under `course`.
+    """
 
 
 def found_in(report: RunReport, profile: str = "") -> Found:

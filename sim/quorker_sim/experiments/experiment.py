@@ -146,7 +146,10 @@ class Run(Pictures):
 
     def check(self) -> Run:
         """Return this run if it passed. Otherwise raise its error, with the command that repeats
-        it. Warn if a fault of the plan has had no effect."""
+        it. Warn if a fault of the plan has had no effect.
+
+        `report.missed` has the positions of those faults in the plan, which is sorted by time.
+        """
         wrong = judge(self.scenario, self.report)
         warn_of_another_course(self.scenario, self.report)
         if not wrong:

@@ -65,6 +65,15 @@ def run(
     """Run a scenario over its seeds, and tell one run. Exit code 1 means an unexpected outcome.
 
     With a planted bug, it succeeds if one of the seeds shows the bug.
+
+    It tells the first run that goes wrong, or else the one that reaches most of `sometimes`.
+
+    With `--real`, the conversion keeps every fault and operation, and stretches their times if the
+    scenario's election timeout is far below the real 400 ms. Proposals become enqueues. Each run
+    must pass, regardless of `expect` and `sometimes`. Settings that real members or TCP lack, such
+    as `[raft]` or `network.loss`, are left out and named. A fault, an operation or a trap that
+    cannot happen there is refused with the reason. With `real = true` in the file, nothing is
+    converted, and those settings are refused too.
     """
     scenario = _for_real_stack(load(file)) if real else load(file)
     if scenario.expect.mutant:

@@ -94,15 +94,15 @@ class StateMachine(ABC):
         """Change the state and return the result for the caller. Both must depend only on the state
         and the command. To refuse a command, raise `Rejected` before changing anything.
 
-        Ctrl-C waits until `apply` has returned. If your own signal handler exits inside `apply`,
-        that member stops, and repeats the command at its next start. Such a handler must not raise
-        an ordinary `Exception`. If you install `signal.default_int_handler` in a trio program,
-        every `KeyboardInterrupt` counts as a signal. It also ends a simulation.
-
         Any other exception, even `SystemExit`, `KeyboardInterrupt` or `RecursionError`, leaves the
         members running with the partial change. A member that alone gets a `MemoryError` stops. All
         members need the same recursion limit and version of Python to get a `RecursionError` at the
         same place. quorker uses 150 frames of that limit.
+
+        Ctrl-C waits until `apply` has returned. If your own signal handler exits inside `apply`,
+        that member stops, and repeats the command at its next start. Such a handler must not raise
+        an ordinary `Exception`. If you install `signal.default_int_handler` in a trio program,
+        every `KeyboardInterrupt` counts as a signal. It also ends a simulation.
         """
 
     def read(self, query: UserValue) -> object:

@@ -8,8 +8,6 @@ an option means.
 Each job of a row gets a random unique key, which the store holds for a fixed time, also after the
 job has ended. A row can therefore be sent any number of times, and becomes a job only once. A job
 has only one unique key, so its own key is accepted only if it is held at least as long.
-
-The relay needs no slot, so a backlog of jobs does not delay it.
 """
 
 from __future__ import annotations

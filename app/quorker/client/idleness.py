@@ -8,14 +8,8 @@ Neither asyncio nor trio says what a task waits for, so this module reads some o
 attributes. Whatever it does not recognize counts as work. If those attributes change, jobs lend
 less and say why, but no limit is exceeded.
 
-These jobs are not idle, so they lend only with `lend=True`:
-
-* A thread that the job has started is running, or a `ThreadPoolExecutor` has work from the job.
-  Daemon threads of libraries do not count.
-* The job waits in `asyncio.to_thread` or a similar thread, or in a sync step that has a `timeout`.
-  It can wait in the function of the task instead.
-* The job uses `asyncio.wait`, `asyncio.as_completed` or a semaphore around its waits, or has
-  background tasks such as those of a connection pool.
+Work that the job has given to a `ThreadPoolExecutor` counts as a thread of the job. Daemon threads
+of libraries do not count.
 """
 
 from __future__ import annotations

@@ -13,14 +13,6 @@ the cluster that made the backup may still be running with the same folder.
 Every call has a time limit. A transfer gets the time that its size needs even if the caller's
 timeout is shorter, because `result(timeout=0)` on a finished job must work. The folder then has to
 answer a small request first, so that an outage is still noticed within the timeout.
-
-During an outage, jobs with large values wait and keep their attempts. `enqueue` raises `NotApplied`
-after `enqueue_timeout`, or after 30 seconds if you set none. `job.result()` raises `BadPayload`,
-and you can call it again.
-
-Waiting does not fix a missing file, a damaged file or a lack of permission. If the worker cannot
-read the arguments for such a reason, the attempt fails with `OSError`. If it cannot write the
-result in four tries, the job fails with `ResultNotStored` and is not retried.
 """
 
 from __future__ import annotations

@@ -2,8 +2,6 @@
 
 The pages run in the event loop of the app's connection. The thread of the view fetches the response
 from there, one chunk at a time.
-
-The prefix of the dashboard's paths follows the framework's `SCRIPT_NAME`.
 """
 
 from __future__ import annotations

@@ -23,25 +23,6 @@ such a job succeed later.
 Other code may need the loop while it holds a lock: a view or subtask that uses async psycopg, or a
 caller that waits for the result of another job. Such a caller should commit before it calls
 `result`, and a separate `quorker worker` keeps tasks away from the views.
-
-While a loop has other jobs or asyncio tasks, every wait for a lock of PostgreSQL has a limit. The
-job's own subtasks and those of a connection pool count too, even on a worker with one slot. Hooks
-on trio and the test's own connection in `app.testing()` have no limit. The limit applies to each
-job, and depends on the holder:
-
-* If the holder stays idle, it is 30 seconds. If that happens on the program's own asyncio loop,
-  later waits for the same transaction fail within a second, except behind a pooler.
-* If the holder keeps working, as a migration does, it is 5 minutes.
-* If the holder has another database role, and the worker's role lacks `pg_read_all_stats`, it is 30
-  seconds.
-* If no connection is free to ask the server for the holder, it is 5 minutes. If PgBouncer's pool is
-  full, up to twice its `query_wait_timeout` adds to this.
-
-On SQLite and behind a pooler, the holder cannot be seen, so a wait fails soon whenever another job
-of the loop is in a transaction. If PostgreSQL admits no further connection to ask for the holder,
-any query beside such a transaction ends after 5 seconds. Behind a pooler or without that
-connection, a slow query can be mistaken for a lock wait if it endangers the lease, or reaches one
-of these limits.
 """
 
 from __future__ import annotations

@@ -53,9 +53,6 @@ def export_metrics(connection: MonitoredConnection, provider: MeterProvider | No
     The connection must have been opened with `http=`.
 
     `provider` is the meter provider to use. The default is the global provider.
-
-    The names follow OpenTelemetry's style, such as `quorker.queue.oldest_waiting_age`. Each
-    histogram becomes the counters `.bucket`, `.count` and `.sum`.
     """
     if connection.monitor is None:
         raise ConfigurationError('open the node or client with http="127.0.0.1:7780" to export its metrics')

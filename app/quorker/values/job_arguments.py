@@ -5,10 +5,6 @@ marked as `UNFIT`, so the worker knows that the body has not begun, and may leav
 
 Such a job is postponed by 1 to 30 seconds, up to 120 times, and then the attempt fails. The job's
 log and the worker's log name the mismatch, and Sentry gets no event.
-
-A decorator that takes `*args` and `**kwargs` hides a missing parameter, so the attempt fails with
-`TypeError`. A value that has become invalid while it waited, such as pydantic's `FutureDatetime`,
-looks like a mismatch, so check such conditions inside the task.
 """
 
 from __future__ import annotations

@@ -10,9 +10,6 @@ before its first job and outside the timeout of that job:
 
 Whatever these modules configure, such as logging or an error tracker, is then configured in the
 worker process too.
-
-If the code has changed since the worker started, and cannot be imported, the job is postponed by 1
-to 30 seconds, up to 120 times, and no attempt is counted.
 """
 
 from __future__ import annotations

@@ -11,15 +11,8 @@ ends. Three rules keep a held job from waiting behind a long one:
   measures its speed anew.
 
 Free slots of other workers are filled first. A held job returns to the front of its queue, and no
-attempt is counted. If a worker process dies, only the job that was running uses up an attempt.
-
-A busy worker prefetches jobs of a task whose last 16 jobs each took less than 100 ms, unless the
-worker has separate slots for each queue or the store has `--max-lost 1`. A job is never prefetched
-if it is durable, has lost a worker before, or has a tenant, an ordered key, a limit, an expiry,
-`unique_while="queued"` or large arguments.
-
-In a worker process, the timeout of a prefetched job, its cancellation or the memory limit can take
-effect up to 20 ms late.
+attempt is counted. If a worker process dies, only the job that was running uses up an attempt. The
+guide to workers lists the jobs that are never prefetched.
 """
 
 from __future__ import annotations

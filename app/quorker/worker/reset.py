@@ -5,9 +5,6 @@ module that a task imports inside its function could not set its environment var
 its signal handlers again for the next job.
 
 `databases.py` ends the transactions that a job has left open.
-
-The restored state consists of environment variables, the working directory, the umask, the locale,
-signal handlers, warning filters, context variables and alarms.
 """
 
 from __future__ import annotations

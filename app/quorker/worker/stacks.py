@@ -3,8 +3,6 @@
 A trio task is unwound by `Cancelled`, whose traceback has its frames. An asyncio task or a thread
 runs elsewhere, so the code that waits for it adds its stack to that exception as a note. A worker
 process prints its stack with `faulthandler`, which works even while C code keeps the GIL.
-
-The stack is missing if the task returned by itself, or if its worker was too busy to ask in time.
 """
 
 from __future__ import annotations

@@ -1,9 +1,6 @@
 """The worker of one connection: runs the jobs that the store grants and reports their outcome.
 
 The store and the session decide about leases, retries and the next job.
-
-A job is quarantined after ten expired leases. Its attempt fails with `LeaseLapsed` once one worker
-has stopped it ten times for a late renewal.
 """
 
 from __future__ import annotations

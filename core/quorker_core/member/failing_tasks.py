@@ -33,12 +33,7 @@ REPEATED_FAILURES: Final = 3
 
 
 def failing_task_findings(store: JobStore, tasks_max: int) -> Iterator[Finding]:
-    """Check the `tasks_max` tasks whose retries have failed most often.
-
-    The warning begins after ten failed attempts, or five of one job, if the task has had four
-    failures for each success since the latest ten jobs began to fail. It ends when the task
-    succeeds again or has no retries left.
-    """
+    """Check the `tasks_max` tasks whose retries have failed most often."""
     if not len(store.index.retries):
         return
     by_task = defaultdict[str, list[Job]](list)

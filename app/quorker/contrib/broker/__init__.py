@@ -11,8 +11,4 @@ the GIL, a separate process renews it (`keeper.py`).
 
 Results and rate limits are hashes of the store that expire (`results.py`). Data that is too large
 for one command is split (`parts.py`).
-
-So that running tasks can finish, their results and messages may exceed the store's limits by 25%.
-If that reserve is used up, or if no majority is reachable, every request of a task waits for up to
-a minute: its result, its chord, and the messages that it sends.
 """

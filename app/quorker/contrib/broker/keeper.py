@@ -5,8 +5,7 @@ GIL stops every thread of that process, including the one that renews the sessio
 tells a separate process (`keeper_process.py`) when it last renewed the session. That process renews
 the session only when the worker is late, so it costs no log entries otherwise.
 
-The worker is late if it has not renewed for half a lease. It keeps its prefetched tasks too. Tasks
-that let other threads run need no keeper, so `hang_timeout` does not limit them.
+The worker is late if it has not renewed for half a lease. It keeps its prefetched tasks too.
 """
 
 from __future__ import annotations

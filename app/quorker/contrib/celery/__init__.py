@@ -10,14 +10,6 @@ the task's outcome and a cancelled job stops the task.
 
 The result backend (`backend.py`) also works with another broker. `results.py` waits for results,
 and `chords.py` counts the parts of a chord.
-
-These differences from Redis need no change in a project, or cause an error:
-
-* Sending a task that matches no queue raises `OperationalError`.
-* Retries through a topic exchange arrive, whereas Redis can lose them.
-* In custom headers, dictionary keys that are numbers usually stay numbers.
-* For a group of more than 32 tasks, `get()` polls most of the results, about once a second.
-* Durable queues on a fanout exchange keep messages while no worker runs.
 """
 
 from typing import Any, TypeAlias

@@ -7,13 +7,6 @@ is acknowledged and its task has ended, in either order.
 The signals for success and failure are sent in the pool's processes, which do not hold the job. The
 worker's main process learns the outcome only through the callbacks of Celery's `Request`, so
 `_RequestObserver` wraps those on each request. Projects keep their own `Request` classes.
-
-The state of a job shows what happened to its task:
-
-* Succeeded: the task returned, replaced itself or raised `Ignore`.
-* Failed: it raised an error, was rejected, or is unknown to the worker.
-* Deleted: it called `retry()`, was revoked or expired.
-* Quarantined: it lost its worker or its lease ten times.
 """
 
 # pyright: reportUnknownMemberType=false, reportUnknownVariableType=false

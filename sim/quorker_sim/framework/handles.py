@@ -210,9 +210,6 @@ class SimulatedCluster(ABC):
     def sometimes(self, name: str, condition: object = True) -> None:
         """Demand that a situation occurs in at least one run of a search.
 
-        Only a search judges the demands of a `Simulation`. `simulation.run`, Hypothesis and
-        `quorker sim run` do not.
-
         Args:
             name: The situation, such as "a swap loses a race". If this call itself may never be
                 reached, list the name in the `sometimes` of the `Simulation` too.

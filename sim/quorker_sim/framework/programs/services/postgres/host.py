@@ -48,21 +48,17 @@ class Postgres(Service):
     The outline of a run leaves out what drivers ask by themselves, such as the server's version,
     and a poll that finds nothing for the third time. `run.story` has those statements too.
 
-    `clock_timestamp()` stands still during a statement. `EXPLAIN ANALYZE` and the statistics views
-    show real times. If one message ends a transaction and begins the next, `now()` may keep the
-    time of the first. A `RESET ALL` does not lift a timeout for the rest of its own message. Clocks
-    and UUIDs are slower than PostgreSQL's own, which you notice if a statement evaluates them for
-    many thousands of rows.
+    `EXPLAIN ANALYZE` and the statistics views show real times. A `RESET ALL` does not lift a
+    timeout for the rest of its own message. Clocks and UUIDs are slower than PostgreSQL's own,
+    which you notice if a statement evaluates them for many thousands of rows.
 
     To simulate clocks and timeouts, quorker rewrites five keywords, such as `CURRENT_DATE`, and the
     names of the timeouts in your SQL. The catalog shows the rewritten keywords, for example in the
-    default of a column. `SHOW` gives a timeout as it was written, and `pg_settings` gives 0.
-    `transaction_timeout` is accepted even before PostgreSQL 17. A column label such as
-    `current_date` needs its `AS`.
+    default of a column. `SHOW` gives a timeout as it was written, and `pg_settings` gives 0. A
+    column label such as `current_date` needs its `AS`.
 
-    psycopg reads `PGTZ` and `PGDATESTYLE` from the environment of your test. `dsn`, and psycopg2's
-    `info.host`, show the private socket, whose path differs in each run. Of several hosts, psycopg2
-    stays with the first that accepts the TCP connection.
+    A connection's `dsn`, and psycopg2's `info.host`, show a private socket, whose path differs in
+    each run. Of several hosts, psycopg2 stays with the first that accepts the TCP connection.
 
     Each run starts a private server. It has no TCP port, only your user can reach it, and it is
     removed even if Python is killed. PostgreSQL does not run as root, so root's server gets a user

@@ -19,10 +19,6 @@ class Redis(Service):
     A crash or a restart always loses connections, subscriptions, cached scripts and the changes by
     `CONFIG SET`. Keys that remain keep their expiry times.
 
-    `notify-keyspace-events` is ignored, and subscribers always get keyspace events. Celery and
-    Dramatiq keep their broker in global variables, so each named program imports them anew. Beside
-    an App, name them in `own_packages` for that.
-
     Args:
         durable: Whether a crash keeps all keys, as with `appendfsync always`, or none.
         port: The port on which it listens.

@@ -103,10 +103,13 @@ def test_reliable_jobs_of_the_real_stack_take_exactly_their_work(monkeypatch):
     assert worked == [0.03] * 30 + [0]  # The last job probes the recovery.
 
 
-@pytest.mark.parametrize(("nodes", "refused"), [([1], []), ([1, 2, 3], ["the key plan.roll-back.amount"])])
-def test_disks_of_real_members_cannot_roll_back_unnoticed_together(nodes, refused):
-    plan = [{"kind": "roll-back", "node": node, "at": "1s", "for": "1s", "amount": 1} for node in nodes]
-    assert [*obstacles(parse({"plan": plan}))] == refused
+@pytest.mark.parametrize(("nodes", "amount"), [([1], 0), ([1], 1), ([1, 2], 1)])
+def test_unnoticed_roll_backs_are_accepted_with_a_warning(nodes, amount):
+    plan = [{"kind": "roll-back", "node": node, "at": "1s", "for": "1s", "amount": amount} for node in nodes]
+    scenario = parse({"plan": plan})
+    assert obstacles(scenario) == {}
+    warnings = real_run._warnings(scenario, pace_of(scenario.case))
+    assert sum("leave amount out" in each for each in warnings) == amount
 
 
 def test_fault_as_long_as_a_simulated_lease_is_as_long_as_a_real_one():

@@ -39,6 +39,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.real_processes import left_out, require_possible
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.experiments.experiment import run as simulate
+from quorker_sim.faults.damage import UNNOTICED
 from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord, experience
 from quorker_sim.world.warning import printed_warnings
@@ -250,6 +251,11 @@ def _warnings(scenario: Scenario, pace: TimeScale) -> list[str]:
     frozen = {fault.client for fault in case.plan if fault.kind is FaultKind.CLIENT_PAUSE}
     if lockers & frozen or (lockers and 0 in frozen):  # 0 is the holder of a job
         found.append("client-pause freezes only a client's worker, so that client keeps its locks")
+    if any(fault.kind is FaultKind.ROLL_BACK and fault.amount == UNNOTICED for fault in case.plan):
+        found.append(
+            "real members notice a roll-back with amount = 1, and the member stops, so the run times out "
+            "unless an operation removes that member; leave amount out, or use the simulator"
+        )
     return found
 
 

@@ -45,7 +45,6 @@ OPS: Final = {
 
 _ON_TCP: Final = "TCP does not lose, repeat or reorder single messages"
 _IN_THE_CORE: Final = "nothing outside a member can time its snapshots or slow its state machine"
-_UNNOTICED: Final = "plan.roll-back.amount"
 REASONS: Final[dict[str, str]] = {
     "traps": "real members have no crash points between their steps",
     **dict.fromkeys(
@@ -56,7 +55,6 @@ REASONS: Final[dict[str, str]] = {
     **dict.fromkeys((F.SNAPSHOT, F.SLOW_APPLIER), _IN_THE_CORE),
     F.CAMPAIGN: "nothing outside a member can make its election timer run out",
     K.SWAP: "real clusters change one member at a time",
-    _UNNOTICED: "real members notice an old copy of a directory, so the runner rolls back one at a time",
     "simulation": "your own simulation needs the simulator's clients, hosts and oracles",
 }
 """Says why only the simulator has these keys, faults and operations."""
@@ -115,8 +113,6 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     keys = [
         key for key in keys_of(scenario) if key not in HONOURED | LEFT_OUT and not key.startswith(of_these)
     ]
-    if sum(fault.kind is F.ROLL_BACK and fault.amount == 1 for fault in case.plan) > 1:
-        keys.append(_UNNOTICED)
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
     return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 

@@ -10,6 +10,7 @@ from typing import Final
 from quorker_sim.world.phrases import listed
 
 _NAMED: Final = re.compile(r"\btoken (\d+)\b|(?:\bjob )?\b(\w{13})\b")  # A job id has 13 characters.
+_SHORTENED: Final = re.compile(r"\btoken …(\d+)")  # An explanation shows only the last digits.
 
 
 @dataclass(slots=True)
@@ -33,6 +34,10 @@ class Names:
     def with_key(self, text: str) -> str:
         """Return a text of the trace, and a last line with the story's names for what it names."""
         names = {found[2] or found[0]: self._name_of(found) for found in _NAMED.finditer(text)}
+        for digits in _SHORTENED.findall(text):
+            numbers = [number for token, number in self.tokens.items() if str(token).endswith(digits)]
+            if len(numbers) == 1:
+                names[f"token …{digits}"] = f"token {numbers[0]}"
         pairs = [f"{long} is {name}" for long, name in names.items() if not name.endswith(long)]
         return f"{text}\nIn the story, {listed(pairs)}." if pairs else text
 

@@ -1,18 +1,20 @@
 """Questions about leases can be asked: faults find the holder of a job, work and leases may be
 long, and all views of a run name its jobs and tokens as its story does."""
 
+import json
 import re
 from functools import cache
 
 import pytest
 
+from quorker.cli import main
 from quorker_core.errors import InvalidInput
 from quorker_sim import Host, Hosts, Simulation, SimulationWarning, Workload, run
 from quorker_sim.cases.case import FaultKind
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.cases.real_processes import obstacles
-from quorker_sim.cases.scenario import dump, parse
+from quorker_sim.cases.scenario import dump, parse, save
 from quorker_sim.framework.injection import Injection
 from quorker_sim.stories.diagram import content_of
 
@@ -163,6 +165,17 @@ def test_tables_have_the_names_of_the_story_beside_the_ids():
     assert "job A" in finished.calls()[0]["story_result"]
     key = f"In the story, {leases[0]['what']} is job A, token {leases[0]['token']} is token 1"
     assert key in finished.outline()
+
+
+@pytest.mark.slow
+def test_explanation_says_how_its_ids_and_shortened_tokens_map_to_the_story(tmp_path, capsys):
+    save(parse(one_job(FREEZE)), file := tmp_path / "frozen.toml")
+    arguments = ["sim", "explain", str(file), "--event", str(frozen().table("hold")[0]["number"])]
+    main(arguments)
+    *lines, key = capsys.readouterr().out.splitlines()
+    assert re.match(r"In the story, \w{13} is job A.* token …\d{7} is token 1", key)
+    main([*arguments, "-o", "json"])
+    assert json.loads(capsys.readouterr().out)["lines"] == lines
 
 
 def test_timeline_has_the_sentences_and_names_of_the_story():

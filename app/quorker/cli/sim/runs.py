@@ -149,7 +149,7 @@ def read_token(token: str, simulation: str) -> Case:
 
 def story_of(case: Case) -> tuple[Story, RunReport]:
     story = Story()
-    return story, run_case(case, story=story)
+    return story, narrated(case, story)[0]
 
 
 def with_bug(name: str) -> AbstractContextManager[None]:
@@ -340,7 +340,7 @@ def explain(
     except NothingToExplain as error:
         raise InvalidInput(str(error)) from None
     document = {"wrong": str(report.violation or ""), "events": len(story.events), "lines": lines}
-    print_result(output, document, *lines)
+    print_result(output, document, *story.names.with_key("\n".join(lines)).split("\n"))
     return EXIT_REFUSED if report.violation else EXIT_OK
 
 
@@ -355,9 +355,8 @@ def html(
 ) -> int:
     """Draw a run as a space-time diagram. Exit code 1 means that it breaks a guarantee."""
     check_writable(to)
-    story = Story()
     with with_bug(mutant):
-        report, _ = narrated(which.case(source, mutant), story)
+        story, report = story_of(which.case(source, mutant))
     with writing(to):
         to.write_text(page_of(story, which.name(source), _subtitle(report, mutant)), encoding="utf-8")
     wrong = str(report.violation or "")

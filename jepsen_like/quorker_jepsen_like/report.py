@@ -234,6 +234,7 @@ def _draw(seen: Observations, calls: Sequence[TimedCall]) -> Any:
     latency.yaxis.grid(color="#eeeeee")
     latency.set(yscale="log", xlabel="Seconds into the run", ylabel="Latency of a call (ms)")
     latency.yaxis.set_major_formatter("{x:g}")
+    latency.yaxis.set_minor_formatter(import_module("matplotlib.ticker").LogFormatter())
     for outcome, (label, color, marker) in _OUTCOMES.items():
         own = [call for call in calls if call.outcome is outcome]
         latency.plot(

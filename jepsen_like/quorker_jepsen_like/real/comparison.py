@@ -96,6 +96,10 @@ def differences(case: Case, pace: TimeScale) -> list[str]:
             "A real client waits for a connection before it makes a call. Only its calls that create jobs, "
             "take locks or use registers are counted."
         ),
+        (
+            "The scenario's time stands still while a real process starts, or while a fault waits for its "
+            "target. So a crash lasts longer than planned, and clients begin no calls in that extra time."
+        ),
         "After the faults, each real member gets one more job, which only the checks count.",
     ]
     if any(op.kind in (OpKind.PROPOSE, OpKind.READ) for op in case.ops):

@@ -24,6 +24,7 @@ from collections.abc import Callable, Collection, Iterable
 from contextlib import ExitStack, suppress
 from functools import cache
 from importlib.util import find_spec
+from itertools import compress
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
@@ -76,7 +77,7 @@ class Memory:
         if len(sys.modules) != self._count:
             # Code can also add a module without `__import__`.
             self._packages.update(filter(self._wants, self._undecided()))
-            self._in_use = [*filter(self._is_own, [*sys.modules])]
+            self._in_use = [*filter(self._is_own, _modules_of({*self._packages, "quorker"}))]
         taken = {name: sys.modules.pop(name) for name in self._in_use if name in sys.modules}
         sys.modules.update(self._modules)
         self._in_use, self._modules, self._count = [*self._modules], taken, len(sys.modules)
@@ -94,8 +95,7 @@ class Memory:
         return module.partition(".")[0] in self._packages or f"{module}.".startswith(self._prefixes)
 
     def _undecided(self) -> set[str]:
-        imported = {name.partition(".")[0] for name in [*sys.modules]}
-        return imported - self._packages - self._shared - {"django"}
+        return {*map(_package_of, [*sys.modules])} - self._packages - self._shared - {"django"}
 
     def claim_imported(self) -> None:
         """Hide the shared modules that this process must import anew. The memory must be in use."""
@@ -130,7 +130,7 @@ class Memory:
 
     def _claim(self, *packages: str) -> None:
         self._packages.update(packages)
-        self._hide(name for name in [*sys.modules] if name.partition(".")[0] in packages)
+        self._hide(_modules_of({*packages}))
 
     def _claim_django(self) -> None:
         if "django" in sys.modules:  # Shared packages may have imported it.
@@ -139,12 +139,24 @@ class Memory:
         for parent, names in QUORKERS_FOR_DJANGO:
             self._prefixes += tuple(f"{parent.__name__}.{name}." for name in names)
             self._variables += [(vars(parent), name, vars(parent).pop(name, _MISSING)) for name in names]
-        self._hide(name for name in [*sys.modules] if f"{name}.".startswith(self._prefixes))
+        self._hide(name for name in _modules_of({"quorker"}) if f"{name}.".startswith(self._prefixes))
         self.claim_imported()
 
     def _hide(self, names: Iterable[str]) -> None:
         self._modules.update({name: sys.modules.pop(name) for name in names})
         self._count = -1
+
+
+@cache
+def _package_of(module: str) -> str:
+    return module.partition(".")[0]
+
+
+def _modules_of(packages: set[str]) -> list[str]:
+    """Return the imported modules of these packages. This runs several times for each process, and
+    a test suite has thousands of modules, so it calls no Python code for each of them."""
+    names = [*sys.modules]
+    return [*compress(names, map(packages.__contains__, map(_package_of, names)))]
 
 
 def _exchange(place: dict[str, Any], name: str, new: object) -> object:
@@ -224,7 +236,7 @@ class MemorySwitch(trio.abc.Instrument):
             memory.clear()
         for clear in getattr(typing, "_cleanups", ()) if self.used else ():  # the caches of generic types
             clear()
-        for name, module in [*sys.modules.items()] if self.used else ():
+        for name, module in sys.modules.copy().items() if self.used else ():
             if name not in _large_caches:
                 _large_caches[name] = _large_caches_in(name, module)
             for each in _large_caches[name]:

@@ -154,10 +154,10 @@ def from_table(cls: type[T], table: object, where: str, form: bool = READABLE) -
     given, kind = dict(cast("Table", table)), None
     if cls is JobsKnobs and "housed" in given:  # version 0.1.0 called `colocated` "housed"
         given["colocated"] = given.pop("housed")
-    if cls is Op and given.get("kind") in list(OpKind):
+    if cls is Op and given.get("kind") in _values_of(OpKind):
         kind = OpKind(given["kind"])
         given = _with_names(given, kind, where, form)
-    if cls is Fault and form is READABLE and given.get("kind") in list(FaultKind):
+    if cls is Fault and form is READABLE and given.get("kind") in _values_of(FaultKind):
         given = _spelled_out(given, FaultKind(given["kind"]))
     slots = _slots_for(cls, kind, form)
     allowed = [slot.key for slot in slots]
@@ -208,6 +208,8 @@ def _with_names(given: Table, kind: OpKind, where: str, form: bool) -> Table:
 
 
 def _read(slot: FieldSpec, kind: Any, value: object, where: str, unit: Unit, form: bool) -> object:
+    if kind is int:
+        return _read_number(unit, value, where)
     if get_origin(kind) is tuple:
         if not is_list(value):
             raise InvalidInput(f"{where}: {value!r} is not a list")
@@ -215,20 +217,25 @@ def _read(slot: FieldSpec, kind: Any, value: object, where: str, unit: Unit, for
         return tuple(_read(slot, kind, item, f"{where}[{at}]", unit, form) for at, item in items)
     if get_origin(kind) is types.UnionType:
         kind = next(each for each in get_args(kind) if each is not types.NoneType)
+        return _read(slot, kind, value, where, unit, form)
     if is_dataclass(kind):
         return from_table(cast("type[object]", kind), value, where, form)
-    if kind is FaultKind and value not in list(FaultKind):
+    if kind is FaultKind and value not in _values_of(FaultKind):
         raise InvalidInput(f"{where}: {value!r} is not allowed; {advice_on_kind(value)}")
     if isinstance(kind, type) and issubclass(kind, Enum):
-        return kind(_allowed([str(each.value) for each in kind], value, where))
-    if kind is int:
-        return _read_number(unit, value, where)
+        return kind(_allowed(_values_of(kind), value, where))
     if not isinstance(value, kind):
         raise InvalidInput(f"{where}: {value!r} is not {'true or false' if kind is bool else 'a text'}")
     return _allowed(slot.words, value, where) if slot.words else value
 
 
-def _allowed(words: list[str] | tuple[str, ...], value: object, where: str) -> object:
+@cache
+def _values_of(kind: type[Enum]) -> tuple[str, ...]:
+    """Listing an enum is slow, and a scenario may have thousands of operations."""
+    return tuple(str(each.value) for each in kind)
+
+
+def _allowed(words: tuple[str, ...], value: object, where: str) -> object:
     if value not in words:
         raise InvalidInput(f"{where}: {value!r} is not allowed; one of: {', '.join(words)}")
     return value

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from functools import cache
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case
 from quorker_sim.mutants import (
     application,
     disks,
@@ -76,8 +78,15 @@ def _cost(mutant: Mutant) -> int:
     """Estimate the cost of finding a bug. A run with a job store costs three times as much as one
     without, and ten times more again if it exhausts its event budget. A run of the real stack is
     never cheap."""
-    if mutant.case(0).real:
+    case = _first_case(mutant.case)
+    if case.real:
         return mutant.budget * FAST_RUNS
-    with_jobs = (mutant.case(0).jobs or mutant.case(0).store) is not None
+    with_jobs = (case.jobs or case.store) is not None
     spends_events = with_jobs and "event budget" in mutant.oracles
     return mutant.budget * (3 if with_jobs else 1) * (10 if spends_events else 1)
+
+
+@cache
+def _first_case(make_case: Callable[[int], Case]) -> Case:
+    """Many bugs share their cases, and a case takes milliseconds to make."""
+    return make_case(0)

@@ -5,14 +5,16 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from quorker_core.jobs.records.lifecycle import ENDED
 from quorker_core.member.machine_store import MachineStore
-from quorker_core.member.replica import Replica
 from quorker_core.member.restore import PLACEHOLDER_INDEX, is_placeholder
 from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import ReadFailed, ReadReady
+
+if TYPE_CHECKING:  # Clients import the constants below, and would start later with all of Raft.
+    from quorker_core.member.replica import Replica
 
 UNKNOWN: Final = -1
 UNDER_WAY_MAX: Final = 64

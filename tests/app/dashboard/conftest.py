@@ -95,7 +95,8 @@ async def dashboard_of(
         endpoint, access = Endpoint("127.0.0.1", 0), Access(token)
         nursery.start_soon(serve, client, connection, endpoint, access, stop, on_started, prefix)
         await started.wait()
-        async with httpx2.AsyncClient(base_url=addresses[0], timeout=30) as browser:
+        # This is plain HTTP, and loading the system's certificates takes longer than most tests.
+        async with httpx2.AsyncClient(base_url=addresses[0], timeout=30, verify=False) as browser:
             yield browser
         stop.set()
 

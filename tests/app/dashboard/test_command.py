@@ -82,7 +82,7 @@ async def test_command_that_starts_after_a_lost_majority_shows_the_remedy(tmp_pa
     (listen,) = free_addresses(1)
     async with (
         local_cluster(tmp_path) as cluster,
-        httpx2.AsyncClient(base_url=f"http://{listen}", timeout=60) as browser,
+        httpx2.AsyncClient(base_url=f"http://{listen}", timeout=60, verify=False) as browser,
     ):
         leader, (survivor, other) = await cluster.wait_followers()
         await cluster.stop(other.node_id)

@@ -98,7 +98,7 @@ def browser(request, tmp_path):
         server = subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=output, stderr=output)
     try:
         until(lambda: is_up(f"http://{address}/quorker/", server, log))
-        with httpx2.Client(base_url=f"http://{address}", timeout=30) as client:
+        with httpx2.Client(base_url=f"http://{address}", timeout=30, verify=False) as client:
             yield client
     finally:
         server.terminate()
@@ -108,7 +108,7 @@ def browser(request, tmp_path):
 def is_up(url, server, log):
     assert server.poll() is None, log.read_text()
     with suppress(httpx2.TransportError):
-        return httpx2.get(url, timeout=30)
+        return httpx2.get(url, timeout=30, verify=False)  # Otherwise each attempt loads all certificates.
 
 
 @pytest.mark.slow

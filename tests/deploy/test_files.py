@@ -43,6 +43,13 @@ def output_of(*command):
     return ran.returncode, ran.stdout
 
 
+def verdict_of(validator, *words):
+    """Run a validator without a package that takes seconds to import. The package only checks the
+    format `iri`, which these schemas do not use."""
+    start = "sys.modules['rfc3987_syntax'] = None; runpy.run_path(sys.argv.pop(1), run_name='__main__')"
+    return output_of(sys.executable, "-c", f"import runpy, sys; {start}", BIN / validator, *words)
+
+
 def rendered(overlay):
     """The manifests of a Kustomize folder, as text."""
     if shutil.which("kubectl") is None:
@@ -64,7 +71,7 @@ def test_dockerfile_is_valid(path):
 
 
 def test_compose_files_are_valid():
-    code, said = output_of(BIN / "check-jsonschema", "--builtin-schema", "vendor.compose-spec", *COMPOSE)
+    code, said = verdict_of("check-jsonschema", "--builtin-schema", "vendor.compose-spec", *COMPOSE)
     assert code == 0, said
 
 
@@ -72,7 +79,7 @@ def test_manifests_are_valid(tmp_path):
     """The validator is slow, so an object that several overlays share is checked only once."""
     objects = {each.strip() for overlay in OVERLAYS for each in rendered(overlay).split("\n---\n")}
     (tmp_path / "all.yaml").write_text("\n---\n".join(sorted(objects)))
-    code, said = output_of(BIN / "kubernetes-validate", "--strict", tmp_path / "all.yaml")
+    code, said = verdict_of("kubernetes-validate", "--strict", tmp_path / "all.yaml")
     assert code == 0, said
 
 
@@ -116,9 +123,7 @@ def test_documented_kustomization_deploys_another_app(tmp_path):
 
 def test_plain_manifests_are_valid_without_kubectl():
     base = DEPLOY / "kubernetes/base"
-    code, said = output_of(
-        BIN / "kubernetes-validate", "--strict", base / "members.yaml", base / "workers.yaml"
-    )
+    code, said = verdict_of("kubernetes-validate", "--strict", base / "members.yaml", base / "workers.yaml")
     assert code == 0, said
 
 

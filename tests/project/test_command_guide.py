@@ -82,7 +82,8 @@ class Session:
         self.background: list[subprocess.Popen[str]] = []
         self.env = {name: value for name, value in os.environ.items() if not name.startswith("QUORKER_")}
         self.env["QUORKER_LISTEN"] = self.known[PORTS[0]]
-        self.env["PIP_NO_COMPILE"] = "1"  # most of what the tutorial installs is never imported
+        # Little of what the tutorial installs is imported. With PIP_NO_COMPILE=1, pip compiles.
+        self.env["PIP_COMPILE"] = "0"
         self.env["UVICORN_PORT"] = self.known[PORTS[3]].partition(":")[2]
         self.env["PATH"] = f"{directory / 'bin'}:{os.environ['PATH']}"
         (directory / "bin").mkdir()

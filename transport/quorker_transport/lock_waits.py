@@ -21,6 +21,7 @@ import trio
 from quorker_core.jobs.queries.rows import TicketRow
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
 from quorker_transport.line import Line
+from quorker_transport.shared_read import SharedRead
 
 CHECK_SECONDS: Final = 5.0
 # The store limits the sum of a session's locks and tickets. Half of it is left for other locks.
@@ -39,10 +40,12 @@ class _Callers:
 
 class LockWaits:
     """Tracks the callers of one connection that wait for locks. `holders` has the tasks that watch
-    whether a held lock or fetch is lost, which plan their checks themselves."""
+    whether a held lock or fetch is lost, which plan their checks themselves. `fetch_limit` reads
+    the length of a lease for all holders of fetches."""
 
     def __init__(self) -> None:
         self.holders = Line[Any](math.inf)
+        self.fetch_limit = SharedRead()
         self._callers: dict[str, _Callers] = {}
         self._admitted = 0
 

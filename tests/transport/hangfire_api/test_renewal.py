@@ -159,6 +159,36 @@ async def test_holder_follows_a_lowered_limit_that_leaves_time_for_a_renewal(aut
         assert not (await work(holder, 40, lambda: holder.set_lease(15_000))).is_lost
 
 
+async def test_renewal_follows_a_lowered_limit_that_its_own_member_has_not_applied(autojump_clock):
+    async def query(name, args, consistency="local"):
+        return stale if consistency == "local" else await holder.connection.query(name, args)
+
+    async def lower_and_hang_after_one_renewal():
+        holder.query = query
+        await holder.set_lease(1_500)
+        await trio.sleep(1.1)
+        holder.before[RenewFetched] = trio.sleep_forever
+
+    async with holding(3_000) as holder:
+        stale = await holder.query("store_limits", {})
+        with pytest.raises(LeaseLost):
+            await work(holder, 5, lower_and_hang_after_one_renewal)
+        assert holder.losses[0][0] - holder.renewals_ms[1] == pytest.approx(1_200, abs=2)
+
+
+async def test_many_holders_keep_their_leases_at_a_member_that_answers_one_query_at_a_time(autojump_clock):
+    async def query(name, args, consistency="local"):
+        async with turn:
+            await trio.sleep(0.2)
+            return await first.connection.query(name, args)
+
+    async with holding(3_000) as first, trio.open_nursery() as nursery:
+        turn = trio.Lock()
+        for holder in [await fetch(first.connection, 3_000) for _ in range(20)]:
+            holder.query = query
+            nursery.start_soon(work, holder, 4)
+
+
 @pytest.mark.parametrize("how", ["limit", "maintain"])
 async def test_lease_that_is_taken_back_early_is_reported_by_the_next_renewal(autojump_clock, how):
     async with holding(300_000) as holder:

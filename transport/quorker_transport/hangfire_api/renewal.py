@@ -4,6 +4,10 @@ A fetch ends with its session, or when it was not renewed for the store's limit 
 `lease_watch` judges both by this process's clock, as it does for a lock. Each renewal first reads
 the limit, and then counts it from the moment at which the renewal is sent. In the other order, a
 limit that was raised in between could prolong a lease that has already ended.
+
+The read is linearizable, because a follower may not know yet that the limit was lowered. The
+holders of one connection share it, because a member answers a burst of queries far more slowly than
+a burst of renewals.
 """
 
 from __future__ import annotations
@@ -137,7 +141,7 @@ class RenewedLease:
         self._changed.set()
 
     async def _renew(self) -> None:
-        lease_ms = (await self._connection.query("store_limits", {})).value["invisibility_ms"]
+        lease_ms = await self._connection.locks.fetch_limit.get(self._read_limit)
         sent_ms = monotonic_ms()
         if await self._connection.submit(RenewFetched(self._granted.token)):
             self._extend(sent_ms, lease_ms)
@@ -146,6 +150,10 @@ class RenewedLease:
         else:
             self._lost = self._lost or TAKEN_BACK
         self._changed.set()
+
+    async def _read_limit(self) -> int:
+        limits = await self._connection.query("store_limits", {}, consistency="linearizable")
+        return int(limits.value["invisibility_ms"])
 
     def _extend(self, sent_ms: int, lease_ms: int) -> None:
         self._granted = self._granted._replace(until_ms=local_deadline_ms(sent_ms, lease_ms))

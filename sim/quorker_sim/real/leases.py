@@ -74,7 +74,7 @@ class LeaseChecks:
 
     def catch_up(self) -> None:
         """Check the entries that members have committed since their last I/O. A lone member that
-        takes back a fetch sends nothing, so its holder could otherwise stop too late unnoticed."""
+        ends a fetch, or a lock with a `ttl`, sends nothing, so a late holder would go unnoticed."""
         for process in self._processes.values():
             if not process.is_dead:
                 process.on_io()
@@ -174,7 +174,8 @@ class Holder:
             problem = f"c{self.id} is healthy and has a majority, but loses {what} with its lease"
             self._site.fail(Violation("one failure costs no lease", problem))
 
-    def let_go_of_fetch(self, what: str, token: int) -> None:
+    def let_go_of_timed(self, what: str, token: int) -> None:
+        """Let go of a fetch or a lock, which may have ended by its own time."""
         self._leases.catch_up()
         self.let_go(what, token)
 

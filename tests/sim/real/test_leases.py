@@ -106,6 +106,11 @@ def test_holder_that_is_not_told_of_its_lost_lock_is_noticed(case):
     assert found.oracle == "no overlap [T3]"
 
 
+def test_holder_that_is_slightly_late_for_the_ttl_of_its_lock_is_noticed_on_a_lone_member():
+    late = instead(lock_requests, "local_deadline_ms", lambda sent_ms, ttl_ms: sent_ms + ttl_ms * 11 // 10)
+    assert verdict(of_app(ALONE, "free-lock"), late).oracle == "no overlap [T3]"
+
+
 def test_worker_that_ignores_its_lease_during_a_shutdown_is_noticed():
     case = replace(ALONE, ops=(JOB, Op(900 * MS, OpKind.CLOSE, 1)), plan=(CUT_OFF,))
     deaf = around(

@@ -52,7 +52,7 @@ class LockUser:
 
     def _on_lost(self, reason: str) -> None:
         self._losses.append(reason)
-        self._holder.let_go(f"lock {self._name}", self._token)
+        self._holder.let_go_of_timed(f"lock {self._name}", self._token)
 
     async def _work(self, held: HeldLock) -> bool:
         """Check the lock from time to time, and return whether it is lost."""
@@ -62,7 +62,7 @@ class LockUser:
         try:
             return await self._watch(held)
         finally:
-            self._holder.let_go(f"lock {self._name}", held.fence)
+            self._holder.let_go_of_timed(f"lock {self._name}", held.fence)
 
     async def _watch(self, held: HeldLock) -> bool:
         pauses = self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))

@@ -213,7 +213,7 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
                     with work:
                         await trio.sleep(holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
                 finally:
-                    holder.let_go_of_fetch(what, fetched.token)
+                    holder.let_go_of_timed(what, fetched.token)
                 is_settled = await _settle(storage, fetched, draw)
                 await trio.sleep(draw.choice((0, 0, lease_ms)) / 1000 if lease_ms < 1_000 else 0)
         except LeaseLost as lost:

@@ -124,13 +124,15 @@ async def test_failed_renewals_are_retried_until_the_deadline(autojump_clock):
     async def refuse():
         raise NotApplied("no leader")
 
-    async def outage():
+    async def outage(seconds=2.2):
         holder.before[RenewFetched] = refuse
-        await trio.sleep(2.2)
+        await trio.sleep(seconds)
         holder.before.clear()
 
     async with holding(3_000) as holder:
         assert not (await work(holder, 5, outage)).is_lost
+        with pytest.raises(LeaseLost, match="time to live is over"):
+            await work(holder, 0, partial(outage, 2.5))
 
 
 async def test_block_does_not_begin_with_a_lost_lease(autojump_clock):

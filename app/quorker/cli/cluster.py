@@ -13,7 +13,15 @@ from quorker.admin.changes import DELETE
 from quorker.admin.reads import run
 from quorker.admin.rows import QueueView, StoreLimitsRow, WorkerRow
 from quorker.admin.search import count_jobs, search_page
-from quorker.admin.text import age_text, count_text, duration_text, instant_text, lock_end, queue_shares
+from quorker.admin.text import (
+    age_text,
+    count_text,
+    duration_text,
+    exact_duration_text,
+    instant_text,
+    lock_end,
+    queue_shares,
+)
 from quorker.cli.jobs import EVERYTHING, JOBS
 from quorker.cli.options import ChangeOptions, ClientOptions, PageOptions, client_program, command_group
 from quorker.cli.output import Columns, Fields, ProgressNotes, noting_interruption, print_one, print_result
@@ -241,7 +249,7 @@ def _store_fields(limits: StoreLimitsRow) -> Fields:
         "maximum memory for jobs": f"{limits.max_state_bytes / 2**20:.0f} MiB",
         "lost workers until quarantine": limits.max_lost_deliveries,
         "wait for a task's worker": duration_text(untaken_ms) if untaken_ms else "",
-        "lease of a fetch": duration_text(limits.invisibility_ms),
+        "lease of a fetch": exact_duration_text(limits.invisibility_ms),
     }
 
 

@@ -235,15 +235,18 @@ async def test_error_of_the_block_is_neither_wrapped_nor_hidden(autojump_clock):
 
 
 async def test_cancelled_block_keeps_its_lease_while_it_cleans_up_and_then_requeues(autojump_clock):
+    async def clean_up_slowly(holder):
+        try:
+            await trio.sleep_forever()
+        finally:
+            with trio.CancelScope(shield=True):
+                await trio.sleep(3)
+                assert await holder.storage.try_fetch_next_job(["q"]) is None
+
     async with holding(1_000) as holder:
         with trio.move_on_after(0.5) as scope:
             async with holder.fetched, holder.renewing():
-                try:
-                    await trio.sleep_forever()
-                finally:
-                    with trio.CancelScope(shield=True):
-                        await trio.sleep(3)
-                        assert await holder.storage.try_fetch_next_job(["q"]) is None
+                await clean_up_slowly(holder)
         assert scope.cancelled_caught
         assert await holder.storage.try_fetch_next_job(["q"]) is not None
 

@@ -53,6 +53,7 @@ from quorker_sim.stories.diagram import page_of
 from quorker_sim.stories.explain import EVENTS_MAX, NothingToExplain
 from quorker_sim.stories.explain import explain as explanation
 from quorker_sim.stories.story import Story
+from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 
 COLUMNS: Final = ("recording", "member", "inputs", "ends_because", "outcome")
@@ -370,7 +371,7 @@ def _subtitle(report: RunReport, mutant: str) -> str:
     cluster = [
         f"{case.voters} members" + (f" and {case.spares} spares" if case.spares else ""),
         f"{case.jobs.clients} clients" if case.jobs else "bare Raft",
-        f"{len(case.plan) + len(case.traps)} faults",
+        counted(len(case.plan) + len(case.traps), "fault"),
     ]
     parts = [
         *([describe(case)] if case.store else cluster),

@@ -206,14 +206,17 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
             work.cancel()
             holder.on_fetch_lost(f"loses {what}: {reason}", lease_ms)
 
+        async def do_work() -> None:
+            holder.hold(what, fetched.token)
+            try:
+                with work:
+                    await trio.sleep(holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
+            finally:
+                holder.let_go_of_timed(what, fetched.token)
+
         try:
             async with fetched.renewing(on_lost=on_lost) as lease:
-                holder.hold(what, fetched.token)
-                try:
-                    with work:
-                        await trio.sleep(holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
-                finally:
-                    holder.let_go_of_timed(what, fetched.token)
+                await do_work()
                 is_settled = await _settle(storage, fetched, draw)
                 await trio.sleep(draw.choice((0, 0, lease_ms)) / 1000 if lease_ms < 1_000 else 0)
         except LeaseLost as lost:

@@ -17,6 +17,15 @@ def plain_name(oracle: str) -> str:
     return _CODE.sub("", oracle)
 
 
+def error_repr(error: BaseException) -> str:
+    """Return the `repr` of an error, or the usual form if its class leaves the message out, as
+    those of redis-py do."""
+    shown, message = repr(error), error.args[0] if error.args else ""
+    if not isinstance(message, str) or message in shown or repr(message) in shown:
+        return shown
+    return f"{type(error).__name__}({message!r})"
+
+
 def error_words(error: BaseException) -> str:
     """Return the type and the message of an error, and the last place in its traceback outside the
     standard library, whose lines differ between Pythons."""

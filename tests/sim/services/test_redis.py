@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 import uuid
+from contextlib import ExitStack
 from importlib.metadata import PackageNotFoundError
 from pathlib import Path
 
@@ -250,6 +251,47 @@ def test_commands_may_arrive_byte_by_byte(commands):
         if (command := take_command(buffer)) is not None:
             taken.append(command)
     assert (taken, buffer) == (commands, b"")
+
+
+@both_protocols
+def test_client_list_shows_the_address_and_the_state_of_each_connection(protocol):
+    states = {
+        "": {"flags": "N", "cmd": "NULL", "name": "", "multi": "-1", "idle": "2"},
+        "CLIENT SETNAME ann": {"cmd": "client|setname", "name": "ann"},
+        "SELECT 3\nBLPOP list 0": {"flags": "b", "db": "3", "cmd": "blpop", "idle": "2"},
+        "SUBSCRIBE a b\nPSUBSCRIBE c*": {"flags": "P", "sub": "2", "psub": "1", "ssub": "0"},
+        "WATCH key\nMULTI\nGET key": {"flags": "x", "multi": "1", "watch": "1"},
+    }
+
+    def use():
+        with ExitStack() as stack:
+            sockets = [stack.enter_context(socket.create_connection(("cache", 6379))) for _ in states]
+            for sock, commands in zip(sockets, states, strict=True):
+                sock.sendall(f"{commands}\n".encode())
+            time.sleep(2.2)
+            ends = [["{}:{}".format(*end) for end in (s.getsockname(), s.getpeername())] for s in sockets]
+            return ends, (cache := connect(protocol)).client_list(), cache.client_info()
+
+    ends, clients, own = value_of(use, CACHE)
+    listed = {each["addr"]: each for each in clients}
+    for (address, server), expected in zip(ends, states.values(), strict=True):
+        assert int(listed[address]["age"]) in (2, 3)  # Redis subtracts whole seconds.
+        assert {**expected, "laddr": server}.items() <= listed[address].items()
+    assert (own["cmd"], own["resp"], own["idle"]) == ("client|info", str(protocol), 0)
+    assert listed[own["addr"]]["id"] == str(own["id"])
+
+
+@both_protocols
+@pytest.mark.parametrize("block", [None, 100])
+def test_reading_a_missing_stream_is_nogroup_and_the_call_shows_that_text(protocol, block):
+    def use():
+        (cache := connect(protocol)).xgroup_create("kept", "streams", mkstream=True)
+        cache.xreadgroup("streams", "me", {"kept": ">", "lost": ">"}, block=block)
+
+    run = run_call(use, CACHE)
+    text = "NOGROUP No such key 'lost' or consumer group 'streams' in XREADGROUP with GROUP option"
+    assert str(run.history[0].error) == f'the function raised ResponseError("{text}")'
+    assert f'raises ResponseError("{text}")' in [event.text for event in run.story.events]
 
 
 def test_client_kill_closes_the_connection():

@@ -21,7 +21,7 @@ from quorker_sim.real.cancellation import CallCancelled, cancellable
 from quorker_sim.real.devices import Process
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
-from quorker_sim.world.violation import Violation
+from quorker_sim.world.violation import Violation, error_repr
 
 HANG_SECONDS: Final = 5  # In `check`, a call with a shorter timeout may be a poll.
 PLACES_MAX: Final = 5  # in the story, for each process
@@ -62,8 +62,8 @@ class Caller:
             raise
         except Exception as error:  # noqa: BLE001  # The judge sees it.
             errors.on_raised(process, error)
-            process.tell(f"raises {leaves_of(error)[0]!r}")
-            ended = None, Unknown(f"the function raised {error!r}")
+            process.tell(f"raises {error_repr(leaves_of(error)[0])}")
+            ended = None, Unknown(f"the function raised {error_repr(error)}")
             ended[1].__cause__ = error
             ended[1].add_note(class_and_line(leaves_of(error)[0]))
         if done in self._open and not site.is_over:

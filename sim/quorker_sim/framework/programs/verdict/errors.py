@@ -31,7 +31,7 @@ from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
-from quorker_sim.world.violation import Violation
+from quorker_sim.world.violation import Violation, error_repr
 from quorker_transport.assumptions import assumption
 
 ErrorClasses: TypeAlias = tuple[type[BaseException], ...]
@@ -136,14 +136,14 @@ class ErrorJudge:
             if is_outage and not process.is_dead:
                 self.ended_by_outage.add(process.name)
             process.restart_seconds = process.restart_seconds or RESTART_SECONDS
-            process.kill(f"ends with {error!r}")
+            process.kill(f"ends with {error_repr(error)}")
 
     def on_unhandled(self, process: Process, error: BaseException | None) -> None:
         """Judge the error of a task, callback or thread, which does not end the process."""
         if error is not None and not process.is_dead:
             self.on_raised(process, error)
             self._count(process, error)
-            process.site.tell(process.name, EventKind.NOTE, f"does not catch {error!r}", outlined=1)
+            process.site.tell(process.name, EventKind.NOTE, f"does not catch {error_repr(error)}", outlined=1)
 
     def on_raised(self, process: Process, error: BaseException) -> None:
         """Judge an error that has ended a task or a call. Any built-in class fails the run, except
@@ -191,7 +191,7 @@ class ErrorJudge:
             return
         if is_mistake or (is_healthy and not is_handled and not _follows_io_error(error)):
             name, when = type(error).__name__, " before any fault" if is_healthy else ""
-            text = f"{process.name} {verb} {error!r:.200} at {line_of(error)}{when}: {REMEDY}"
+            text = f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}{when}: {REMEDY}"
             self.evidence.suspicions.setdefault(name, text)
         self._excuse(process, error, verb)
 

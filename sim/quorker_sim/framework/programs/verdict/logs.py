@@ -14,6 +14,7 @@ from typing import Any, Final
 from quorker_sim.framework.programs.processes.process import here
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.violation import error_repr
 
 WORKER: Final = "quorker.worker"  # This logger has a warning for each attempt that is retried.
 
@@ -36,14 +37,15 @@ def _handle(real: Any, logger: logging.Logger, record: logging.LogRecord) -> Non
 
 def _call_handlers(_: Any, __: logging.Logger, record: logging.LogRecord) -> None:
     if here().site.trace.story is not None:
-        cause = f": {record.exc_info[1]!r}" if record.exc_info else ""
+        error = record.exc_info[1] if record.exc_info else None
+        cause = f": {error_repr(error)}" if error is not None else ""
         _tell(f"logs: {record.getMessage().strip()}{cause}", is_grave=record.levelno >= logging.ERROR)
 
 
 def _print_error(*_: object) -> None:
     """Replace a method with which a server of the standard library prints the current error."""
     if (error := sys.exception()) is not None:
-        _tell(f"prints {error!r}", is_grave=True)
+        _tell(f"prints {error_repr(error)}", is_grave=True)
         _judge(error)
 
 

@@ -33,7 +33,7 @@ EXPIRY_SECONDS: Final = 0.1  # how often Redis looks for expired keys that nobod
 class RedisSession(Session):
     def __init__(self, connection: Connection, number: int, server: Server) -> None:
         super().__init__(connection, number)
-        self.interpreter = Interpreter(server, number, self.reply)
+        self.interpreter = Interpreter(server, connection, number, self.reply)
         self.command: list[bytes] = []  # the newest
         self.untold: list[Reply] = []  # the replies and messages that the story lacks
 

@@ -1,4 +1,4 @@
-"""Runs programs that are named by their file or module, in the own `Memory` of their process."""
+"""Runs programs that are named by a file, a module or a console script, in their own `Memory`."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ import runpy
 import shlex
 import socket
 import sys
+import sysconfig
 import warnings
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
-from importlib.machinery import PathFinder
+from importlib.machinery import ModuleSpec, PathFinder
+from importlib.metadata import entry_points
 from importlib.util import find_spec
 from operator import attrgetter
 from pathlib import Path
@@ -31,18 +33,23 @@ Main: TypeAlias = "Callable[[], object] | SeveralPrograms | Service"
 IN_BACKGROUND: Final = re.compile(r"\s+&\s*\Z")
 VARIABLE: Final = re.compile(r"[A-Za-z_]\w*=.*", re.DOTALL)
 MODULE: Final = re.compile(r"[A-Za-z_][\w.]*(:[A-Za-z_][\w.]*)?")
-FORMS: Final = 'write "main.py ARGUMENTS", "module ARGUMENTS" or "module:function"'
+PYTHON: Final = ("python", "python3", "-m")
+FORMS: Final = (
+    'write "main.py ARGUMENTS", "module ARGUMENTS", "console-script ARGUMENTS" or "module:function"'
+)
 
 
 @dataclass(frozen=True, slots=True)
 class Command:
     """Holds what would follow `python` or `python -m` on a command line. `folder` is the first
-    entry of its `sys.path`."""
+    entry of its `sys.path`. If `target` is the name of a console script, `entry_point` is the
+    MODULE:FUNCTION that it calls."""
 
     target: str
     arguments: tuple[str, ...]
     variables: dict[str, str]
     folder: str
+    entry_point: str = ""
 
     @property
     def is_file(self) -> bool:
@@ -65,7 +72,10 @@ class Command:
         os.environ.update(self.variables)
         if self.folder not in sys.path[:1]:
             sys.path.insert(0, self.folder)
-        if self.is_file:
+        if self.entry_point:
+            sys.argv[0] = os.path.join(self.folder, self.target)
+            sys.exit(_imported(self.entry_point)())
+        elif self.is_file:
             runpy.run_path(self.target, {OWN_MAIN: True}, run_name="__main__")
         elif ":" in self.target:
             return _imported(self.target)()
@@ -148,14 +158,17 @@ def _command_of(line: object) -> Command:
     words, variables = shlex.split(line) if isinstance(line, str) else [str(line)], dict[str, str]()
     while isinstance(line, str) and words and VARIABLE.fullmatch(words[0]):
         name, _, variables[name] = words.pop(0).partition("=")
-    while words and words[0] in ("python", "python3", "-m"):
+    is_for_python = bool(words) and words[0] in PYTHON
+    while words and words[0] in PYTHON:
         del words[0]
     target, *arguments = words or [""]
     if target.endswith(".py") or _is_console_script(target):
         if not os.path.isfile(target := os.path.abspath(target)):
             raise ValueError(f"there is no file {target}; a path is relative to the current directory")
         return Command(target, tuple(arguments), variables, os.path.dirname(target))
-    require_module(target)
+    if not is_for_python and (entry_point := _entry_point_of(target)):
+        return Command(target, tuple(arguments), variables, sysconfig.get_path("scripts"), entry_point)
+    require_module(target, or_else="" if is_for_python or ":" in target else ", and no such console script")
     if ":" in target and arguments:
         raise ValueError(
             "a function takes no arguments; set variables instead, as in NAME=value module:function"
@@ -171,12 +184,39 @@ def _is_console_script(target: str) -> bool:
         return (head := script.read(1024)).startswith(b"#!") and b"python" in head
 
 
-def require_module(target: str) -> None:
+def _entry_point_of(name: str) -> str:
+    """Return the MODULE:FUNCTION of the console script with this name, or "". A module that
+    `python -m` can run comes first."""
+    spec = _spec_of(name) if name.isidentifier() else None
+    folders = None if spec is None else spec.submodule_search_locations
+    if folders is not None and PathFinder.find_spec("__main__", [*folders]):
+        return ""
+    for script in entry_points(group="console_scripts", name=name):
+        if spec is None or folders is not None or _only_defines(spec, script.module):
+            return f"{script.module}:{script.attr}"
+    return ""
+
+
+def _spec_of(name: str) -> ModuleSpec | None:
+    """Find a module as `python -m` does. A folder without `__init__.py`, such as the `alembic` of a
+    project, does not hide an installed package."""
+    return PathFinder.find_spec(name, [os.getcwd(), *sys.path]) or (
+        getattr(sys.modules[name], "__spec__", None) if name in sys.modules else find_spec(name)
+    )
+
+
+def _only_defines(spec: ModuleSpec, module: str) -> bool:
+    """Return whether this is the single file of a console script, and never calls its function."""
+    source = Path(spec.origin or "")
+    return spec.name == module and source.is_file() and b"__main__" not in source.read_bytes()
+
+
+def require_module(target: str, or_else: str = "") -> None:
     if not MODULE.fullmatch(target):
         raise ValueError(FORMS)
     package = re.split("[.:]", target)[0]
     if not (package in sys.modules or find_spec(package) or PathFinder.find_spec(package, [os.getcwd()])):
-        raise ValueError(f"there is no module {package} in {os.getcwd()} or on sys.path")
+        raise ValueError(f"there is no module {package} in {os.getcwd()} or on sys.path{or_else}")
 
 
 @cache

@@ -33,6 +33,7 @@ from quorker_sim.framework.programs.network.sockets import getaddrinfo, socket_o
 from quorker_sim.framework.programs.processes.process import ProgramProcess, block, here, refuse
 from quorker_sim.framework.programs.threading.switching import hurry
 from quorker_sim.framework.programs.threading.threads import in_thread
+from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.cancellation import as_subtask
 from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_sim.world.kernel import SECOND
@@ -177,7 +178,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
             detail = f"{self.process.name} never lets time pass at {now:.3f} s"
             in_loop(partial(site.fail, Violation("liveness", detail)))
         if idle_seconds or not self._polls % ITERATIONS_PER_TURN:
-            self.stop() if self._is_stepping else block("its event loop", self._rest)
+            self.stop() if self._is_stepping else block("its event loop", self._rest, self.process.wake)
 
     def _wake(self) -> None:
         self._idle_seconds = 0
@@ -248,8 +249,13 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     call_soon_threadsafe = call_soon  # type: ignore[assignment]
 
+    def call_later(self, delay: float, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
+        return super().call_later(delay and duration_of(delay), callback, *args, context=context)
+
     def call_at(self, when: float, callback: Any, *args: Any, context: Context | None = None) -> Any:  # type: ignore[override]
         self._wake()
+        if (left := when - (now := self.time())) < duration_of(left):
+            when = now + duration_of(left)
         when -= self._jitter.random() * JITTER_SECONDS
         return super().call_at(when, callback, *args, context=self._in_process(context))
 

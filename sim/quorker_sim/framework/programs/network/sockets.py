@@ -28,7 +28,7 @@ from quorker_sim.framework.programs.network.tcp import (
 from quorker_sim.framework.programs.processes.process import (
     FIRST_DESCRIPTOR,
     ProgramProcess,
-    block,
+    block_for,
     here,
     refuse,
 )
@@ -362,13 +362,7 @@ class ProgramSocket(socket.socket):
 
     def block_until(self, events: int, what: str, seconds: float | None) -> bool:
         """Let a thread wait for one of these events, and return whether it came in time."""
-
-        async def wait() -> bool:
-            with trio.move_on_after(math.inf if seconds is None else seconds) as scope:
-                await self.wait(events)
-            return not scope.cancelled_caught
-
-        return block(what, wait)
+        return block_for(what, partial(self.wait, events), seconds)
 
 
 def socket_pair(_: int | None = None, type: int = socket.SOCK_STREAM, proto: int = 0) -> tuple[Any, Any]:  # noqa: A002

@@ -24,7 +24,9 @@ from weakref import WeakKeyDictionary
 import trio
 
 from quorker_sim.cases.case import Fault, Step
+from quorker_sim.framework.programs.processes.main_thread import MainThread
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
+from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.errors import ErrorJudge, leaves_of
 from quorker_sim.framework.programs.verdict.lines import this_thread, users_line
 from quorker_sim.framework.step_faults import StepFaults
@@ -79,6 +81,9 @@ class ProgramProcess(Process):
         self.ports: dict[int, Any] = {}
         self.uuid_time = 0  # of the newest result of `uuid1`
         self.handlers: dict[int, Any] = {}
+        self.timers: dict[str, Any] = {}
+        self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept
+        self.main_thread = MainThread(self.on_signal)
         self.numbers = count(FIRST_DESCRIPTOR)
         self.threads: dict[threading.Thread, SimulatedThread] = {}  # in the order of their starts
         self.pools = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]()
@@ -173,6 +178,8 @@ class ProgramProcess(Process):
         """After the run, let go of the program's objects."""
         for each in (self.descriptors, self.ports, self.handlers, self.threads, self.pools, self.at_end):
             each.clear()
+        self.timers.clear()
+        self.main_thread.thread = None
         self.in_main_thread = lambda call: call()
         for child in self.children:
             child.drop_objects()
@@ -197,12 +204,18 @@ class ProgramProcess(Process):
 
     def on_signal(self, number: int) -> None:
         handler = self.handlers.get(number, signal.SIG_DFL)
+        if takers := [each for each, accepted in self.signal_waiters.items() if number in accepted]:
+            self.tell(f"gets {signal.Signals(number).name}")
+            takers[0](number)
+            return
         if handler is signal.SIG_DFL:
             in_loop(partial(self.kill, f"ends on {signal.Signals(number).name}"))
             raise Died
         self.tell(f"gets {signal.Signals(number).name}")
         if handler is not signal.SIG_IGN:
             handler(number, None)
+            for paused in [each for each, accepted in self.signal_waiters.items() if not accepted]:
+                paused(number)
 
     # ------------------------------------------------------------------ faults at steps
 
@@ -270,16 +283,37 @@ def here() -> ProgramProcess:
 # ---------------------------------------------------------------------- threads
 
 
-def block(what: str, wait: Callable[[], Awaitable[T]]) -> T:
-    """Let a simulated thread wait. The real main thread, which all processes share, cannot
-    block."""
+def block(what: str, wait: Callable[[], Awaitable[T]], interrupt: Callable[[], None] | None = None) -> T:
+    """Let a simulated thread wait. The real main thread, which all processes share, cannot block.
+    `interrupt` ends the wait early, so that the thread can run the handler of an alarm."""
     if not is_simulated_thread():
         remedy = "await it, use to_thread, or let a sync function start the event loop with asyncio.run"
         refuse(f"blocks its event loop in {what}", remedy)
     this_thread.calls = 0
     if getattr(this_thread, "is_main", False) and not here().up.is_set():
         in_loop(here().up.set)
-    return call_in_loop(wait)
+    return here().main_thread.waiting(partial(call_in_loop, wait), interrupt)
+
+
+def block_for(what: str, wait: Callable[[], Awaitable[object]], timeout: float | None) -> bool:
+    """Block until `wait` returns, and return whether it did so within the timeout. After a signal
+    handler that raises no error, `wait` starts again for the rest of the time."""
+    if timeout is not None and timeout < 0:
+        raise ValueError("timeout must be non-negative")
+    now = here().site.seconds
+    deadline = now() + duration_of(timeout)
+
+    async def wait_in(scope: trio.CancelScope) -> bool:
+        with scope:
+            await wait()
+        return not scope.cancelled_caught
+
+    while True:
+        scope = trio.CancelScope(deadline=deadline)
+        if block(what, partial(wait_in, scope), scope.cancel):
+            return True
+        if now() >= deadline:
+            return False
 
 
 # ---------------------------------------------------------------------- blaming a line

@@ -12,7 +12,6 @@ fills, so that two runs of a seed would differ.
 from __future__ import annotations
 
 import gc
-import math
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from functools import partial
@@ -22,6 +21,7 @@ import trio
 
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.processes.process import Died, ProgramProcess, block, current, here
+from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.lines import this_thread
 from quorker_sim.real.threads import Nap, call_in_loop, has_turn, in_loop, is_simulated_thread
 
@@ -50,6 +50,7 @@ def pause() -> None:
         call_in_loop(Nap(seconds * process.computer.disk_slowness, is_optional=True))
         if process.is_dead:
             die()
+        process.main_thread.run_handlers()
 
 
 def crash_point(process: ProgramProcess, step: Step) -> None:
@@ -70,7 +71,7 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
     """Repeat `attempt` after each `wake(thing)`, and return whether it succeeded within
     `seconds`."""
     process = here()
-    deadline = math.inf if seconds is None else process.site.seconds() + seconds
+    deadline = process.site.seconds() + duration_of(seconds)
     while not attempt():
         if (left := deadline - process.site.seconds()) <= 0:
             return False
@@ -78,7 +79,7 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
             continue
         _waiting.setdefault(thing, []).append(nap := Nap(left))
         try:
-            block(what, nap)
+            block(what, nap, nap.end)
         finally:
             _waiting[thing].remove(nap)
             if not _waiting[thing]:

@@ -117,6 +117,7 @@ def as_main_thread(main: Callable[[], object]) -> object:
     """Call a host's sync function, and then end as Python does, unless the result is to be
     awaited."""
     process, this_thread.is_main = here(), True
+    process.main_thread.thread = threading.current_thread()
     directly, process.in_main_thread = process.in_main_thread, partial(_interrupt, process)
     try:
         result = main()

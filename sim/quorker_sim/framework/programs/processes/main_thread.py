@@ -1,0 +1,47 @@
+"""Runs signal handlers in the thread that they interrupt, as Python does in its main thread."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+class MainThread:
+    """Keeps the signals that are pending for `thread`. Code takes no simulated time, so a signal
+    always finds the thread in a wait or in a pause."""
+
+    def __init__(self, handle: Callable[[int], None]) -> None:
+        self.thread: threading.Thread | None = None
+        self._handle = handle
+        self._pending: list[int] = []
+        self._interrupt: Callable[[], None] | None = lambda: None  # A pause ends soon by itself.
+
+    def signal(self, number: int) -> bool:
+        """From the event loop, make the thread handle a signal. Return False if it cannot."""
+        if self.thread is None or self._interrupt is None:
+            return False
+        if number not in self._pending:
+            self._pending.append(number)
+        self._interrupt()
+        return True
+
+    def run_handlers(self) -> None:
+        """Handle the pending signals, if the caller is the main thread."""
+        while self._pending and self.thread is threading.current_thread():
+            self._handle(self._pending.pop(0))
+
+    def waiting(self, wait: Callable[[], T], interrupt: Callable[[], None] | None) -> T:
+        """Call `wait`. If the caller is the main thread, a signal ends the wait by `interrupt`."""
+        if self.thread is None or self.thread is not threading.current_thread():
+            return wait()
+        self.run_handlers()
+        before, self._interrupt = self._interrupt, interrupt
+        try:
+            result = wait()
+        finally:
+            self._interrupt = before
+        self.run_handlers()
+        return result

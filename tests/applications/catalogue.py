@@ -1,5 +1,7 @@
 """Lists the applications of the campaign. project/applications_sim.py has their simulations."""
 
+import re
+from pathlib import Path
 from typing import NamedTuple
 
 
@@ -9,6 +11,13 @@ class Application(NamedTuple):
     preparation: tuple[str, ...] = ()  # the arguments of `python`, for each command before the search
     refusal: str = ""  # the words with which the simulator must refuse it
     repository: str = ""  # for an application that is not on PyPI; its version is a tag there
+    worker: str = ""  # the row of the manual's table that has the command of its worker
+
+
+def worker_command(queue):
+    manual = (Path(__file__).parents[2] / "docs/simulate/programs.md").read_text()
+    (command,) = re.findall(rf'^\| {queue} \| `"(.+?)"` \|', manual, re.MULTILINE)
+    return command
 
 
 FLASK, DJANGO = "flask==3.1.3", "django==5.2.20 django-tasks==0.12.0"
@@ -51,6 +60,8 @@ LISTED = (
         "`runserver` and `db_worker` on one host",
         ("-m django migrate -v 0 --settings tasks_site",),
     ),
+    Application("rq==3.1.0", "the manual's worker, on Redis", worker="RQ"),
+    Application("celery==5.7.0", "the manual's worker, on Redis", worker="Celery"),
     Application(f"dbos==3.9.0 {FLASK}", "workflows on SQLite, with `own_packages`"),
     Application("ZEO==6.2", "`runzeo` and its clients, with `own_packages`"),
     Application("requests==2.34.2", "a session with HTTPS", CERTIFICATES),

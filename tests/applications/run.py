@@ -1,8 +1,9 @@
 """Installs real applications, and checks that each runs unchanged and without a false alarm.
 
 Each workload adds about six items. After the faults, the application must accept another item, and
-list all that it has confirmed. huey and django-tasks-db do not repeat the job of a crashed worker,
-so they must list only the last item. healthchecks and linkding are cloned with git.
+list all that it has confirmed. huey, django-tasks-db, RQ and Celery do not repeat the job of a
+crashed worker, so they must list only the last item. healthchecks and linkding are cloned with
+git.
 
 The CPU time per seed includes the imports, the seeds that a search repeats, and PostgreSQL's
 processes and migrations. docs/reference/simulator-limits.md names the refused applications.
@@ -19,7 +20,7 @@ import tempfile
 from importlib.metadata import distributions
 from pathlib import Path
 
-from tests.applications.catalogue import APPLICATIONS
+from tests.applications.catalogue import APPLICATIONS, worker_command
 from tests.published_bugs.catalogue import installed
 
 HERE = Path(__file__).absolute().parent
@@ -38,6 +39,7 @@ def environment(application, home):
         "TMPDIR": tempfile.mkdtemp(dir=home),  # apart from the project, as on a user's machine
         "AWS_EC2_METADATA_DISABLED": "true",
         "DJANGO_SUPERUSER_PASSWORD": "made-up",
+        "WORKER_COMMAND": application.worker and worker_command(application.worker),
     }
 
 

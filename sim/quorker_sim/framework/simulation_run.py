@@ -130,7 +130,9 @@ class SimulationRun(Pictures):
             return self
         for story in stories:
             simulation.report(self.case, Trace(story))
-        lines = zip_longest(*(map(line_of, story.events) for story in stories), fillvalue="nothing")
+        # A program's banner may have an address or a process id, which changes nothing in the run.
+        events = ([each for each in story.events if "banner" not in each.details] for story in stories)
+        lines = zip_longest(*(map(line_of, each) for each in events), fillvalue="nothing")
         pairs = (
             f"one run has `{one.strip()}`, and the next `{other.strip()}`"
             for one, other in lines

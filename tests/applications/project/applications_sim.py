@@ -1,10 +1,11 @@
 """Defines one simulation with the default faults for each application."""
 
+import os
 from pathlib import Path
 
 import web_clients as web
 
-from quorker_sim import Postgres, Programs, Simulation, Workload
+from quorker_sim import Postgres, Programs, Redis, Simulation, Workload
 
 RUNSERVER = "runserver 0.0.0.0:8000 --noreload"
 
@@ -64,6 +65,11 @@ def on_postgres(name, variables, workload):
     return Simulation(Programs(hosts), workload)
 
 
+def on_redis(add):
+    hosts = {"cache": Redis(), "worker": os.environ["WORKER_COMMAND"]}
+    return Simulation(Programs(hosts), Items(add, "redis_notes:listing", settle_ms=15_000, may_lose=True))
+
+
 def notes(**options):
     return Items(web.add_note, web.list_notes, **options)
 
@@ -112,6 +118,8 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
         [f"django {RUNSERVER} --settings tasks_site &", "django db_worker --no-reload --settings tasks_site"],
         notes(settle_ms=5000, may_lose=True),
     ),
+    "rq": lambda: on_redis("rq_app:add"),
+    "celery": lambda: on_redis("shop:add"),
     "dbos": lambda: on_web("dbos_app.py", notes(settle_ms=8000), own_packages=["dbos"]),
     "ZEO": lambda: Simulation(
         Programs({"db": "ZEO.runzeo -a 0.0.0.0:8100 -f /data/Data.fs"}, own_packages=["ZEO"]),

@@ -42,6 +42,8 @@ QUORKERS_FOR_DJANGO: Final = (
     (quorker.runtime, ("django_sync_orm", "django_lock_waits")),
 )
 LARGE_CACHE: Final = 128
+STDOUT: Final = 1
+STDERR: Final = 2
 OWN_MAIN: Final = "__simulated__"  # marks the globals of a command, which `runpy` keeps in no module
 _MISSING: Final = object()
 _large_caches: Final[dict[str, list[Any]]] = {}  # by module; searching all modules after each run is slow
@@ -53,7 +55,7 @@ class Memory:
 
     def __init__(self, tell: Callable[[str], None], libraries: Collection[str] = ()) -> None:
         self._libraries = libraries
-        output = io.TextIOWrapper(io.BufferedWriter(_Output(tell)), "utf-8", line_buffering=True)
+        output = _stream(tell)
         self.exit_handlers: list[Callable[[], object]] = []
         self.has_own_module = False  # apart from `__main__` and libraries
         self._modules: dict[str, ModuleType] = {"__main__": ModuleType("__main__")}
@@ -62,6 +64,8 @@ class Memory:
             (vars(sys), "path", [*sys.path]),
             (vars(sys), "stdout", output),
             (vars(sys), "stderr", output),
+            (vars(sys), "__stdout__", _stream(tell, STDOUT)),
+            (vars(sys), "__stderr__", _stream(tell, STDERR)),
             (vars(sys), "excepthook", sys.excepthook),
             (vars(sys), "unraisablehook", sys.unraisablehook),
             (vars(threading), "excepthook", threading.excepthook),
@@ -188,18 +192,27 @@ def _imports_django(place: str) -> bool:
 
 
 class _Output(io.RawIOBase):
-    """Passes on each line that a process prints."""
+    """Passes on what a process prints. Only `sys.__stdout__` and `sys.__stderr__` have a file
+    descriptor: Celery passes it to `os.write`, and faulthandler needs a real one."""
 
-    def __init__(self, tell: Callable[[str], None]) -> None:
-        self._tell = tell
+    def __init__(self, tell: Callable[[str], None], number: int | None) -> None:
+        self._tell, self._number = tell, number
+        self.name = "<stderr>" if number == STDERR else "<stdout>"
+
+    def fileno(self) -> int:
+        return super().fileno() if self._number is None else self._number
 
     def writable(self) -> bool:
         return True
 
     def write(self, data: Any, /) -> int:
-        for line in filter(str.strip, bytes(data).decode(errors="replace").splitlines()):
-            self._tell(line)
+        self._tell(bytes(data).decode(errors="replace"))
         return len(data)
+
+
+def _stream(tell: Callable[[str], None], number: int | None = None) -> io.TextIOWrapper:
+    errors = "backslashreplace" if number == STDERR else "strict"
+    return io.TextIOWrapper(io.BufferedWriter(_Output(tell, number)), "utf-8", errors, line_buffering=True)
 
 
 class MemorySwitch(trio.abc.Instrument):

@@ -30,9 +30,10 @@ from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.errors import ErrorJudge, leaves_of
 from quorker_sim.framework.programs.verdict.lines import this_thread, users_line
 from quorker_sim.framework.step_faults import StepFaults
+from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
 from quorker_sim.real.threads import SimulatedThread, call_in_loop, in_loop, is_simulated_thread
-from quorker_sim.stories.story import NEMESIS, EventKind
+from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import key
 from quorker_sim.world.violation import Violation
@@ -121,14 +122,17 @@ class ProgramProcess(Process):
     def own_memory(self) -> Memory:
         """Give the process its own memory if it has none. Call this in a thread of the process."""
         if self.memory is None:
-            self.memory = Memory(self._on_print, self.memories.libraries)
+            self.memory = Memory(self.on_print, self.memories.libraries)
             self.memories.use(self.memory)
             self.memory.claim_imported()
         return self.memory
 
-    def _on_print(self, line: str) -> None:
-        if not self.is_dead:
-            self.site.tell(self.name, EventKind.NOTE, f"prints: {line}", outlined=int(self.up.is_set()))
+    def on_print(self, text: str) -> None:
+        """Add output to the story, but not to the digest. The outline leaves out what a program
+        prints while it starts, such as a banner."""
+        details = {"outlined": 1} if self.up.is_set() else {"banner": 1}
+        for line in () if self.is_dead else filter(str.strip, text.expandtabs().splitlines()):
+            self.site.tell(self.name, EventKind.NOTE, f"prints: {harmless(line)}", NOTHING, **details)
 
     # ------------------------------------------------------------------ life and death
 

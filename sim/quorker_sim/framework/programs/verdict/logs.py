@@ -17,6 +17,7 @@ from quorker_sim.stories.story import EventKind
 from quorker_sim.world.violation import error_repr
 
 WORKER: Final = "quorker.worker"  # This logger has a warning for each attempt that is retried.
+REDIRECTED: Final = "celery.redirected"  # Celery's worker sends what a task prints to this logger.
 
 
 def _is_enabled(real: Any, logger: logging.Logger, level: int) -> bool:
@@ -36,7 +37,9 @@ def _handle(real: Any, logger: logging.Logger, record: logging.LogRecord) -> Non
 
 
 def _call_handlers(_: Any, __: logging.Logger, record: logging.LogRecord) -> None:
-    if here().site.trace.story is not None:
+    if record.name == REDIRECTED:
+        here().on_print(record.getMessage())
+    elif here().site.trace.story is not None:
         error = record.exc_info[1] if record.exc_info else None
         cause = f": {error_repr(error)}" if error is not None else ""
         _tell(f"logs: {record.getMessage().strip()}{cause}", is_grave=record.levelno >= logging.ERROR)

@@ -2,7 +2,7 @@
 
 Python raises an audit event in C before it changes a file, by whatever name or class the call has
 come. The hook that receives these events cannot be removed. It does nothing unless the caller is a
-program, or the cleanup of what a program has left behind.
+program, or the cleanup of what a program has left behind. It also hides /dev/tty.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from functools import cache, partial
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from quorker_sim.framework.programs.disk import terminal
 from quorker_sim.framework.programs.disk.files import CHANGING, STREAMS
 from quorker_sim.framework.programs.disk.turns import TURNS
 from quorker_sim.framework.programs.processes.process import ProgramProcess, current, here, refuse
@@ -58,6 +59,8 @@ def install() -> None:
 
 def _on_event(event: str, args: tuple[Any, ...]) -> None:
     process = current() or TURNS.process_of_thread()
+    if event == "open" and (process or _importer.get()) and terminal.leads_to_terminal(args[0]):
+        terminal.fail_to_open(args[0])
     react = _on_change.get() if process is None else partial(_stop_program, process)
     if react is not None and (paths := _changed_paths(event, args)):
         caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]

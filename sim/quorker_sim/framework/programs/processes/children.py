@@ -29,6 +29,7 @@ class ChildProcess(ProgramProcess):
         shared = host.site, host.computer, host.peers, host.data_dir, host.errors, host.memories, host.steps
         super().__init__(*shared, is_client=False)
         self.host, self.program, self.ended = host, program, trio.Event()
+        self.main = program
         self.files, self.inodes, self.before_call = host.files, host.inodes, host.before_call
         self.ports, self.numbers = host.ports, host.numbers
         host.children.append(self)

@@ -8,7 +8,8 @@ thread runs at a time, so that is a swap before a step of a trio task.
 Installed libraries stay shared, because importing them at each start would be slow, and many C
 extensions cannot be imported twice. Django is the exception. It keeps the settings and the models
 of its one project in variables, so each process imports it anew, with all packages that import it.
-The same holds for Celery and Dramatiq on a simulated Redis, which keep their broker in variables.
+The same holds for SQLModel and advanced-alchemy, which keep the tables. Celery and Dramatiq on a
+simulated Redis keep their broker in variables, so they are imported anew too.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ import quorker.runtime
 from quorker_sim.framework.programs.verdict.lines import is_users
 from quorker_transport.machine import REAL, running_on, this_machine
 
-IMPORTS_DJANGO: Final = re.compile(rb"^\s*(?:from|import) django\b", re.MULTILINE)
+KEEPING_TABLES: Final = ("sqlmodel", "advanced_alchemy")
+SHARED_FRAMEWORK: Final = "litestar"  # It can import advanced-alchemy, but shared plugins build on it.
 QUORKERS_FOR_DJANGO: Final = (
     (quorker.contrib, ("django", "django_app", "django_workers")),
     (quorker.runtime, ("django_sync_orm", "django_lock_waits")),
@@ -47,6 +49,7 @@ STDERR: Final = 2
 OWN_MAIN: Final = "__simulated__"  # marks the globals of a command, which `runpy` keeps in no module
 _MISSING: Final = object()
 _large_caches: Final[dict[str, list[Any]]] = {}  # by module; searching all modules after each run is slow
+_imported_files: Final[set[object]] = set()  # the own modules of earlier runs
 
 
 class Memory:
@@ -56,6 +59,7 @@ class Memory:
     def __init__(self, tell: Callable[[str], None], libraries: Collection[str] = ()) -> None:
         self._libraries = libraries
         output = _stream(tell)
+        self._keeping_tables = tuple(each for each in KEEPING_TABLES if each in libraries)
         self.exit_handlers: list[Callable[[], object]] = []
         self.has_own_module = False  # apart from `__main__` and libraries
         self._modules: dict[str, ModuleType] = {"__main__": ModuleType("__main__")}
@@ -81,7 +85,7 @@ class Memory:
         if len(sys.modules) != self._count:
             # Code can also add a module without `__import__`.
             self._packages.update(filter(self._wants, self._undecided()))
-            self._in_use = [*filter(self._is_own, _modules_of({*self._packages, "quorker"}))]
+            self._in_use = [*filter(self.is_own, _modules_of({*self._packages, "quorker"}))]
         taken = {name: sys.modules.pop(name) for name in self._in_use if name in sys.modules}
         sys.modules.update(self._modules)
         self._in_use, self._modules, self._count = [*self._modules], taken, len(sys.modules)
@@ -91,11 +95,17 @@ class Memory:
         """Return whether these are the globals of an own module. The memory must not be in use."""
         return getattr(self._modules.get(variables.get("__name__", "")), "__dict__", None) is variables
 
+    def files(self) -> set[object]:
+        """Return the files of the imported modules that are not in use."""
+        modules = (each for name, each in self._modules.items() if name != "__main__")
+        return {getattr(each, "__dict__", {}).get("__file__") for each in modules}
+
     def clear(self) -> None:
+        _imported_files.update(self.files())
         for each in (self._modules, self._variables, self.exit_handlers):
             each.clear()
 
-    def _is_own(self, module: str) -> bool:
+    def is_own(self, module: str) -> bool:
         return module.partition(".")[0] in self._packages or f"{module}.".startswith(self._prefixes)
 
     def _undecided(self) -> set[str]:
@@ -118,16 +128,17 @@ class Memory:
             "django",
             *self._libraries,
         )
-        return self._is_own(module)
+        return self.is_own(module)
 
     def _wants(self, package: str) -> bool:
         if package in self._libraries:
             return True
         is_fixed = is_always_shared(package)
-        has_django = "django" in self._packages
+        bases = ("django",) * ("django" in self._packages)
+        bases += self._keeping_tables * (package != SHARED_FRAMEWORK)
         with running_on(REAL):
             places = () if is_fixed else places_of(package)
-            is_wanted = any(is_users(each) or (has_django and _imports_django(each)) for each in places)
+            is_wanted = any(is_users(each) or (bases and _imports_any(each, bases)) for each in places)
         if not is_wanted and (places or is_fixed or package in sys.modules):  # `sys.path` may still change.
             self._shared.add(package)
         return is_wanted
@@ -185,10 +196,12 @@ def places_of(package: str) -> list[str]:
 
 
 @cache
-def _imports_django(place: str) -> bool:
+def _imports_any(place: str, packages: tuple[str, ...]) -> bool:
+    statement = re.compile(rf"^\s*(?:from|import) (?:{'|'.join(packages)})\b".encode(), re.MULTILINE)
+    words = [f" {package}".encode() for package in packages]  # Looking for them first is much faster.
     sources = Path(place).rglob("*.py") if os.path.isdir(place) else [Path(place)] * place.endswith(".py")
     contents = (source.read_bytes() for source in sources if source.is_file())
-    return any(b" django" in content and IMPORTS_DJANGO.search(content) for content in contents)
+    return any(any(word in content for word in words) and statement.search(content) for content in contents)
 
 
 class _Output(io.RawIOBase):
@@ -219,7 +232,8 @@ class MemorySwitch(trio.abc.Instrument):
     """Puts the memory of a process in place before each step of its tasks."""
 
     def __init__(self, libraries: Collection[str] = ()) -> None:
-        self.libraries = libraries  # which each process imports anew
+        with running_on(REAL):  # Each process imports these libraries anew.
+            self.libraries = {*libraries, *filter(places_of, KEEPING_TABLES)}
         self._in_use: Memory | None = None
         self.used: set[Memory] = set()
         self.undo = ExitStack()  # what the modules of processes have left in shared ones
@@ -241,6 +255,10 @@ class MemorySwitch(trio.abc.Instrument):
         """Return whether these are the globals of a process's own module or command."""
         return OWN_MAIN in variables or any(each.owns(variables) for each in self.used)
 
+    def has_imported(self, file: str) -> bool:
+        """Return whether another process, an earlier run or the test has imported this module."""
+        return file in _imported_files or any(file in each.files() for each in self.used)
+
     def close(self) -> None:
         """Put the shared modules back after the run, and let those of the processes be freed."""
         self.use(None)
@@ -261,5 +279,5 @@ def _large_caches_in(name: str, module: object) -> list[Any]:
     processes alive. A cache with a limit may forget its entries at any time."""
     if name.partition(".")[0] in sys.stdlib_module_names or type(module) is not ModuleType:
         return []
-    caches = (each for each in [*vars(module).values()] if type(each) is type(_imports_django))
+    caches = (each for each in [*vars(module).values()] if type(each) is type(_imports_any))
     return [each for each in caches if (each.cache_info().maxsize or 0) >= LARGE_CACHE]

@@ -74,6 +74,7 @@ class ErrorJudge:
         self.is_strict = False
         self.is_healthy: Callable[[], bool] = lambda: True  # whether no fault has begun yet
         self.is_outage: Callable[[Process, BaseException], bool] = lambda _, __: False
+        self.remark_on: Callable[[Process, BaseException], str] = lambda _, __: ""  # ends a message
         self.ended_by_outage: set[str] = set()  # the hosts whose next restart may be delayed
         self.unread: dict[Future[Any], Process] = {}  # the futures of thread pools
         self._failed: list[tuple[Process, asyncio.Future[Any]]] = []
@@ -129,7 +130,7 @@ class ErrorJudge:
         if isinstance(error, SystemExit) and not error.code:
             process.kill("ends")
         elif self._unexpected(error) and (self.is_strict or not is_explained):
-            _fail(process, error, f" ({STRICT_REMEDY})" if is_explained else "")
+            _fail(process, error, f" ({STRICT_REMEDY})" if is_explained else self.remark_on(process, error))
         else:
             self._count(process, error)
             self._has_restarted = True
@@ -187,11 +188,13 @@ class ErrorJudge:
         else:
             fails = is_mistake and is_own
         if fails:
-            _fail(process, error, f" ({process.name} only logs it)" if verb == "logs" else "")
+            remark = f" ({process.name} only logs it)" if verb == "logs" else ""
+            _fail(process, error, remark + self.remark_on(process, error))
             return
-        if is_mistake or (is_healthy and not is_handled and not _follows_io_error(error)):
+        if is_mistake or (is_healthy and not is_handled and not follows_io_error(error)):
             name, when = type(error).__name__, " before any fault" if is_healthy else ""
             text = f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}{when}: {REMEDY}"
+            text += self.remark_on(process, error)
             self.evidence.suspicions.setdefault(name, text)
         self._excuse(process, error, verb)
 
@@ -256,7 +259,7 @@ def _name_of(kind: type) -> tuple[str, str]:
     return kind.__module__, kind.__qualname__
 
 
-def _follows_io_error(error: BaseException | None) -> bool:
+def follows_io_error(error: BaseException | None) -> bool:
     """Return whether a library has made this error from one of I/O, such as a timeout."""
     seen: set[int] = set()
     while error is not None and id(error) not in seen and not isinstance(error, OF_FAULTS):

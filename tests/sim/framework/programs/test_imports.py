@@ -1,0 +1,130 @@
+"""Imports behave as in plain Python, at the first start and at later ones."""
+
+import runpy
+import sys
+from importlib import import_module
+
+import pytest
+
+from quorker import App
+from tests.sim.framework.programs.running import run_call, run_script
+
+pytestmark = pytest.mark.slow
+
+TRACEBACKS = """
+import importlib, traceback
+
+def frames(statement):
+    try:
+        exec(statement)
+    except Exception as error:
+        return type(error).__name__, [(each.filename, each.name) for each in traceback.extract_tb(error.__traceback__)]
+
+WAYS = ["import {}", "from {} import x", "__import__('{}')", "importlib.import_module(name='{}')"]
+NAMES = ["absent", "json.absent", "own_shop.absent", "own_shop.broken", "own_shop.typo", "shared_broken"]
+found = {(way, name): frames(way.format(name)) for way in WAYS for name in NAMES}
+
+def result():
+    return found
+"""
+REGISTRY = """
+tables = set()
+
+def define(name):
+    if name in tables:
+        raise RuntimeError(f"{name} is already defined")
+    tables.add(name)
+"""
+DEFINES = "import registry\nregistry.define('item')\n"
+WAITS = "import time\ntime.sleep(1000)\n"
+REMARK = "has worked at an earlier start"
+
+
+@pytest.fixture(autouse=True)
+def write(tmp_path, monkeypatch):
+    def write(name, text=""):
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+
+    write("site-packages/registry.py", REGISTRY)
+    for folder in (tmp_path / "site-packages", tmp_path):
+        monkeypatch.syspath_prepend(folder)
+    monkeypatch.chdir(tmp_path)
+    yield write
+    for name, module in sys.modules.copy().items():
+        if str(getattr(module, "__dict__", {}).get("__file__")).startswith(str(tmp_path)):
+            del sys.modules[name]
+
+
+def crash(cluster, client):
+    cluster.inject("crash", "web", ms=100)
+    yield cluster.sleep(500)
+
+
+def test_a_failed_import_has_pythons_own_traceback(write, tmp_path):
+    write("tracebacks.py", TRACEBACKS)
+    write("own_shop/__init__.py")
+    write("own_shop/broken.py", "from . import absent_too\n")
+    write("own_shop/typo.py", "import json\njson.laods\n")
+    write("site-packages/shared_broken.py", "import absent\n")
+    (call,) = run_call("tracebacks:result").check().history
+    assert call.value == runpy.run_path(str(tmp_path / "tracebacks.py"))["found"]
+
+
+@pytest.mark.parametrize("options", [{}, {"app": App("shop"), "workers_on": ["web"]}])
+@pytest.mark.parametrize("library", ["sqlmodel", "advanced_alchemy"])
+def test_libraries_that_keep_tables_need_no_option(write, monkeypatch, library, options):
+    """The installed package with further tables must use the same copy as the program."""
+    monkeypatch.delitem(sys.modules, library, raising=False)
+    write(f"site-packages/{library}.py", REGISTRY)
+    write("site-packages/accounts.py", f"from {library} import define\ndefine('user')\n")
+    uses = f"import accounts, {library} as orm\norm.define('item')\nassert orm.tables == {{'user', 'item'}}\n"
+    write("web.py", uses + WAITS)
+    run_script(crash, {"web": "web.py"}, **options).check()
+
+
+@pytest.mark.parametrize("web", ["web.py", ["web.py &", "time:time"]])
+@pytest.mark.parametrize("main", [DEFINES, "import models\n"])
+def test_a_failure_of_a_restart_names_the_candidates(write, main, web):
+    write("models.py", DEFINES)
+    write("web.py", main + WAITS)
+    detail = run_script(crash, {"web": web}).violation.detail
+    assert REMARK in detail
+    assert detail.endswith("`own_packages` of Programs: registry)")
+    run_script(crash, {"web": web}, own_packages=["registry"]).check()
+
+
+@pytest.mark.parametrize("first", ["same program", "other program", "test"])
+def test_the_first_import_may_precede_the_run(write, first):
+    write("models.py", DEFINES)
+    write("migrate.py", "import models\n")
+    write("web.py", (DEFINES if first == "same program" else "import models\n") + WAITS)
+    if first == "test":
+        import_module("models")
+    else:
+        run_call(int, {"web": "web.py" if first == "same program" else "migrate.py"}).check()
+    assert REMARK in run_call(int, {"web": "web.py"}).violation.detail
+
+
+def test_a_library_that_is_not_in_the_traceback_is_a_candidate(write):
+    write("site-packages/bases.py", "from registry import define")
+    write("web.py", f"import bases\nbases.define('item')\n{WAITS}")
+    assert run_script(crash, {"web": "web.py"}).violation.detail.endswith(": registry, bases)")
+
+
+def test_code_that_has_never_worked_gets_no_remark(write):
+    write("models.py", f"{DEFINES}registry.define('item')\n")
+    write("web.py", "import models\n")
+    for _ in range(2):
+        assert REMARK not in run_call(int, {"web": "web.py"}).violation.detail
+
+
+def test_an_error_long_after_a_restart_gets_no_remark(write):
+    write("web.py", f"import time\ntime.sleep(0.3)\n{DEFINES}registry.define('item')\n")
+    assert REMARK not in run_script(crash, {"web": "web.py"}).violation.detail
+
+
+def test_a_bug_of_a_restart_without_a_library_gets_no_remark(write):
+    saves = "import os, registry\nassert not os.listdir('/data')\nos.fsync(os.open('/data/a', os.O_CREAT))\n"
+    write("web.py", saves + WAITS)
+    assert REMARK not in run_script(crash, {"web": "web.py"}).violation.detail

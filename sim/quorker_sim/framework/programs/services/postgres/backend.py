@@ -149,17 +149,21 @@ class Backend:
 
     # ------------------------------------------------------------------ the simulator's own queries
 
-    def run(self, sql: str) -> list[tuple[Any, ...]]:
-        return self.ask([Message(wire.QUERY, wire.texts(sql))])
+    def run(self, sql: str, copied: str | None = None) -> list[tuple[Any, ...]]:
+        return self.ask([Message(wire.QUERY, wire.texts(sql))], copied)
 
-    def ask(self, requests: Sequence[Message]) -> list[tuple[Any, ...]]:
+    def ask(self, requests: Sequence[Message], copied: str | None = None) -> list[tuple[Any, ...]]:
         """Return the rows for requests that end with QUERY or SYNC. Of the replies, a client sees
-        only notifications. Raises `QueryFailed`."""
+        only notifications. `copied` is the input of a COPY. Raises `QueryFailed`."""
         count = len(self.replies)
         for request in requests:
             self.put(request)
         if not self.settle():
             raise QueryFailed("it would wait for a lock of an open transaction")
+        if self.is_copying and copied is not None:
+            self.put(Message(wire.COPY_DATA, copied.encode(errors="surrogateescape")))
+            self.put(Message(wire.COPY_DONE))
+            self.settle()
         if self.is_copying:
             raise QueryFailed("COPY FROM STDIN has no input here; use INSERT")
         replies = [reply for _, reply in self.replies[count:]]

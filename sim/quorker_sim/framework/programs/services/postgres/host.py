@@ -14,6 +14,7 @@ from quorker_sim.framework.programs.processes.named import Program, program_of
 from quorker_sim.framework.programs.services.postgres import catalog
 from quorker_sim.framework.programs.services.postgres.backend import QueryFailed, connect
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
+from quorker_sim.framework.programs.services.postgres.dumps import Query, queries_of
 from quorker_sim.framework.programs.services.postgres.installation import find_programs
 from quorker_sim.framework.programs.services.postgres.server import (
     Image,
@@ -29,6 +30,11 @@ from quorker_sim.world.clock import EPOCH_MS
 NAME_BYTES_MAX: Final = 63
 REACHES_OUTSIDE: Final = re.compile(
     r"dblink|\w+_fdw|pl\w+u|plproxy|plsh|pglogical|adminpack|http|pg_net|pg_cron"
+)
+OF_OTHER_ROLES: Final = re.compile(r'role ".*" does not exist|must be (member of|able to SET) (role|ROLE)')
+ROLE_REMEDY: Final = (
+    "if that role owns the database, pass it as user=... to Postgres. "
+    "Otherwise run pg_dump with --no-owner --no-privileges, or create the role first in `sql`"
 )
 
 
@@ -68,7 +74,8 @@ class Postgres(Service):
     Args:
         setup: A program that prepares the database, such as "manage.py migrate", or a list of
             commands. It runs in a simulation without faults, and reaches the host by its name.
-        sql: Statements that prepare the database, separated by semicolons.
+        sql: Statements that prepare the database, separated by semicolons. This can be the plain
+            output of `pg_dump`, with or without data. The statements run as `user`.
         user: The owner of the database, who is no superuser. Any password is accepted.
         database: The name of the only database.
         extensions: Installed extensions that only a superuser can create, such as "vector".
@@ -94,12 +101,13 @@ class Postgres(Service):
             raise InvalidInput(f"setup is {setup!r}: pass a function, or commands without &")
         if type(sql) is not str or "\0" in sql:
             raise InvalidInput(f'sql is {sql!r:.80}: pass text, such as Path("schema.sql").read_text()')
-        self._setup, self._sql = main, rewritten(sql.removeprefix("\ufeff"))
-        for refusal in self._sql.refusals:
+        parts = [(rewritten(each.sql), each.rows) for each in queries_of(sql)]
+        self._setup, self._queries = main, [Query(text.sql, rows) for text, rows in parts]
+        for refusal in (each for text, _ in parts for each in text.refusals):
             raise InvalidInput(f"the sql of Postgres {refusal}")
         self._user, self._database = _checked_name("user", user), _checked_name("database", database)
         self._extensions = _checked_extensions(extensions)
-        self._doubts = {each: f"the sql of Postgres {each}" for each in self._sql.doubts}
+        self._doubts = {each: f"the sql of Postgres {each}" for text, _ in parts for each in text.doubts}
         self._prepared: tuple[Path, Image] | None = None
 
     def prepare(self, host: str, run_setup: RunSetup) -> None:
@@ -110,7 +118,8 @@ class Postgres(Service):
             try:
                 self._create(server)
             except QueryFailed as error:
-                raise InvalidInput(f"the database of {host} cannot be prepared: {error}") from None
+                remedy = f": {ROLE_REMEDY}" if OF_OTHER_ROLES.match(str(error)) else ""
+                raise InvalidInput(f"the database of {host} cannot be prepared: {error}{remedy}") from None
             if self._setup is not None:
                 self._doubts |= run_setup(_InSetup(self.port, server, self._database), self._setup)
             self._prepared = programs, server.shut_down()
@@ -121,7 +130,7 @@ class Postgres(Service):
         extensions = (f"CREATE EXTENSION IF NOT EXISTS {catalog.quoted(name)}" for name in self._extensions)
         _run(server, catalog.ADMIN, "template1", catalog.ownership(self._user, self._database))
         _run(server, catalog.ADMIN, self._database, [*catalog.removal("template1"), *extensions])
-        _run(server, self._user, self._database, ["SET seed = 0", self._sql.sql])
+        _run(server, self._user, self._database, ["SET seed = 0", *self._queries])
 
     def open(self, undo: ExitStack) -> Bridge:
         assert self._prepared is not None
@@ -154,10 +163,10 @@ def _empty_image(programs: Path) -> Image:
         return server.shut_down()
 
 
-def _run(server: Server, user: str, database: str, statements: Iterable[str]) -> None:
+def _run(server: Server, user: str, database: str, statements: Iterable[str | Query]) -> None:
     with closing(connect(server, user, database)) as backend:
-        for sql in statements:
-            backend.run(sql)
+        for each in statements:
+            backend.run(*(Query(each) if isinstance(each, str) else each))
         if not backend.is_idle:
             raise QueryFailed("its sql leaves a transaction open; end it with COMMIT")
 

@@ -78,9 +78,8 @@ class Token(NamedTuple):
         return self.start + len(self.text)
 
 
-def tokens_of(sql: str) -> Iterator[Token]:
+def tokens_of(sql: str, at: int = 0) -> Iterator[Token]:
     """Yield everything but spaces and comments. An open quote or comment reaches to the end."""
-    at = 0
     while found := TOKEN.search(sql, at):
         at = _end_of_comment(sql, found.start()) if found[0] == "/*" else found.end()
         if found.lastgroup != "comment":

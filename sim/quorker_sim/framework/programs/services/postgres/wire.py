@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 # What a client sends. Its first message has no kind.
 STARTUP, QUERY, FUNCTION_CALL, TERMINATE = "", "Q", "F", "X"
 PARSE, BIND, DESCRIBE, EXECUTE, CLOSE, FLUSH, SYNC = "P", "B", "D", "E", "C", "H", "S"
-COPY_DONE, COPY_FAIL = "c", "f"
+COPY_DATA, COPY_DONE, COPY_FAIL = "d", "c", "f"
 
 # What the server sends.
 READY, ERROR, NOTIFICATION, BACKEND_KEY, SETTING = "Z", "E", "A", "K", "S"

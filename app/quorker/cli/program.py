@@ -21,6 +21,7 @@ from quorker_core.errors import (
     EXIT_REFUSED,
     EXIT_TIMEOUT,
     EXIT_USAGE,
+    InvalidInput,
     QuorkerError,
 )
 
@@ -252,7 +253,7 @@ def _end_of_pipe() -> int:
 
 def _fail(error: BaseException, message: str, exit_code: int) -> int:
     from quorker.cli.output import print_note
-    from quorker.cli.user_tracebacks import print_user_traceback
+    from quorker.cli.user_tracebacks import print_notes_of, print_user_traceback
 
     print_user_traceback(error)
     try:
@@ -260,4 +261,6 @@ def _fail(error: BaseException, message: str, exit_code: int) -> int:
     except BrokenPipeError:
         _end_of_pipe()
         print_note(message)
+    if isinstance(error, InvalidInput):
+        print_notes_of(error)
     return exit_code

@@ -28,14 +28,24 @@ _HOOK_CALLERS: Final = {
 def print_user_traceback(error: BaseException) -> None:
     """Print the traceback on stderr if an import or a hook of the user has raised the error."""
     if frames := _user_frames(error):
-        lines = "".join(format_exception(type(error), error, frames)).removesuffix("\n").split("\n")
-        with suppress(OSError):  # A closed pipe must not change the exit code.
-            print(*map(printable, lines), sep="\n", file=sys.stderr, flush=True)
+        _print_lines("".join(format_exception(type(error), error, frames)).removesuffix("\n"))
     elif isinstance(error, BaseExceptionGroup):
         for member in cast("BaseExceptionGroup[BaseException]", error).exceptions:
             print_user_traceback(member)
     elif isinstance(error.__cause__, QuorkerError | ImportError):  # quorker has added to the message.
         print_user_traceback(error.__cause__)
+
+
+def print_notes_of(error: BaseException) -> None:
+    """Print the notes of an error, such as the traceback of a simulated program, unless the
+    error's own traceback has shown them."""
+    for note in () if _user_frames(error) else getattr(error, "__notes__", ()):
+        _print_lines(note)
+
+
+def _print_lines(text: str) -> None:
+    with suppress(OSError):  # A closed pipe must not change the exit code.
+        print(*map(printable, text.split("\n")), sep="\n", file=sys.stderr, flush=True)
 
 
 def _user_frames(error: BaseException) -> TracebackType | None:

@@ -521,6 +521,7 @@ class Case:
     moves: tuple[Move, ...] = ()
     cold_start: bool = False  # a simulation's times count from its start, and not from the end of its setup
     resets_clocks: bool = False  # with `Programs`: set the clocks right when all faults end
+    waits_for_servers: bool = False  # with `Programs`: a connection in `setup` waits until its server listens
 
     @property
     def nodes(self) -> range:
@@ -584,3 +585,4 @@ class RunReport:
     setup_ns: int = 0  # when the setup of a `Simulation` ended; the times of its case count from then
     missed: tuple[int, ...] = ()  # the positions in `case.plan` of the faults that had no effect
     simpler_plan: tuple[Fault, ...] | None = None  # for shrinking: a plan that strikes at the same steps
+    fails_early: bool = False  # whether a `Simulation` has failed before its first request and fault

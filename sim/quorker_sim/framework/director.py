@@ -83,6 +83,7 @@ class Director:
 
     def __init__(self, parts: Mapping[str, Part], cluster: SimulatedCluster) -> None:
         self.cluster = cluster
+        self.has_begun = False  # whether a request or a custom fault of the case has begun
         self._story = cluster.story
         self._oracles: dict[str, Oracle] = {}
         self._background: dict[str, Background] = {}
@@ -122,6 +123,7 @@ class Director:
     def _perform(self, step: CustomStep, origin_ns: int) -> ProcessGenerator:
         cluster, part, draw = self.cluster, self._oracles[step.name], _UsersStream(step.draw, step.name)
         yield cluster.env.until(origin_ns + step.at_ns)
+        self.has_begun = True
         if self._story is not None:
             self._story.follow(NOTHING)
         if isinstance(part, Workload):

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 
 SHRINK_RUNS: Final = 150
 DETERMINISTIC: Final = "runs are deterministic"
+BEFORE_REQUESTS: Final = "it fails before the first request and the first fault"
 UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
 
 
@@ -116,7 +117,8 @@ class SimulationRun(Pictures):
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
         story = "\n".join([self.outline(), *consequences_in(self.case, self.violation), *unreliable])
-        self.violation.__notes__ = [f"\n{describe(self.case)}:\n{story}\n", f"Again: {self.replay}"]
+        heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
+        self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
         STEERING.raised = self
         raise self.violation.with_traceback(None)
 

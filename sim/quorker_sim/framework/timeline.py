@@ -205,9 +205,19 @@ class Timeline:
         sometimes = {**report.sometimes, **+evidence.sometimes}
         plan = enumerate(self._plan)
         missed = tuple(at for at, fault in plan if at in report.missed or fault.kind not in evidence.struck)
+        fails_early = report.violation is not None and self._is_early()
         return replace(
-            report, sometimes=sometimes, setup_ns=self._origin_ns or 0, missed=missed
+            report, sometimes=sometimes, setup_ns=self._origin_ns or 0, missed=missed, fails_early=fails_early
         ), self.cluster
+
+    def _is_early(self) -> bool:
+        """Return whether nothing has acted yet that shrinking could remove. After the setup, that
+        is only known of the real stack, because the other engines lose messages at once."""
+        case = self._case
+        if self._origin_ns is None:
+            return not case.cold_start
+        has_acted = self.director.has_begun or self.cluster.faults_end_ns is not None
+        return case.real and self._takes_faults and not (has_acted or case.traps or case.ops)
 
     def _with_step_faults(self, report: RunReport) -> RunReport:
         """Add the faults that have struck at steps, which the engine has not counted."""

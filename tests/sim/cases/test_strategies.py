@@ -100,6 +100,7 @@ OTHERS: Final = {
     "simulation",
     "cold_start",
     "resets_clocks",
+    "waits_for_servers",
     "custom",
 }
 T = TypeVar("T")

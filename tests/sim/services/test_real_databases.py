@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import socket
 import tempfile
 import threading
@@ -186,7 +187,8 @@ def test_shared_module_cannot_connect_while_a_program_imports_it(driver, real, t
         f"import asyncio, {driver}\n{CONNECTING[driver].format(**vars(real))}"
     )
     monkeypatch.syspath_prepend(tmp_path)
-    assert "imports a shared module at connects.py:2" in real.refusal_of(lambda: __import__("connects"))
+    refusal = real.refusal_of(lambda: __import__("connects"))
+    assert re.search(r"imports a shared module in \w+/\w+\.py:\d+, called at connects.py:2: ", refusal)
 
 
 def test_drivers_on_sockets_reach_neither_the_port_nor_the_socket(real):

@@ -30,7 +30,8 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.framework.seed_runs import Budget, seed_range
 from quorker_sim.framework.simulation import search_within, simulation_at
-from quorker_sim.framework.simulation_run import SHRINK_RUNS, SimulationRun
+from quorker_sim.framework.simulation_run import BEFORE_REQUESTS, SHRINK_RUNS, SimulationRun
+from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
@@ -61,8 +62,9 @@ def run_tests(
 ) -> int:
     """Test your state machine, App or programs under faults. Exit code 1 means a broken guarantee.
 
-    The first failing run is shrunk, printed as a story, and saved as a scenario file. A pass says
-    what was tested. The exit code is also 1 if no run reaches a situation of `sometimes`.
+    The first failing run is shrunk, printed as a story, and saved as a scenario file. A run that
+    fails before its first request and its first fault is not shrunk. A pass says what was tested.
+    The exit code is also 1 if no run reaches a situation of `sometimes`.
 
     Ctrl-C stops after the current runs, and reports what was found.
     """
@@ -79,8 +81,7 @@ def run_tests(
                 warn(warning)
             document = _document(found, warnings)
             if found.failure is not None:
-                _announce_shrinking(found.failure, runs)
-                smallest = found.failure.shrink(runs, is_stopped=budget.is_stopped)
+                smallest = _shrunk(found.failure, runs, budget)
                 document["interrupted"] = bool(came)
                 return _report_failure(found.failure, smallest, to, document, output)
             if came:
@@ -89,10 +90,13 @@ def run_tests(
         return _judge_pass(found, document, output)
 
 
-def _announce_shrinking(failure: SimulationRun, runs: int) -> None:
+def _shrunk(failure: SimulationRun, runs: int, budget: Budget) -> SimulationRun:
     """Shrinking can take minutes, so tell a person at a terminal that the search has succeeded."""
+    if failure.report.fails_early:
+        return failure
     if sys.stderr.isatty():
         print_note(f"seed {failure.case.seed} fails; shrinking it with up to {runs} runs, or until Ctrl-C")
+    return failure.shrink(runs, is_stopped=budget.is_stopped)
 
 
 def _document(found: Search, warnings: list[str]) -> dict[str, object]:
@@ -142,7 +146,7 @@ def _report_failure(
         output,
         {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},
         f"seed {seed} breaks {failure.violation}",
-        f"shrunk to {describe(smallest.case)}:",
+        f"{BEFORE_REQUESTS}:" if failure.report.fails_early else f"shrunk to {describe(smallest.case)}:",
         *(
             "",
             *story,
@@ -206,4 +210,6 @@ def _traceback_of(run: SimulationRun) -> list[str]:
     error = run.violation.__cause__ if run.violation is not None else None
     if error is None or isinstance(error, AssertionError):
         return []
+    if run.report.fails_early:  # The story says little, and libraries wrap the errors of a start.
+        return ["", *traceback_lines(error)]
     return ["", *"".join(traceback.format_exception(error, limit=-3, chain=False)).splitlines()]

@@ -212,6 +212,7 @@ class ProgramSocket(socket.socket):
             self.bind(self._address)
         self._backlog = self._backlog or deque()
         self.process.host.has_listened = True
+        self.process.host.listened_ports.add(self._address[1])
 
     def accept(self) -> tuple[ProgramSocket, Address]:
         return self._perform("accept", EVENT_READ, self._accept)
@@ -269,6 +270,8 @@ class ProgramSocket(socket.socket):
         await trio.sleep(process.latency(site.case.network))
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
+        if process.wait_for_server is not None:
+            await process.wait_for_server(name, port, lambda: self._number >= 0)
         peer = process.peers[name]
         listener: ProgramSocket | None = None if peer.is_dead else peer.ports.get(port)
         host = LOOPBACK if host == ANY else host

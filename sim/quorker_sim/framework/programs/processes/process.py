@@ -18,7 +18,7 @@ from functools import partial
 from itertools import count
 from random import Random
 from traceback import walk_stack
-from typing import Any, Final, NoReturn, TypeVar
+from typing import Any, Final, NoReturn, TypeAlias, TypeVar
 from weakref import WeakKeyDictionary
 
 import trio
@@ -28,7 +28,7 @@ from quorker_sim.framework.programs.processes.main_thread import MainThread
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.errors import ErrorJudge, leaves_of
-from quorker_sim.framework.programs.verdict.lines import this_thread, users_line
+from quorker_sim.framework.programs.verdict.lines import place_of_call, this_thread
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
@@ -40,6 +40,7 @@ from quorker_sim.world.violation import Violation
 from quorker_transport.machine import running_on, this_machine
 
 T = TypeVar("T")
+ServerWait: TypeAlias = Callable[[str, int, Callable[[], bool]], Awaitable[None]]
 FIRST_DESCRIPTOR: Final = 1_000_000  # No real file descriptor is as high.
 GRACE_SECONDS: Final = 5  # how long a program may handle SIGTERM
 POWER_LOSS: Final = "loses power"
@@ -99,6 +100,8 @@ class ProgramProcess(Process):
         self._left_behind: Directory | None = None
         earlier = peers.get(self.name)
         self.started_ns, self.has_listened = site.now_ns(), False
+        self.listened_ports: set[int] = set()
+        self.wait_for_server: ServerWait | None = None  # delays the connections of a client
         self.is_server: bool = earlier is not None and (earlier.is_server or earlier.has_listened)
         self.served_ns = -math.inf  # when it last asked a database or Redis
         self.inodes: dict[str, Any] = {} if earlier is None else {**earlier.inodes}
@@ -326,7 +329,7 @@ def block_for(what: str, wait: Callable[[], Awaitable[object]], timeout: float |
 def refuse(act: str, remedy: str) -> NoReturn:
     """Fail the run because the program does what cannot be simulated. The verdict stands even if
     the program catches the error."""
-    process, line = here(), users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
-    violation = Violation(STAYING, f"{process.name} {act} at {line}: {remedy}")
+    process, place = here(), place_of_call(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
+    violation = Violation(STAYING, f"{process.name} {act} {place}: {remedy}")
     in_loop(partial(process.site.fail, violation))
     raise violation

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Iterator, Sequence
-from pathlib import Path
 from types import FrameType
 from typing import Any, TypeAlias
 
 import trio
 
-from quorker_sim.framework.programs.verdict.lines import is_users
+from quorker_sim.framework.programs.verdict.lines import is_users, path_of
 from quorker_sim.real.cancellation import stepped_by
 from quorker_sim.real.devices import Process
 from quorker_transport.machine import this_machine
@@ -58,7 +57,7 @@ def place_of(stack: Stack) -> str:
     users = library = primitive = ""
     for frame, line in stack:
         name, package = frame.f_code.co_qualname.rpartition("<locals>.")[2], _package_of(frame)
-        place = f"{name} at {Path(frame.f_code.co_filename).name}:{line}"
+        place = f"{name} at {path_of(frame)}:{line}"
         if package in ("trio", "anyio") or (package in sys.stdlib_module_names and not is_users_frame(frame)):
             primitive = primitive or ("" if "__" in name else name)
         elif is_users_frame(frame):

@@ -1,0 +1,27 @@
+"""Formats the error of a user's code with its causes."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from traceback import StackSummary, TracebackException
+from typing import Final
+
+import quorker_sim
+
+OF_SIMULATOR: Final = (str(Path(quorker_sim.__file__).parent), "<frozen runpy>", "<frozen importlib")
+OF_THREADS: Final = ("outcome", "_impl.py")  # It passes on the error of a simulated thread.
+
+
+def traceback_lines(error: BaseException) -> list[str]:
+    """Return the lines that Python would print, without the frames of the simulator. Control
+    characters are not escaped."""
+    pending = [whole := TracebackException.from_exception(error)]
+    while pending:
+        each = pending.pop()
+        each.stack = StackSummary(frame for frame in each.stack if _is_shown(frame.filename))
+        pending += filter(None, (each.__cause__, each.__context__, *(each.exceptions or ())))
+    return "".join(whole.format()).splitlines()
+
+
+def _is_shown(file: str) -> bool:
+    return not file.startswith(OF_SIMULATOR) and Path(file).parts[-2:] != OF_THREADS

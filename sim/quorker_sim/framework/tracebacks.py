@@ -6,9 +6,7 @@ from pathlib import Path
 from traceback import StackSummary, TracebackException
 from typing import Final
 
-import quorker_sim
-
-OF_SIMULATOR: Final = (str(Path(quorker_sim.__file__).parent), "<frozen runpy>", "<frozen importlib")
+OF_SIMULATOR: Final = (str(Path(__file__).parents[1]), "<frozen runpy>", "<frozen importlib")
 OF_THREADS: Final = ("outcome", "_impl.py")  # It passes on the error of a simulated thread.
 
 

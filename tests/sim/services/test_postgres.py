@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from random import Random
+from warnings import catch_warnings
 
 import asyncpg
 import psycopg
@@ -89,6 +90,66 @@ def test_timeouts_strike_in_simulated_time():
             assert timed(next, idle.notifies())[1] == 4
 
     value_on_db(wait)
+
+
+def warnings_of(function):
+    class Once(Workload):
+        requests = 1
+
+        def setup(self, client):
+            call = yield client.call(function, timeout_ms=20_000)
+            assert call.ok, call.error
+
+        def request(self, client, draw):
+            yield client.call(int)
+
+    with catch_warnings(action="ignore", category=SimulationWarning):
+        search = Simulation(Programs({"db": DB}), Once, faults=[]).search(1)
+    assert search.failure is None
+    return " ".join(each for each in search.warnings if "in PostgreSQL" in each)
+
+
+@pytest.mark.parametrize(
+    ("of_waiter", "of_victim", "words"),
+    [
+        ("lock_timeout=0", "lock_timeout=500", "lock_timeout may strike first (55P03)"),
+        ("lock_timeout=2500", "lock_timeout=0", "lock_timeout may strike first (55P03)"),
+        ("lock_timeout=0", "statement_timeout=500", "statement_timeout may strike first (57014)"),
+        ("lock_timeout=5000", "lock_timeout=2000", ""),
+    ],
+)
+def test_deadlock_that_a_timeout_could_end_first_gets_a_warning(of_waiter, of_victim, words):
+    def collide():
+        waiter, victim = (connect(options=f"-c {each}") for each in (of_waiter, of_victim))
+        with waiter, victim, ThreadPoolExecutor() as pool:
+            waiter.execute(f"BEGIN; {WAIT} WHERE id = 1")
+            victim.execute(f"BEGIN; {WAIT} WHERE id = 2")
+            pool.submit(waiter.execute, WAIT)
+            time.sleep(2)
+            assert timed(victim.execute, WAIT) == ("DeadlockDetected", 0)
+
+    warnings = warnings_of(collide)
+    assert words in warnings if words else not warnings
+
+
+@pytest.mark.parametrize(
+    ("sql", "error", "warns"),
+    [
+        (f"DO $$ BEGIN {WAIT}; EXCEPTION WHEN OTHERS THEN END $$", "LockNotAvailable", True),
+        (
+            "DO $$ BEGIN PERFORM FROM t FOR UPDATE NOWAIT; EXCEPTION WHEN lock_not_available THEN END $$",
+            None,
+            False,
+        ),
+        (WAIT, "LockNotAvailable", False),
+    ],
+)
+def test_lock_timeout_that_a_handler_would_catch_gets_a_warning(sql, error, warns):
+    def wait():
+        with holder(), connect(options="-c lock_timeout=500") as db:
+            assert timed(db.execute, sql)[0] == error
+
+    assert ("WHEN lock_not_available or OTHERS" in warnings_of(wait)) == warns
 
 
 def test_locks_isolation_and_notifications_are_those_of_postgresql():

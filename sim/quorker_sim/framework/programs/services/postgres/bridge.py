@@ -291,7 +291,12 @@ class Bridge(Engine[SqlSession]):
             )
         if expired is not None and code in INTERRUPTED:
             code, message = expired.code, expired.message
+            if expired is timeouts.LOCK and "PL/pgSQL function" in error.get(wire.CONTEXT, ""):
+                session.doubt(timeouts.IN_FUNCTION)
         if code == DEADLOCK and wire.DETAIL in error:
+            cycle = map(int, PROCESS_ID.findall(error[wire.DETAIL]))
+            for member in filter(None, map(self._by_pid.get, cycle)):
+                member.doubt_deadlock(self._now)
             error[wire.DETAIL] = PROCESS_ID.sub(
                 lambda pid: str(self._number_of(int(pid[0]))), error[wire.DETAIL]
             )

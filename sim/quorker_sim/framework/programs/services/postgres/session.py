@@ -144,6 +144,17 @@ class SqlSession(Session):
                 raise self.refusal(f"sets {timeout.name} to {value!r:.80}: write a duration such as '5s'")
             self._limits[timeout] = seconds or math.inf
 
+    def doubt_deadlock(self, now: float) -> None:
+        """Warn if a timeout could strike before a real server finds the deadlock."""
+        left = {self.timeout: self.expires_at - now}
+        if not self.is_parked:  # This is the victim, whose wait has just begun.
+            left = {
+                timeouts.LOCK: self._limits[timeouts.LOCK],
+                timeouts.STATEMENT: self._limits[timeouts.STATEMENT] - (now - self._statement_at),
+            }
+        for timeout in (each for each in left if left[each] <= timeouts.DEADLOCK_SECONDS):
+            self.doubt(timeouts.before_deadlock_words(timeout))
+
     def plan_timeout(self, now: float) -> None:
         """Find the first timeout that can strike before the backend runs again."""
         backend = self.backend

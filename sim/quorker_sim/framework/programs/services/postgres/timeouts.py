@@ -40,6 +40,19 @@ TIMEOUTS: Final = {each.name: each for each in (STATEMENT, LOCK, TRANSACTION, ID
 IN_OPTIONS: Final = re.compile(
     rf"((?:^|\s)(?:-c\s*|--))(?=(?:{'|'.join(TIMEOUTS).replace('_', '[-_]')})=)", re.IGNORECASE
 )
+DEADLOCK_SECONDS: Final = 1  # A real server looks for a deadlock after so long a wait.
+IN_FUNCTION: Final = (
+    "reaches its lock_timeout in PL/pgSQL, where the simulation cancels the statement: unlike on a real "
+    "server, EXCEPTION WHEN lock_not_available or OTHERS does not catch that; if the function has such a "
+    "handler, use NOWAIT or handle the error in the program"
+)
+
+
+def before_deadlock_words(timeout: Timeout) -> str:
+    return (
+        f"is in a deadlock, which the simulation reports at once (40P01); a real server looks for it after "
+        f"a second, so the {timeout.name} may strike first ({timeout.code}): handle both errors"
+    )
 
 
 def seconds_of(value: str) -> float | None:

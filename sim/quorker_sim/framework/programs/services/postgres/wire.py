@@ -26,7 +26,7 @@ LAST_REPLIES: Final = {
 }
 """Holds, for each request that has an answer, the replies that complete it."""
 IDLE, FAILED = b"I", b"E"  # two bodies of READY
-CODE, MESSAGE, DETAIL = "C", "M", "D"  # the fields of ERROR
+CODE, MESSAGE, DETAIL, CONTEXT = "C", "M", "D", "W"  # the fields of ERROR
 VERSION_3, CANCEL, ENCRYPTIONS = 3 << 16, 80_877_102, (80_877_103, 80_877_104)  # how STARTUP begins
 STARTUP_BYTES: Final = range(8, 10_001)
 NO_ENCRYPTION: Final = b"N"

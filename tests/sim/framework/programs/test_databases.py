@@ -5,7 +5,7 @@ import os
 import sqlite3
 import threading
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 import pytest
@@ -148,6 +148,79 @@ def test_database_in_memory_may_attach_another_and_use_functions_as_factories():
             return {each.execute("select 'it''s; attach the file'").fetchone()[0] for each in cursors}
 
     assert value_of(call) == {"it's; attach the file"}
+
+
+def test_statements_that_attach_no_file_work():
+    def call():
+        with closing(sqlite3.connect("/data/db")) as db, closing(sqlite3.connect(":memory:")) as copy:
+            db.executescript("create table t (n); vacuum; vacuum main; attach '' as a")
+            db.execute("/* ? */ attach ?2 as ?1", ["it's", "file::memory:"])
+            db.execute("insert into t values (?) -- attach", [0.1 + 0.2])
+            db.commit()
+            copy.deserialize(db.serialize())
+            names = [row[1] for row in db.execute("pragma database_list") if row[1] != "temp"]
+            return names, copy.execute("select n from t").fetchall()
+
+    assert value_of(call) == (["main", "a", "it's"], [(0.1 + 0.2,)])
+
+
+def test_own_authorizer_decides_first():
+    def hide(action, name, *_):
+        if (action, name) == (sqlite3.SQLITE_READ, "t"):
+            return sqlite3.SQLITE_IGNORE
+        return sqlite3.SQLITE_DENY if action == sqlite3.SQLITE_ATTACH else sqlite3.SQLITE_OK
+
+    class Hiding(sqlite3.Connection):
+        def __init__(self, *args, **named):
+            super().__init__(*args, **named)
+            sqlite3.Connection.set_authorizer(self, hide)
+
+    def call():
+        with closing(sqlite3.connect(":memory:", factory=Hiding)) as db:
+            db.executescript("create table t (n); insert into t values (1)")
+            with pytest.raises(sqlite3.DatabaseError, match="not authorized"):
+                db.execute("attach '/data/other' as a")
+            hidden = db.execute("select n from t").fetchone()
+            db.set_authorizer(None)
+            return hidden, db.execute("select n from t").fetchone()
+
+    assert value_of(call) == ((None,), (1,))
+
+
+WAYS_TO_ATTACH = {
+    "byte order mark": lambda db, path: db.executescript(f"\ufeffattach '{path}' as a"),
+    "cursor from its class": lambda db, path: sqlite3.Cursor(db).execute("attach ? as a", [path]),
+    "cursor from a function": lambda db, path: db.cursor(partial(sqlite3.Cursor)).execute(
+        "vacuum into ?", [path]
+    ),
+    "expression": lambda db, path: db.execute("attach ? || ? as a", ["", path]),
+    "second parameter": lambda db, path: db.execute("attach ?2 as ?1", [":memory:", path]),
+    "same statement again": lambda db, path: [
+        db.execute("attach ? as ?", each) for each in (["", "a"], [path, "b"])
+    ],
+}
+WAYS_TO_LOSE_THE_GUARD = {
+    "none": lambda db: db.set_authorizer(None),
+    "allow all": lambda db: db.set_authorizer(lambda *_: sqlite3.SQLITE_OK),
+    "through the class": lambda db: sqlite3.Connection.set_authorizer(db, None),
+    "deserialize": lambda db: sqlite3.Connection.deserialize(db, db.serialize()),
+}
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+@pytest.mark.parametrize("way", [*WAYS_TO_ATTACH, *WAYS_TO_LOSE_THE_GUARD])
+def test_guard_of_attach_holds_even_if_its_error_is_caught(way, is_async, tmp_path):
+    def call():
+        with closing(sqlite3.connect(":memory:")) as db, suppress(Exception):
+            db.execute("create table t (n)")
+            WAYS_TO_LOSE_THE_GUARD.get(way, id)(db)
+            WAYS_TO_ATTACH.get(way, WAYS_TO_ATTACH["byte order mark"])(db, str(tmp_path / "db"))
+
+    async def call_in_loop():
+        call()
+
+    assert "uses ATTACH or VACUUM INTO" in str(run_call(call_in_loop if is_async else call).violation)
+    assert not [*tmp_path.iterdir()]
 
 
 @pytest.mark.parametrize(

@@ -18,17 +18,19 @@ import re
 import sqlite3
 import stat
 import threading
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import closing, suppress
-from functools import cached_property, lru_cache, partial
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, closing, suppress
+from functools import cached_property, lru_cache, partial, partialmethod
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, Final, TypeVar, cast
+from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 from weakref import WeakSet, ref
 
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.disk import files, overlay
+from quorker_sim.framework.programs.disk.attaching import Authorizer, authorize, with_literals
+from quorker_sim.framework.programs.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
 from quorker_sim.real.threads import in_loop
@@ -52,18 +54,19 @@ COMMITTING: Final = re.compile(r"\s*(commit|end)\b", re.IGNORECASE)
 READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
 RETURNING: Final = re.compile(r"\breturning\b", re.IGNORECASE)
 SETTING_TIMEOUT: Final = re.compile(r"pragma\s+(?:\w+\.)?busy_timeout\s*[=(]\s*['\"]?(\d+)", re.IGNORECASE)
-TOKENS: Final = re.compile(
-    r"""--[^\n]*|/\*.*?\*/|((?:'[^']*')+|"[^"]*"|`[^`]*`|\[[^]]*]|[?:@$]?\w+|\S)""", re.DOTALL
-)  # Comments match as "".
-IN_MEMORY: Final = ("", ":memory:", "file::memory:")
 _connect: Final = sqlite3.connect
+_REAL_METHODS: Final = {
+    name: method
+    for name, method in vars(sqlite3.Connection).items()
+    if name in ("set_authorizer", "deserialize")
+}
 
 
 class _Cursor(sqlite3.Cursor):
     connection: _Connection  # pyright: ignore[reportIncompatibleMethodOverride]
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
-        return self.connection.perform(sql, partial(super().execute, sql, parameters), parameters)
+        return self.connection.perform(sql, partial(super().execute, *with_literals(sql, parameters)))
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Any:
         return self.connection.perform(sql, partial(super().executemany, sql, [*parameters]))
@@ -74,6 +77,8 @@ class _Cursor(sqlite3.Cursor):
 
 class _Connection(sqlite3.Connection):
     """Makes each statement a point at which other threads may run, and a crash may strike."""
+
+    _own_authorizer: Authorizer | None = None
 
     @cached_property
     def cursors(self) -> WeakSet[sqlite3.Cursor]:
@@ -86,9 +91,22 @@ class _Connection(sqlite3.Connection):
         self._process, self._busy_seconds, self._has_read = process, timeout, False
         self._thread = threading.current_thread() if checks_thread else None
         process.at_end.append(partial(_abandon, ref(self)))
+        _Connection.set_authorizer(self, self._own_authorizer)  # A constructor may have set one.
         _replace_functions(self, process)
         if process.site.trace.story is not None:
             self.set_trace_callback(partial(_narrate, process))
+
+    def set_authorizer(self, authorizer_callback: Authorizer | None) -> None:
+        _REAL_METHODS["set_authorizer"](self, partial(authorize, authorizer_callback))
+        self._own_authorizer = authorizer_callback
+
+    def deserialize(self, data: Any, /, *, name: str = "main") -> None:
+        """SQLite does this with an `ATTACH x` that opens no file."""
+        _REAL_METHODS["set_authorizer"](self, self._own_authorizer)
+        try:
+            _REAL_METHODS["deserialize"](self, data, name=name)
+        finally:
+            _Connection.set_authorizer(self, self._own_authorizer)
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         self._require_use()
@@ -142,13 +160,11 @@ class _Connection(sqlite3.Connection):
                 "SQLite objects created in a thread can only be used in that same thread"
             )
 
-    def perform(self, sql: str, call: Callable[[], T], parameters: Any = (), *, is_script: bool = False) -> T:
+    def perform(self, sql: str, call: Callable[[], T], *, is_script: bool = False) -> T:
         """Make the call that executes `sql`."""
         if not hasattr(self, "_process"):
             return call()
         self._require_use()
-        if _opens_file(sql, parameters):
-            refuse("uses ATTACH or VACUUM INTO", "give each SQLite file its own connection")
         if not WITHOUT_DATA.match(sql):
             pause()
         writes_alone = not self.in_transaction and bool(WRITING.match(sql))
@@ -214,28 +230,16 @@ class _Connection(sqlite3.Connection):
         return results[0]
 
 
-def _opens_file(sql: str, parameters: Any) -> bool:
-    """Return whether a statement in `sql` is VACUUM INTO, or attaches a database on a disk."""
-    words = [";", *filter(None, TOKENS.findall(sql.lower()))] if re.search("(?i)attach|vacuum", sql) else []
-    for start in (index + 1 for index, word in enumerate(words) if word == ";"):
-        match [word for word in words[start : start + 4] if word != "database"]:
-            case ["vacuum", "into", *_] | ["vacuum", _, "into", *_]:
-                return True
-            case ["attach", name, after, *_] if after != "as" or _value_of(name, parameters) not in IN_MEMORY:
-                return True
-            case _:
-                pass
-    return False
+def guarded_authorizers() -> AbstractContextManager[None]:
+    """Keep the guard even if a program calls `set_authorizer` through `sqlite3.Connection`."""
 
+    def dispatch(connection: sqlite3.Connection, name: str, /, *args: Any, **named: Any) -> Any:
+        methods = vars(_Connection) if isinstance(connection, _Connection) else _REAL_METHODS
+        return methods[name](connection, *args, **named)
 
-def _value_of(word: str, parameters: Any) -> object:
-    """Return the value of a literal, or of the first placeholder of a statement."""
-    if word[0] not in "?:@$":
-        return word.strip("'\"")
-    if isinstance(parameters, Mapping):
-        named = cast("Mapping[str, object]", parameters)
-        return next((value for key, value in named.items() if key.lower() == word[1:]), None)
-    return next(iter(parameters), None)
+    return replaced_methods(
+        sqlite3.Connection, {name: partialmethod(dispatch, name) for name in _REAL_METHODS}
+    )
 
 
 def _with_base(factory: Any, base: Any) -> Any:

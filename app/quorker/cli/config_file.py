@@ -22,7 +22,7 @@ from cyclopts.config import Dict
 from quorker.admin.parsing import Json, suggestion
 from quorker.runtime.environment import expand_home
 from quorker_core.errors import ConfigurationError
-from quorker_core.text_files import decode_text
+from quorker_core.text_files import checked_toml, read_toml_text
 from quorker_transport.network.endpoint import unix_beside
 
 logger = logging.getLogger("quorker.worker")
@@ -160,7 +160,8 @@ def _find_file() -> Path | None:
 
 def _read(path: Path) -> Mapping[str, Json]:
     try:
-        return tomllib.loads(decode_text(path.read_bytes()))
+        with path.open("rb") as file:
+            return tomllib.loads(checked_toml(read_toml_text(file)))
     except UnicodeDecodeError as error:
         why = f"byte {error.start} is not valid {error.encoding.upper()}: save the file as UTF-8"
     except RecursionError:

@@ -17,6 +17,8 @@ from itertools import takewhile
 from pathlib import Path
 from typing import Any, Final
 
+from quorker_core.text_files import checked_toml, read_toml_text
+
 CONFIGURATIONS: Final = {
     "pytest.toml": ("pytest",),
     ".pytest.toml": ("pytest",),
@@ -72,14 +74,14 @@ def _pythonpath(file: Path) -> list[str]:
             section = section[key]
         folders = section.get("ini_options", section)["pythonpath"]
         return shlex.split(folders) if isinstance(folders, str) else [*map(str, folders)]
-    except (OSError, KeyError, TypeError, ValueError, configparser.Error):
+    except (OSError, KeyError, TypeError, ValueError, RecursionError, configparser.Error):
         return []
 
 
 def _sections(file: Path) -> Any:
-    text = file.read_text(encoding="utf-8")
     if file.suffix == ".toml":
-        return tomllib.loads(text)
+        with file.open("rb") as opened:
+            return tomllib.loads(checked_toml(read_toml_text(opened)))
     parser = configparser.ConfigParser(interpolation=None)
-    parser.read_string(text)
+    parser.read_string(file.read_text(encoding="utf-8"))
     return parser

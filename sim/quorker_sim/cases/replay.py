@@ -46,7 +46,10 @@ def case_of(token: str) -> tuple[Case, str]:
         code, table = unpackb(packed)
     except (ValueError, TypeError, zlib.error, UnpackException):
         raise InvalidInput("this replay token is damaged: copy all of it, in single quotes") from None
-    case = from_table(Case, table, "token", RAW)
+    try:
+        case = from_table(Case, table, "token", RAW)
+    except RecursionError:  # from a message that shows the value
+        raise InvalidInput("this replay token is damaged: its values are nested too deeply") from None
     if case.jobs is not None:
         case = with_jobs(
             case, **{key: level for key, level in LEVELS_OF_0_2.items() if key not in table["jobs"]}

@@ -22,7 +22,7 @@ import tomli_w
 
 from quorker_core.errors import InvalidInput
 from quorker_core.jobs.commands.bounds import FIRST_LEVEL
-from quorker_core.text_files import decode_text
+from quorker_core.text_files import checked_toml, read_toml_text
 from quorker_sim.cases.case import DURATION_MAX_NS, Case, RunReport, at_level, within
 from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.data import Table, as_toml, from_table, slots_of, to_table
@@ -151,13 +151,14 @@ def load(name: str | Path) -> Scenario:
     """Reads a scenario file, or a shipped scenario by name. Raises `InvalidInput`."""
     path = find(name)
     try:
-        text = decode_text(path.read_bytes())
+        with path.open("rb") as file:
+            text = read_toml_text(file)
     except UnicodeDecodeError as error:
         raise InvalidInput(
             f"{path}: not a text file, byte {error.start} is not valid {error.encoding.upper()}. Save a scenario as "
             f"UTF-8. For a recording use `quorker sim replay-recording`"
         ) from None
-    except OSError as error:
+    except (OSError, InvalidInput) as error:
         raise InvalidInput(f"{path}: {error}") from None
     scenario = _moved(parse(text, str(path), path.stem), path.parent, Path())
     return replace(scenario, source=_argument_for(path))
@@ -183,11 +184,11 @@ def _moved(scenario: Scenario, source: Path, target: Path) -> Scenario:
 
 def _table_of(source: object, where: str) -> Table:
     try:
-        table = tomllib.loads(source) if isinstance(source, str) else as_toml(source)
+        table = tomllib.loads(checked_toml(source)) if isinstance(source, str) else as_toml(source)
+    except InvalidInput as error:
+        raise InvalidInput(f"{where}: {error}") from None
     except ValueError as error:  # also for a number with thousands of digits
         raise InvalidInput(f"{where}: not TOML: {error}") from None
-    except RecursionError:
-        raise InvalidInput(f"{where}: its lists or tables are nested too deeply") from None
     if not isinstance(table, dict):
         raise InvalidInput(f"{where}: {source!r:.80} is neither TOML text nor a dict")
     return cast("Table", table)
@@ -197,7 +198,13 @@ def parse(text: str | Mapping[str, object], where: str = "scenario", name: str =
     """Return the scenario in a TOML text, or in a dict with the same keys. Each error message
     starts with `where`. The scenario gets `name` if it has no name. A part that will not do what
     it seems to say causes a `SimulationWarning`."""
-    table = _table_of(text, where)
+    try:
+        return _scenario_of(_table_of(text, where), where, name)
+    except RecursionError:  # from tomllib, or from a message that shows the value
+        raise InvalidInput(f"{where}: its lists or tables are nested too deeply") from None
+
+
+def _scenario_of(table: Table, where: str, name: str) -> Scenario:
     of_heading, of_case = ([slot.key for slot in slots_of(cls)] for cls in (Heading, Case))
     for key in table:
         if key not in (allowed := of_heading + of_case):

@@ -36,6 +36,7 @@ from quorker.worker.loops import AsyncioLoop
 from quorker.worker.worker import serve_jobs
 from quorker_core.errors import InvalidInput, QuorkerError, Unknown
 from quorker_sim.framework.handles import Done
+from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.app_support import GRACE_SECONDS, Members, replacements
 from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.devices import Process
@@ -207,7 +208,10 @@ def _time() -> float:
 
 
 def _sleep(seconds: float) -> None:
-    call_in_loop(partial(trio.sleep, seconds)) if is_simulated_thread() else _REAL.sleep(seconds)
+    if is_simulated_thread():
+        call_in_loop(partial(trio.sleep, duration_of(seconds)))
+    else:
+        _REAL.sleep(seconds)
 
 
 def _result(future: Future[object], timeout: float | None = None) -> object:

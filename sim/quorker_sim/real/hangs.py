@@ -8,7 +8,9 @@ error in the loop, so that `trio.run` abandons its tasks.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any, Final
 
 import trio
@@ -25,6 +27,7 @@ SPARE_SECONDS: Final = 60  # for processes to unwind after the run
 TURNS_MAX: Final = 1_000_000  # the most iterations of trio's loop in one simulated second
 TURNS_TO_UNWIND: Final = 1_000
 PLACES_NAMED: Final = 4
+RUNTIMES: Final = sys.stdlib_module_names | {"trio", "anyio", "outcome"}
 
 
 class RunAbandoned(Exception):
@@ -46,7 +49,7 @@ class HangDetector:
         self._counts_until, self._turns_left = 0.0, TURNS_MAX
         self._has_cancelled = False
 
-    def on_turn(self, now: float) -> None:
+    def on_turn(self, now: float, ready: Sequence[Task]) -> None:
         """Count an iteration of trio's loop, and end the run if it has exceeded a limit."""
         self._turns_left -= 1
         if self._has_cancelled:
@@ -57,12 +60,14 @@ class HangDetector:
         elif now >= self._counts_until:
             self._counts_until, self._turns_left = now + 1, TURNS_MAX
         elif self._turns_left < 0:
-            self._cancel_run(f"time does not pass at {now:.3f} s")
+            self._cancel_run(f"time does not pass at {now:.3f} s", ready)
 
-    def _cancel_run(self, problem: str) -> None:
+    def _cancel_run(self, problem: str, ready: Sequence[Task] = ()) -> None:
         site, root = self._site, trio.lowlevel.current_root_task()
         places = [*dict.fromkeys(place for task in _tasks_under(root) if (place := _place_of(task)))]
-        hang = Violation("liveness", f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}")
+        detail = f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}"
+        line = min(filter(None, map(_line_of, ready)), default="")
+        hang = Violation("liveness", f"{detail}; a task keeps running at {line}" if line else detail)
         site.violation = site.violation or hang
         site.end()
         self._has_cancelled, self._turns_left = True, TURNS_TO_UNWIND
@@ -96,6 +101,15 @@ def _tasks_under(task: Task | None) -> Iterator[Task]:
             for child in sorted(nursery.child_tasks, key=_place_of):
                 yield from _tasks_under(child)
         yield task
+
+
+def _line_of(task: Task) -> str:
+    """Return the innermost line of a task outside trio, Python and quorker, or ""."""
+    for frame, line in reversed([*task.iter_await_frames()]):
+        package = frame.f_globals["__name__"].partition(".")[0]
+        if package not in RUNTIMES and not package.startswith("quorker"):
+            return f"{Path(frame.f_code.co_filename).name}:{line}"
+    return ""
 
 
 def _place_of(task: Task) -> str:

@@ -62,7 +62,7 @@ class Scheduler:
     def shuffle(self, batch: list[Task]) -> None:
         if trio.lowlevel.current_clock() is not self._clock:
             return
-        self._detector.on_turn(self._clock.current_time())
+        self._detector.on_turn(self._clock.current_time(), batch)
         if self._frozen or self._held:
             ready, self._held = self._held + batch, []
             batch.clear()

@@ -116,7 +116,9 @@ class SimulatedThread:
         cancellations = 0
         while not isinstance(request := self._request, outcome.Outcome):
             answer = await outcome.acapture(request)
-            cancellations += isinstance(getattr(answer, "error", None), trio.Cancelled)
+            if isinstance(error := getattr(answer, "error", None), KeyboardInterrupt):
+                raise error  # Ctrl-C is meant for the simulation, and the thread's code may catch it.
+            cancellations += isinstance(error, trio.Cancelled)
             if cancellations > CANCELLATIONS_MAX:
                 self._request = answer
             elif self._request is request:  # Otherwise `hurry` has answered it.

@@ -33,6 +33,7 @@ from quorker_sim.framework.programs.disk.attaching import Authorizer, authorize,
 from quorker_sim.framework.programs.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
+from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
@@ -213,7 +214,7 @@ class _Connection(sqlite3.Connection):
 
     def _repeat_while_busy(self, call: Callable[[], T], *, may_wait: bool) -> T:
         site, results = self._process.site, list[T]()
-        deadline = site.seconds() + self._busy_seconds
+        deadline = site.seconds() + duration_of(self._busy_seconds)
 
         def attempt() -> bool:
             self._require_use()

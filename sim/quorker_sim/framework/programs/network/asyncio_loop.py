@@ -20,7 +20,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
 from contextvars import Context, copy_context
 from functools import partial
+from itertools import takewhile
 from random import Random
+from traceback import walk_stack
 from typing import Any, Final, Self, TypeVar
 
 import trio
@@ -30,10 +32,19 @@ from quorker.testing.loop_state import current_state
 from quorker.testing.stepped_loop import outside_of_loops
 from quorker.worker.loops import AsyncioLoop
 from quorker_sim.framework.programs.network.sockets import getaddrinfo, socket_of
-from quorker_sim.framework.programs.processes.process import ProgramProcess, block, here, refuse
+from quorker_sim.framework.programs.processes.process import (
+    ProgramProcess,
+    block,
+    count_call,
+    current,
+    here,
+    refuse,
+)
 from quorker_sim.framework.programs.threading.switching import hurry
 from quorker_sim.framework.programs.threading.threads import in_thread
+from quorker_sim.framework.programs.time.standstill import LOOKS
 from quorker_sim.framework.programs.time.timeouts import duration_of
+from quorker_sim.framework.programs.verdict.waits import place_of, stack_of
 from quorker_sim.real.cancellation import as_subtask
 from quorker_sim.real.threads import in_loop, is_simulated_thread
 from quorker_sim.world.kernel import SECOND
@@ -114,6 +125,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
         self._clock_resolution = RESOLUTION_SECONDS
         self._idle_seconds = 0.0
         self._polled_at, self._polls = 0.0, 0
+        self._spinning = ""  # where the newest callback of a loop that spins is
         self._is_stepping = False
         self._variables = Context().run(_variables_of, process)
         self._threads = trio.CapacityLimiter(DEFAULT_THREADS)
@@ -175,7 +187,7 @@ class ProgramLoop(asyncio.SelectorEventLoop):
             self._polled_at, self._polls = now, 0
         self._polls += 1
         if self._polls > ITERATIONS_MAX:
-            detail = f"{self.process.name} never lets time pass at {now:.3f} s"
+            detail = f"{self.process.name} never lets time pass at {now:.3f} s{self._spinning}"
             in_loop(partial(site.fail, Violation("liveness", detail)))
         if idle_seconds or not self._polls % ITERATIONS_PER_TURN:
             self.stop() if self._is_stepping else block("its event loop", self._rest, self.process.wake)
@@ -232,6 +244,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
     _close_self_pipe = _make_self_pipe
 
     def time(self) -> float:
+        if current() is self.process:
+            count_call(LOOKS)
         return self.process.machine.monotonic_ns() / SECOND
 
     def _in_process(self, context: Context | None) -> Context:
@@ -245,6 +259,8 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     def call_soon(self, callback: Any, *args: Any, context: Context | None = None) -> asyncio.Handle:  # type: ignore[override]
         self._wake()
+        if self._polls > ITERATIONS_MAX - ITERATIONS_OF_POLLING and (place := _place_of(callback)):
+            self._spinning = f", in {place}"
         return super().call_soon(callback, *args, context=self._in_process(context))
 
     call_soon_threadsafe = call_soon  # type: ignore[assignment]
@@ -313,6 +329,15 @@ class ProgramLoop(asyncio.SelectorEventLoop):
 
     def default_exception_handler(self, context: dict[str, Any]) -> None:
         self.process.errors.on_unhandled(self.process, context.get("exception"))
+
+
+def _place_of(callback: object) -> str:
+    """Return where the task of a callback waits, or else the code that schedules the callback."""
+    task: Any = getattr(callback, "__self__", None)
+    if isinstance(task, asyncio.Task):
+        return place_of(stack_of(task.get_coro()))  # pyright: ignore[reportUnknownMemberType]
+    frames = walk_stack(sys._getframe())  # pyright: ignore[reportPrivateUsage]
+    return place_of([*takewhile(lambda each: each[0].f_code.co_name != "_run_once", frames)][::-1])
 
 
 def _variables_of(process: ProgramProcess) -> Context:

@@ -29,10 +29,12 @@ from quorker_sim.framework.programs.processes.process import (
     FIRST_DESCRIPTOR,
     ProgramProcess,
     block_for,
+    count_call,
     here,
     refuse,
 )
 from quorker_sim.framework.programs.threading.switching import die
+from quorker_sim.framework.programs.time.standstill import POLLS
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
 from quorker_sim.real.threads import has_turn, in_loop
 from quorker_sim.stories.story import EventKind
@@ -357,6 +359,8 @@ class ProgramSocket(socket.socket):
             refuse(f"passes {name} to {what}, which is not simulated,", "leave that flag out")
         if self._timeout != 0 and not flags & socket.MSG_DONTWAIT:
             self._wait(what, event)
+        else:
+            count_call(POLLS)
         return in_loop(call)
 
     def _wait(self, what: str, event: int) -> None:

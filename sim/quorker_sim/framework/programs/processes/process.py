@@ -26,13 +26,14 @@ import trio
 from quorker_sim.cases.case import Fault, Step
 from quorker_sim.framework.programs.processes.main_thread import MainThread
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
+from quorker_sim.framework.programs.time.standstill import LIMITS, POLLS, Standstill
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.errors import ErrorJudge, leaves_of
 from quorker_sim.framework.programs.verdict.lines import place_of_call, this_thread
 from quorker_sim.framework.step_faults import StepFaults
 from quorker_sim.framework.summary import harmless
 from quorker_sim.real.devices import Computer, Directory, Process, Site
-from quorker_sim.real.threads import SimulatedThread, call_in_loop, in_loop, is_simulated_thread
+from quorker_sim.real.threads import SimulatedThread, call_in_loop, has_turn, in_loop, is_simulated_thread
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import key
@@ -86,6 +87,7 @@ class ProgramProcess(Process):
         self.timers: dict[str, Any] = {}
         self.signal_waiters: dict[Callable[[int], None], frozenset[int]] = {}  # with the signals they accept
         self.main_thread = MainThread(self.on_signal)
+        self.standstill = Standstill()
         self.numbers = count(FIRST_DESCRIPTOR)
         self.threads: dict[threading.Thread, SimulatedThread] = {}  # in the order of their starts
         self.pools = WeakKeyDictionary[ThreadPoolExecutor, ThreadPoolExecutor]()
@@ -296,6 +298,7 @@ def block(what: str, wait: Callable[[], Awaitable[T]], interrupt: Callable[[], N
     if not is_simulated_thread():
         remedy = "await it, use to_thread, or let a sync function start the event loop with asyncio.run"
         refuse(f"blocks its event loop in {what}", remedy)
+    count_call(POLLS)
     this_thread.calls = 0
     if getattr(this_thread, "is_main", False) and not here().up.is_set():
         in_loop(here().up.set)
@@ -324,6 +327,23 @@ def block_for(what: str, wait: Callable[[], Awaitable[object]], timeout: float |
 
 
 # ---------------------------------------------------------------------- blaming a line
+
+
+def count_call(kind: str) -> None:
+    """Count a call that a loop may spin on, and fail the run if there are too many."""
+    process = here()
+    if not process.standstill.is_too_many(kind, now := process.site.seconds()) or not has_turn():
+        return
+    line = users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
+    detail = (
+        f"{process.name} never lets time pass at {now:.3f} s: after {LIMITS[kind]:,} {kind}, it is at "
+        f"{line}. Code takes no simulated time, so let the loop sleep, or give its call a positive timeout"
+    )
+    process.standstill = Standstill()  # Its `finally` blocks may read the clock.
+    in_loop(partial(process.site.fail, Violation("liveness", detail)))
+    if is_simulated_thread():
+        call_in_loop(trio.sleep_forever)  # The end of the run cancels this, or abandons the thread.
+    raise Died
 
 
 def refuse(act: str, remedy: str) -> NoReturn:

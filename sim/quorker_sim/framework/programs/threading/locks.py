@@ -22,8 +22,9 @@ from typing import Any, Final
 from unittest.mock import patch
 
 from quorker_sim.framework.programs.immutable_types import replaced_methods
-from quorker_sim.framework.programs.processes.process import ProgramProcess, current
+from quorker_sim.framework.programs.processes.process import ProgramProcess, count_call, current
 from quorker_sim.framework.programs.threading.switching import is_collecting, pause, wait_until, wake
+from quorker_sim.framework.programs.time.standstill import LOOKS
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.threads import is_simulated_thread
 
@@ -54,6 +55,8 @@ def _acquire(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:
         )
     if is_taken:
         _holders[lock] = process
+    else:
+        count_call(LOOKS)
     return bool(is_taken)
 
 

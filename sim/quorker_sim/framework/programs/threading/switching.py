@@ -20,7 +20,15 @@ from typing import Final, NoReturn
 import trio
 
 from quorker_sim.cases.case import Step
-from quorker_sim.framework.programs.processes.process import Died, ProgramProcess, block, current, here
+from quorker_sim.framework.programs.processes.process import (
+    Died,
+    ProgramProcess,
+    block,
+    count_call,
+    current,
+    here,
+)
+from quorker_sim.framework.programs.time.standstill import LOOKS
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.framework.programs.verdict.lines import this_thread
 from quorker_sim.real.threads import Nap, call_in_loop, has_turn, in_loop, is_simulated_thread
@@ -74,6 +82,7 @@ def wait_until(attempt: Callable[[], bool], thing: object, what: str, seconds: f
     deadline = process.site.seconds() + duration_of(seconds)
     while not attempt():
         if (left := deadline - process.site.seconds()) <= 0:
+            count_call(LOOKS)
             return False
         if not is_simulated_thread() and _hurry_or_die(process):
             continue

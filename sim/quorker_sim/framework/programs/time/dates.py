@@ -10,17 +10,19 @@ from functools import partial
 from typing import Any, Final
 
 from quorker_sim.framework.programs.immutable_types import replaced_methods
-from quorker_sim.framework.programs.processes.process import current, here
+from quorker_sim.framework.programs.processes.process import count_call, current, here
+from quorker_sim.framework.programs.time.standstill import LOOKS
 from quorker_sim.world.kernel import SECOND
 
 OF_WALL: Final = [getattr(time, name) for name in ("CLOCK_REALTIME", "CLOCK_TAI") if hasattr(time, name)]
 
 
 def _wall_seconds() -> float:
-    return here().time_ns() / SECOND
+    return _in_seconds(True, None)
 
 
 def _in_ns(is_wall: bool, _: object) -> int:
+    count_call(LOOKS)
     return here().time_ns() if is_wall else here().machine.monotonic_ns()
 
 

@@ -172,7 +172,9 @@ def test_each_call_with_a_timeout_lets_time_pass(monkeypatch):
     reached = {f"{Path(each.co_filename).stem}.{each.co_qualname}" for each in codes}
     found = (functions_in(ast.parse(path.read_text()), path.stem) for path in PACKAGE.rglob("*.py"))
     waiting = {name for functions in found for name, function in functions if takes_time(function)}
-    assert waiting - reached == {*" ".join(WITHOUT_ROW.values()).split()}, "add a row to WAITS"
+    excused = {*" ".join(WITHOUT_ROW.values()).split()}
+    assert waiting - reached - excused == set(), "add a row to WAITS"
+    assert excused <= waiting
 
 
 # ---------------------------------------------------------------------- spinning

@@ -16,7 +16,7 @@ from typing import Final
 
 POLLS: Final = "calls that wait no time"
 LOOKS: Final = "looks at a clock or a lock"  # Ordinary work makes many, such as one for each new record.
-LIMITS: Final = {POLLS: 500_000, LOOKS: 10_000_000}
+LIMITS: Final = {POLLS: 500_000, LOOKS: 5_000_000}
 
 
 class Standstill:

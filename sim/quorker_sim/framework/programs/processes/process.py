@@ -334,10 +334,10 @@ def count_call(kind: str) -> None:
     process = here()
     if not process.standstill.is_too_many(kind, now := process.site.seconds()) or not has_turn():
         return
-    line = users_line(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
+    place = place_of_call(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
     detail = (
-        f"{process.name} never lets time pass at {now:.3f} s: after {LIMITS[kind]:,} {kind}, it is at "
-        f"{line}. Code takes no simulated time, so let the loop sleep, or give its call a positive timeout"
+        f"{process.name} never lets time pass at {now:.3f} s: after {LIMITS[kind]:,} {kind}, it is "
+        f"{place}. Code takes no simulated time, so let the loop sleep, or give its call a positive timeout"
     )
     process.standstill = Standstill()  # Its `finally` blocks may read the clock.
     in_loop(partial(process.site.fail, Violation("liveness", detail)))

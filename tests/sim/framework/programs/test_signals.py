@@ -185,3 +185,25 @@ def test_program_waits_for_signals():
         return rings, numbers, missed
 
     assert value_of(use) == ([1], [signal.SIGALRM] * 2, None)
+
+
+@pytest.mark.parametrize("error", [InterruptedError, SystemExit])
+def test_error_from_the_handler_of_sigterm_reaches_the_main_thread(error):
+    caught = []
+
+    def request_stop(*_):
+        raise error
+
+    def work():
+        signal.signal(signal.SIGTERM, request_stop)
+        try:
+            time.sleep(60)
+        except error:
+            caught.append(error)
+
+    def script(cluster, client):
+        cluster.inject("stop", "worker", ms=100)
+        yield cluster.sleep(200)
+
+    run_script(script, {"worker": work}).check()
+    assert caught == [error]

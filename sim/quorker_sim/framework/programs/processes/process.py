@@ -204,12 +204,19 @@ class ProgramProcess(Process):
 
     def stop(self, restart_seconds: float) -> None:
         async def terminate() -> None:
-            self.in_main_thread(partial(self.on_signal, signal.SIGTERM))
+            self.send_signal(signal.SIGTERM)
             await trio.sleep(GRACE_SECONDS)
             self.kill(f"is killed {GRACE_SECONDS} s after SIGTERM")
 
         super().stop(restart_seconds)
         self.spawn(terminate)
+
+    def send_signal(self, number: int) -> None:
+        """From the event loop, let the main thread run the handler if possible. A handler may raise
+        an error that the main thread catches, as RQ's worker does to stop."""
+        main = self.main_thread
+        if not (callable(self.handlers.get(number)) and main.thread in self.threads and main.signal(number)):
+            self.in_main_thread(partial(self.on_signal, number))
 
     def on_signal(self, number: int) -> None:
         handler = self.handlers.get(number, signal.SIG_DFL)
@@ -294,7 +301,7 @@ def here() -> ProgramProcess:
 
 def block(what: str, wait: Callable[[], Awaitable[T]], interrupt: Callable[[], None] | None = None) -> T:
     """Let a simulated thread wait. The real main thread, which all processes share, cannot block.
-    `interrupt` ends the wait early, so that the thread can run the handler of an alarm."""
+    `interrupt` ends the wait early, so that the thread can run the handler of a signal."""
     if not is_simulated_thread():
         remedy = "await it, use to_thread, or let a sync function start the event loop with asyncio.run"
         refuse(f"blocks its event loop in {what}", remedy)

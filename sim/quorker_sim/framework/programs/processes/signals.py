@@ -89,13 +89,13 @@ def _alarm(seconds: int, /) -> int:
 
 
 def _on_alarm(process: ProgramProcess) -> None:
-    number, main = signal.SIGALRM, process.main_thread
+    number = signal.SIGALRM
     if process.is_dead:
         return
     if not callable(process.handlers.get(number)):
         process.on_signal(number)
-    elif main.thread not in process.threads or not main.signal(number):
-        process.in_main_thread(partial(process.on_signal, number))
+    else:
+        process.send_signal(number)
 
 
 def _dump_traceback_later(timeout: float, repeat: bool = False, file: Any = None, exit: bool = False) -> None:  # noqa: A002  # the names of the standard library

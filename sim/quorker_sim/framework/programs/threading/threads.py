@@ -133,7 +133,7 @@ def as_main_thread(main: Callable[[], object]) -> object:
 
 
 def _interrupt(process: ProgramProcess, handler: Callable[[], None]) -> None:
-    """Call a signal handler in a thread of its own, because the main thread may wait anywhere."""
+    """Call a signal handler in a thread of its own, if the main thread cannot be interrupted."""
 
     def handle() -> None:
         this_thread.is_main = True

@@ -66,7 +66,7 @@ class HangDetector:
         site, root = self._site, trio.lowlevel.current_root_task()
         places = [*dict.fromkeys(place for task in _tasks_under(root) if (place := _place_of(task)))]
         detail = f"{problem}; tasks wait in {', '.join(places[:PLACES_NAMED])}"
-        line = min(filter(None, map(_line_of, ready)), default="")
+        line = min((found for task in ready if (found := _line_of(task))), default="")
         hang = Violation("liveness", f"{detail}; a task keeps running at {line}" if line else detail)
         site.violation = site.violation or hang
         site.end()

@@ -136,7 +136,8 @@ def takes_time(function):
     nodes = [*ast.walk(function)]
     parameters = {each.arg.rpartition("_")[2] for each in nodes if isinstance(each, ast.arg)}
     calls = {ast.unparse(each.func).rpartition(".")[2] for each in nodes if isinstance(each, ast.Call)}
-    return parameters & TIMES or calls & BLOCKING
+    is_message = function.returns is not None and ast.unparse(function.returns) == "str"
+    return calls & BLOCKING or (parameters & TIMES and not is_message)
 
 
 def reaches_deadline(wait):

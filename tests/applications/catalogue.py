@@ -28,6 +28,10 @@ SITE = (
     "manage.py migrate -v 0",
     "manage.py createsuperuser -v 0 --noinput --username ann --email ann@shop.test",
 )
+SHOP = (
+    "-m django migrate -v 0 --settings oscar_site",
+    "-m django createsuperuser -v 0 --settings oscar_site --noinput --username ann --email ann@shop.test",
+)
 # These releases run on Python 3.11.
 HEALTHCHECKS = (
     "healthchecks==3.13 django==5.2.20 psycopg[binary]==3.2.13 aiosmtpd==1.4.6 django-compressor==4.6 "
@@ -52,6 +56,10 @@ LISTED = (
         "its API, on PostgreSQL",
         ("""-c 'import os; os.makedirs("data", exist_ok=True)'""",),
         repository="https://github.com/sissbruecker/linkding",
+    ),
+    Application("django-oscar==4.2.1 django==5.2.20 sorl-thumbnail==12.11.0", "a shop's dashboard", SHOP),
+    Application(
+        "sqlmodel==0.0.67 fastapi[standard]==0.170.9 psycopg[binary]==3.2.13", "`fastapi run`, on PostgreSQL"
     ),
     Application("hypercorn==0.18.0 quart==0.22.0", "Quart, with `--workers 0`"),
     Application(f"huey==3.6.0 {FLASK}", "Flask and the consumer on one host"),

@@ -106,6 +106,14 @@ SIMULATIONS = {  # Each is made on demand, because only its own packages are ins
         "LD_DB_ENGINE=postgres LD_DB_HOST=db DJANGO_SETTINGS_MODULE=bookmarks.settings.prod",
         Items(web.add_bookmark, web.list_bookmarks),
     ),
+    "django-oscar": lambda: on_web(
+        f"django-admin {RUNSERVER} --settings oscar_site",
+        Items(web.add_partner, web.list_partners, prepare=web.log_in_to_oscar),
+    ),
+    "sqlmodel": lambda: Simulation(
+        Programs({"web": "fastapi run sqlmodel_app.py", "db": Postgres("sqlmodel_app:create_tables")}),
+        notes(),
+    ),
     "hypercorn": lambda: on_web("hypercorn quart_app:app --bind 0.0.0.0:8000 --workers 0", notes()),
     "huey": lambda: on_web(
         [

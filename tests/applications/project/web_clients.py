@@ -47,13 +47,13 @@ def list_events(calendar):
 def post_form(path, cookies, fields, **named):
     fields = {**fields, "csrfmiddlewaretoken": cookies["csrftoken"]}
     if not (reply := http("POST", path, data=fields, cookies=cookies, **named)).is_redirect:
-        raise OSError("Wagtail has not accepted the form")
+        raise OSError("The server has not accepted the form")
     return dict(reply.cookies)
 
 
-def log_in():
-    cookies = dict(http("GET", "/admin/login/").cookies)
-    return post_form("/admin/login/", cookies, {"username": USER[0], "password": USER[1]})
+def log_in(page="/admin/login/"):
+    cookies = dict(http("GET", page).cookies)
+    return post_form(page, cookies, {"username": USER[0], "password": USER[1]})
 
 
 def add_document(cookies, item):
@@ -62,6 +62,18 @@ def add_document(cookies, item):
 
 def list_documents(cookies):
     return http("GET", "/admin/documents/", cookies=cookies).text
+
+
+def log_in_to_oscar():
+    return log_in("/dashboard/login/")
+
+
+def add_partner(cookies, item):
+    post_form("/dashboard/partners/create/", cookies, {"name": item})
+
+
+def list_partners(cookies):
+    return http("GET", "/dashboard/partners/", cookies=cookies).text
 
 
 def add_check(item):

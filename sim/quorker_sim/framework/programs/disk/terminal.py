@@ -33,7 +33,7 @@ def leads_to_terminal(path: Any) -> bool:
 
 def fail_to_open(path: Any) -> NoReturn:
     """Raise what a process without a controlling terminal gets for /dev/tty."""
-    raise OSError(errno.ENXIO, os.strerror(errno.ENXIO), os.fspath(path))
+    raise OSError(errno.ENXIO, os.strerror(errno.ENXIO), os.fsdecode(path))
 
 
 def fail_for_standard_stream(file: Any, kind: type[Exception] = OSError) -> None:

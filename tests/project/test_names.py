@@ -60,6 +60,7 @@ OF_OTHERS = {
     "--settings": "manage.py",
     "--version": "quorker itself",
     "--wal-segsize": "initdb",
+    "--with-scheduler": "rq",
     "--worker-class": "gunicorn",
 }
 

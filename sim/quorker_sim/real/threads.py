@@ -22,7 +22,7 @@ from dataclasses import dataclass
 from itertools import count
 from queue import Empty, SimpleQueue
 from traceback import walk_stack
-from types import FrameType
+from types import FrameType, MethodType
 from typing import Any, Final, TypeVar
 
 import outcome
@@ -89,7 +89,7 @@ class SimulatedThread:
             _get(self._answers).unwrap()
             return self._call()
 
-        def main() -> None:
+        def main(_: threading.Thread) -> None:
             del vars(thread)["run"]
             results.append(outcome.capture(contexts[0].run, begin))
 
@@ -103,7 +103,8 @@ class SimulatedThread:
             _put(self._requests, results.pop())
 
         self._real, self._request = thread, first or _Call(int)
-        vars(thread).update(run=main, _bootstrap=bootstrap)
+        # `run` stays a method: Sentry's wrapper of `Thread.start` unbinds it, and passes the thread.
+        vars(thread).update(run=MethodType(main, thread), _bootstrap=bootstrap)
         # An abandoned thread must not keep Python from exiting, but new threads inherit `daemon`.
         is_daemon, thread.daemon = thread.daemon, True
         with running_on(REAL):

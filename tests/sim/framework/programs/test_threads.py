@@ -260,3 +260,19 @@ def test_finalizers_at_the_end_of_a_thread_are_simulated(keep):
 
     (call,) = run_call(main).repeated().check().history
     assert call.value == (True, None, False)
+
+
+def test_program_may_wrap_the_start_of_threads_as_sentry_does():
+    def main():
+        def start(thread):
+            run = getattr(thread.run, "__func__", thread.run)
+            thread.run = lambda: run(threading.current_thread())
+            inner(thread)
+
+        inner, threading.Thread.start, names = threading.Thread.start, start, []
+        in_threads(lambda: names.append(socket.gethostname()))
+        return names == [socket.gethostname()]
+
+    before = threading.Thread.start
+    assert value_of(main)
+    assert threading.Thread.start is before

@@ -103,7 +103,7 @@ class SimulatedThread:
             _put(self._requests, results.pop())
 
         self._real, self._request = thread, first or _Call(int)
-        # `run` stays a method: Sentry's wrapper of `Thread.start` unbinds it, and passes the thread.
+        # `run` stays a method: Sentry's wrapper of `Thread.start` unbinds it, and calls it.
         vars(thread).update(run=MethodType(main, thread), _bootstrap=bootstrap)
         # An abandoned thread must not keep Python from exiting, but new threads inherit `daemon`.
         is_daemon, thread.daemon = thread.daemon, True

@@ -3,6 +3,7 @@
 import runpy
 import sys
 from importlib import import_module
+from types import ModuleType
 
 import pytest
 
@@ -36,6 +37,16 @@ def define(name):
     tables.add(name)
 """
 DEFINES = "import registry\nregistry.define('item')\n"
+VALIDATOR = """
+from pydantic.v1 import BaseModel, validator
+
+class Item(BaseModel):
+    name: str
+
+    @validator("name")
+    def strip(cls, name):
+        return name.strip()
+"""
 WAITS = "import time\ntime.sleep(1000)\n"
 REMARK = "has worked at an earlier start"
 
@@ -83,6 +94,14 @@ def test_libraries_that_keep_tables_need_no_option(write, monkeypatch, library, 
     run_script(crash, {"web": "web.py"}, **options).check()
 
 
+@pytest.mark.skipif(sys.version_info >= (3, 14), reason="Pydantic 1 does not support this Python.")
+def test_each_process_may_define_a_validator_of_pydantic_1_once(write):
+    write("web.py", VALIDATOR + WAITS)
+    write("twice.py", VALIDATOR * 2)
+    run_script(crash, {"web": "web.py", "other": "web.py"}).repeated().check()
+    assert "duplicate validator" in run_call(int, {"web": "twice.py"}).violation.detail
+
+
 @pytest.mark.parametrize("web", ["web.py", ["web.py &", "time:time"]])
 @pytest.mark.parametrize("main", [DEFINES, "import models\n"])
 def test_a_failure_of_a_restart_names_the_candidates(write, main, web):
@@ -110,6 +129,13 @@ def test_a_library_that_is_not_in_the_traceback_is_a_candidate(write):
     write("site-packages/bases.py", "from registry import define")
     write("web.py", f"import bases\nbases.define('item')\n{WAITS}")
     assert run_script(crash, {"web": "web.py"}).violation.detail.endswith(": registry, bases)")
+
+
+def test_a_module_without_a_file_is_no_candidate(write, monkeypatch):
+    """Cython makes such a module for the type of its functions."""
+    monkeypatch.setitem(sys.modules, "_cython_3", ModuleType("_cython_3"))
+    write("web.py", f"import _cython_3\n{DEFINES}{WAITS}")
+    assert run_script(crash, {"web": "web.py"}).violation.detail.endswith(": registry)")
 
 
 def test_code_that_has_never_worked_gets_no_remark(write):

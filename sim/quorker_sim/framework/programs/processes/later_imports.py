@@ -83,5 +83,6 @@ def _shared(process: ProgramProcess, modules: Iterable[object]) -> list[str]:
 
 def _can_be_imported_twice(package: str) -> bool:
     modules: list[Any] = [each for name, each in sys.modules.copy().items() if _package(name) == package]
-    files = (str(getattr(each, "__dict__", {}).get("__file__")) for each in modules)
-    return package not in OF_SIMULATOR and not any(each.endswith((*EXTENSION_SUFFIXES,)) for each in files)
+    files = [str(file) for each in modules if (file := getattr(each, "__dict__", {}).get("__file__"))]
+    is_compiled = not files or any(each.endswith((*EXTENSION_SUFFIXES,)) for each in files)
+    return package not in OF_SIMULATOR and not is_compiled

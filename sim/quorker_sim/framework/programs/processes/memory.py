@@ -9,7 +9,8 @@ Installed libraries stay shared, because importing them at each start would be s
 extensions cannot be imported twice. Django is the exception. It keeps the settings and the models
 of its one project in variables, so each process imports it anew, with all packages that import it.
 The same holds for SQLModel and advanced-alchemy, which keep the tables. Celery and Dramatiq on a
-simulated Redis keep their broker in variables, so they are imported anew too.
+simulated Redis keep their broker in variables, so they are imported anew too. Pydantic 1 is
+compiled, and refuses a validator whose name it has seen, so each process has its own set of names.
 """
 
 from __future__ import annotations
@@ -39,6 +40,7 @@ from quorker_transport.machine import REAL, running_on, this_machine
 
 KEEPING_TABLES: Final = ("sqlmodel", "advanced_alchemy")
 SHARED_FRAMEWORK: Final = "litestar"  # It can import advanced-alchemy, but shared plugins build on it.
+KEEPING_VALIDATORS: Final = ("pydantic.class_validators", "pydantic.v1.class_validators")
 QUORKERS_FOR_DJANGO: Final = (
     (quorker.contrib, ("django", "django_app", "django_workers")),
     (quorker.runtime, ("django_sync_orm", "django_lock_waits")),
@@ -86,10 +88,17 @@ class Memory:
             # Code can also add a module without `__import__`.
             self._packages.update(filter(self._wants, self._undecided()))
             self._in_use = [*filter(self.is_own, _modules_of({*self._packages, "quorker"}))]
+            self._separate_validators()
         taken = {name: sys.modules.pop(name) for name in self._in_use if name in sys.modules}
         sys.modules.update(self._modules)
         self._in_use, self._modules, self._count = [*self._modules], taken, len(sys.modules)
         self._variables = [(place, name, _exchange(place, name, new)) for place, name, new in self._variables]
+
+    def _separate_validators(self) -> None:
+        for name in KEEPING_VALIDATORS:
+            variables = getattr(sys.modules.get(name), "__dict__", {})
+            if "_FUNCS" in variables and not any(place is variables for place, _, _ in self._variables):
+                self._variables.append((variables, "_FUNCS", set[str]()))
 
     def owns(self, variables: dict[str, Any]) -> bool:
         """Return whether these are the globals of an own module. The memory must not be in use."""

@@ -11,7 +11,7 @@ import pytest
 
 from quorker import InvalidInput
 from quorker.cli import main
-from quorker_sim import Postgres, Programs, Simulation, SimulationRun, Violation, Workload
+from quorker_sim import Postgres, Programs, Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.case import CustomStep, Fault, FaultKind
 from quorker_sim.world.kernel import MS, SECOND
 
@@ -60,9 +60,20 @@ def test_setup_waits_for_the_server_and_not_for_the_worker():
 
 
 @pytest.mark.parametrize(("server", "seconds"), [(worker, "10.0"), (int, "0.1")])
-def test_server_that_never_listens_fails_the_run(server, seconds):
-    run = with_setup(once, server).run(0)
-    assert f"web does not listen on port 80 within {seconds} s" in str(run.violation)
+def test_search_warns_of_a_server_that_never_listens(server, seconds):
+    with pytest.warns(SimulationWarning):
+        search = with_setup(once, server).search([0])
+    assert search.failure is None
+    assert f"web does not listen on port 80 within {seconds} s" in " ".join(search.warnings)
+
+
+def test_function_that_polls_with_a_short_timeout_sees_refusals():
+    def poll():
+        while True:
+            with suppress(ConnectionRefusedError), socket.create_connection(("web", 80), timeout=0.5):
+                return
+
+    assert with_setup(partial(once, function=poll)).run(0).check().history[0].ok
 
 
 def test_setup_may_poll_for_a_slower_server():
@@ -78,7 +89,8 @@ def test_function_may_expect_a_closed_port():
         with suppress(ConnectionRefusedError):
             visit("worker")
 
-    with_setup(partial(once, function=probe)).run(0).check()
+    search = with_setup(partial(once, function=probe)).search([0])
+    assert (search.failure, search.warnings) == (None, [])
 
 
 def test_saved_file_keeps_the_rule_with_which_it_was_saved(tmp_path):

@@ -269,11 +269,12 @@ class ProgramSocket(socket.socket):
     async def _dial(self, host: str, port: int) -> None:
         process, site = self.process, self.process.site
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
+        deadline = site.seconds() + (self._timeout or math.inf)
         await trio.sleep(process.latency(site.case.network))
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
         if process.wait_for_server is not None:
-            await process.wait_for_server(name, port, lambda: self._number >= 0)
+            await process.wait_for_server(name, port, deadline, lambda: self._number >= 0)
         peer = process.peers[name]
         listener: ProgramSocket | None = None if peer.is_dead else peer.ports.get(port)
         host = LOOPBACK if host == ANY else host

@@ -15,7 +15,6 @@ import trio
 from quorker_sim.framework.handles import SimulatedCluster
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:
     from quorker_sim.framework.programs.processes.process import ProgramProcess
@@ -31,8 +30,12 @@ class StartingServers:
         self._cluster, self._is_over = cluster, not cluster.case.waits_for_servers
         self._missed: dict[tuple[str, int], int] = {}  # when a client has last tried a host and port
 
-    async def wait(self, client: ProgramProcess, name: str, port: int, is_wanted: Callable[[], bool]) -> None:
-        """Wait until the host listens on this port for the first time, or cannot be expected to."""
+    async def wait(
+        self, client: ProgramProcess, name: str, port: int, deadline: float, is_wanted: Callable[[], bool]
+    ) -> None:
+        """Wait until the host listens on this port for the first time, or cannot be expected to.
+        Return before the socket's `deadline`, so that code that polls still sees a refusal."""
+        until = min(START_SECONDS, deadline - 2 * POLL_SECONDS)
         if not self._is_healthy_setup() or client.peers[name].is_client:
             return
         if port not in client.peers[name].listened_ports:
@@ -42,7 +45,7 @@ class StartingServers:
                 self._missed.pop((name, port), None)
                 return
             self._missed[name, port] = client.site.now_ns()
-            if (host.is_dead and host.restart_seconds is None) or client.site.seconds() >= START_SECONDS:
+            if (host.is_dead and host.restart_seconds is None) or client.site.seconds() >= until:
                 return
             await trio.sleep(POLL_SECONDS)
 
@@ -50,16 +53,15 @@ class StartingServers:
         return not self._is_over and self._cluster.faults_end_ns is None
 
     def end_setup(self) -> None:
-        """Raise a `Violation` if a call has failed for lack of a server, and no later call has
-        reached that server."""
+        """Warn if a call has failed for lack of a server, and no later call has reached that
+        server."""
         self._is_over = True
         lost = [call for call in self._cluster.history if not call.ok and call.returned_ns is not None]
         for (name, port), at_ns in self._missed.items():
             if any(call.called_ns <= at_ns <= (call.returned_ns or 0) for call in lost):
-                raise Violation(
-                    "liveness",
+                self._cluster.evidence.suspicions.setdefault(
+                    "no server in setup",
                     f"a call in `setup` fails, because {name} does not listen on port {port} within "
                     f"{at_ns / SECOND:.1f} s: check the host and the port. If the server needs longer, repeat "
                     "the call until it is ok. If the port is closed on purpose, catch the error in the function",
-                    blames=name,
                 )

@@ -41,7 +41,7 @@ from quorker_sim.world.violation import Violation
 from quorker_transport.machine import running_on, this_machine
 
 T = TypeVar("T")
-ServerWait: TypeAlias = Callable[[str, int, Callable[[], bool]], Awaitable[None]]
+ServerWait: TypeAlias = Callable[[str, int, float, Callable[[], bool]], Awaitable[None]]
 FIRST_DESCRIPTOR: Final = 1_000_000  # No real file descriptor is as high.
 GRACE_SECONDS: Final = 5  # how long a program may handle SIGTERM
 POWER_LOSS: Final = "loses power"

@@ -14,6 +14,8 @@ from pathlib import Path
 import pytest
 import trio
 
+from quorker import App
+from quorker_sim import Programs, Simulation, SimulationWarning, Workload
 from tests.sim.framework.programs.running import run_call, run_script, value_of
 
 
@@ -167,9 +169,19 @@ def test_watchdog_of_faulthandler_ends_only_the_simulated_process():
 
 
 @pytest.mark.parametrize("name", ["ITIMER_PROF", "ITIMER_VIRTUAL"])
-def test_timer_of_cpu_time_is_refused(name):
-    run = run_call(lambda: signal.setitimer(getattr(signal, name), 1))
-    assert f"sets the timer {name}" in str(run.violation)
+def test_timer_of_cpu_time_is_not_set_and_causes_a_warning(name):
+    def main():
+        signal.setitimer(getattr(signal, name), 100)
+
+    class Idle(Workload):
+        requests = 1
+
+        def request(self, client, draw):
+            yield client.call(int)
+
+    with pytest.warns(SimulationWarning, match=f"sets the timer {name}"):
+        search = Simulation(Programs({"server": main}), Idle, faults=[]).search([0])
+    assert (search.failure, signal.getitimer(getattr(signal, name))) == (None, (0, 0))
 
 
 @pytest.mark.skipif(not hasattr(signal, "sigtimedwait"), reason="macOS lacks it")
@@ -207,3 +219,68 @@ def test_error_from_the_handler_of_sigterm_reaches_the_main_thread(error):
 
     run_script(script, {"worker": work}).check()
     assert caught == [error]
+
+
+def test_handler_may_set_the_event_for_which_the_main_thread_waits():
+    def use():
+        event = threading.Event()
+        signal.signal(signal.SIGALRM, lambda *_: event.set())
+        for _ in range(30):
+            event.clear()
+            signal.setitimer(signal.ITIMER_REAL, 0.005)
+            while not event.wait(0.0001):
+                pass
+        return "ends"
+
+    assert value_of(use) == "ends"
+
+
+def test_error_of_a_handler_leaves_the_lock_of_a_queue_intact():
+    def poll(empty):
+        while True:
+            with suppress(queue.Empty):
+                empty.get(timeout=0.0001)
+
+    def use():
+        signal.signal(signal.SIGALRM, raise_late)
+        for _ in range(30):
+            with suppress(Late):
+                signal.setitimer(signal.ITIMER_REAL, 0.005)
+                poll(queue.Queue())
+        return "ends"
+
+    assert value_of(use) == "ends"
+
+
+@pytest.mark.slow
+def test_signal_is_handled_during_a_long_call_of_an_app():
+    app, seen = App("signals"), []
+
+    @app.task
+    async def slow():
+        await trio.sleep(1)
+
+    def main():
+        signal.signal(signal.SIGALRM, lambda *_: seen.append("alarm"))
+        job = slow.enqueue()
+        signal.setitimer(signal.ITIMER_REAL, 0.1)
+        job.result()
+        seen.append("result")
+
+    run_call(lambda: time.sleep(2), {"server": main}, app=app).check()
+    assert seen == ["alarm", "result"]
+
+
+def test_program_catches_its_own_keyboard_interrupt_around_trio_run():
+    async def interrupt():
+        raise KeyboardInterrupt
+
+    def use():
+        with suppress(KeyboardInterrupt):
+            trio.run(interrupt)
+        return "goes on"
+
+    try:
+        assert value_of(use) == "goes on"
+    except KeyboardInterrupt:
+        pytest.fail("the program's error has ended the simulation")

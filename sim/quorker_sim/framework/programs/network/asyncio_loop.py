@@ -358,7 +358,17 @@ def _run_trio(_: object, main: Any, /, *args: Any, **__: object) -> object:
     """Run the function in the simulation's own trio loop."""
     if not is_simulated_thread():
         refuse("starts another event loop", "await the function, or start the loop in a thread")
-    return block("trio.run", partial(main, *args))
+
+    async def run() -> tuple[object, KeyboardInterrupt | None]:
+        try:
+            return await main(*args), None
+        except KeyboardInterrupt as error:  # The program may catch it, but `block` would end the run.
+            return None, error
+
+    result, interrupt = block("trio.run", run)
+    if interrupt is not None:
+        raise interrupt
+    return result
 
 
 async def _to_thread_of_anyio(

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 import trio
 
-from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
+from quorker_sim.framework.programs.processes.process import ProgramProcess, here
 from quorker_sim.framework.programs.threading.switching import wait_until, wake
 from quorker_sim.framework.programs.time.timeouts import duration_of
 from quorker_sim.real.threads import in_loop, is_simulated_thread
@@ -78,8 +78,11 @@ def _setitimer(which: int, seconds: float, interval: float = 0.0, /) -> tuple[fl
             process.main_thread.thread = threading.current_thread()
         _set_timer(ALARM, _Timer(seconds, interval, partial(_on_alarm, process)) if seconds else None)
     elif seconds:
-        act = f"sets the timer {CPU_TIMERS[which]}, although simulated code takes no CPU time,"
-        refuse(act, "turn off the profiler, or use ITIMER_REAL")
+        process.errors.evidence.suspicions.setdefault(
+            "timer of CPU time",
+            f"{process.name} sets the timer {CPU_TIMERS[which]}, which never expires, because simulated "
+            "code takes no CPU time: to test its handler, use ITIMER_REAL",
+        )
     return before
 
 

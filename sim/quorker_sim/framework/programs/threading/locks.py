@@ -36,11 +36,15 @@ _holders: Final[dict[Any, ProgramProcess]] = {}
 
 
 def _pause_for_user() -> None:
+    """No signal handler runs inside a `Condition`, where `Event.set` would deadlock, and an error
+    would break the lock. Python has these races too, but a pause makes them far too likely."""
+    is_in_condition = False
     frame: FrameType | None = sys._getframe(2) if is_simulated_thread() else None  # pyright: ignore[reportPrivateUsage]
     while frame is not None and frame.f_globals.get("__name__") in ("threading", "queue", __name__):
-        frame = frame.f_back
+        name, frame = frame.f_code.co_qualname, frame.f_back
+        is_in_condition |= name.startswith("Condition.") and name != "Condition.__enter__"
     if frame is not None and is_users_frame(frame):
-        pause()
+        pause(handles_signals=not is_in_condition)
 
 
 def _acquire(lock: Any, blocking: bool = True, timeout: float = -1) -> bool:

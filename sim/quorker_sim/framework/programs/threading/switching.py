@@ -47,7 +47,7 @@ def is_collecting() -> bool:
     return _collection["phase"] == "start"
 
 
-def pause() -> None:
+def pause(*, handles_signals: bool = True) -> None:
     """Perhaps let other threads run, if the caller is a thread."""
     process = current() if is_simulated_thread() else None
     if process is None or process.is_dead or is_collecting():
@@ -55,10 +55,12 @@ def pause() -> None:
     calls = this_thread.calls = getattr(this_thread, "calls", 0) + 1
     if process.pauses.random() < max(CHANCE_FIRST / (1 + calls / CALLS_TO_HALVE_CHANCE), CHANCE_MIN):
         seconds = PAUSE_SECONDS_MIN * (PAUSE_SECONDS_MAX / PAUSE_SECONDS_MIN) ** process.pauses.random()
-        call_in_loop(Nap(seconds * process.computer.disk_slowness, is_optional=True))
+        nap = Nap(seconds * process.computer.disk_slowness, is_optional=True)
+        process.main_thread.pausing(partial(call_in_loop, nap))
         if process.is_dead:
             die()
-        process.main_thread.run_handlers()
+        if handles_signals:
+            process.main_thread.run_handlers()
 
 
 def crash_point(process: ProgramProcess, step: Step) -> None:

@@ -131,6 +131,20 @@ def test_a_library_that_is_not_in_the_traceback_is_a_candidate(write):
     assert run_script(crash, {"web": "web.py"}).violation.detail.endswith(": registry, bases)")
 
 
+def test_sqlalchemy_is_a_candidate_with_its_plugins(write):
+    """SQLAlchemy-Continuum listens to all mappers, so a copy of that plugin alone is not enough."""
+    write(
+        "site-packages/plugin.py", "from sqlalchemy import Column, MetaData, Table\nmetadata = MetaData()\n"
+    )
+    write("site-packages/migrator.py", "import sqlalchemy\n")
+    write("models.py", "import plugin\nplugin.Table('item', plugin.metadata, plugin.Column('id'))\n")
+    write("web.py", "import migrator, models\n" + WAITS)
+    names = run_script(crash, {"web": "web.py"}).violation.detail.rpartition(": ")[2].rstrip(")").split(", ")
+    assert names[:2] == ["plugin", "sqlalchemy"]
+    assert "migrator" in names
+    run_script(crash, {"web": "web.py"}, own_packages=["plugin", "sqlalchemy", "migrator"]).check()
+
+
 def test_a_module_without_a_file_is_no_candidate(write, monkeypatch):
     """Cython makes such a module for the type of its functions."""
     monkeypatch.setitem(sys.modules, "_cython_3", ModuleType("_cython_3"))

@@ -15,13 +15,14 @@ from traceback import walk_tb
 from types import FrameType, FunctionType, ModuleType
 from typing import Any, Final
 
-from quorker_sim.framework.programs.processes.memory import is_always_shared
+from quorker_sim.framework.programs.processes.memory import importers_of, is_always_shared
 from quorker_sim.framework.programs.processes.named import NamedProgram
 from quorker_sim.framework.programs.processes.own_packages import OF_SIMULATOR
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.verdict.errors import follows_io_error
 from quorker_sim.framework.programs.verdict.lines import is_users
 
+SQLALCHEMY: Final = "sqlalchemy"  # It keeps listeners, and survives a second import although it is compiled.
 _have_started: Final[set[str]] = set()  # the programs of earlier runs, which used the same libraries
 
 
@@ -42,6 +43,9 @@ def remark_on(process: ProgramProcess, error: BaseException) -> str:
     called = _shared(process, (each.f_globals.get("__name__") for each in frames[frames.index(users[-1]) :]))
     imported = _shared(process, map(_module_of, [*users[-1].f_globals.values()]))
     candidates = [each for each in dict.fromkeys((*called, *imported)) if _can_be_imported_twice(each)]
+    if SQLALCHEMY in called:  # Its plugins must use the same copy as the program.
+        plugins = importers_of(SQLALCHEMY, sorted({*_shared(process, [*sys.modules])}))
+        candidates = [*dict.fromkeys((*candidates, SQLALCHEMY, *filter(_can_be_imported_twice, plugins)))]
     if not called or not candidates:
         return ""
     return (

@@ -204,6 +204,12 @@ def places_of(package: str) -> list[str]:
     return []
 
 
+def importers_of(library: str, packages: Iterable[str]) -> list[str]:
+    """Return those of the packages whose source imports the library."""
+    with running_on(REAL):
+        return [each for each in packages if any(_imports_any(at, (library,)) for at in places_of(each))]
+
+
 @cache
 def _imports_any(place: str, packages: tuple[str, ...]) -> bool:
     statement = re.compile(rf"^\s*(?:from|import) (?:{'|'.join(packages)})\b".encode(), re.MULTILINE)

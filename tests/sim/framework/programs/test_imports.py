@@ -168,3 +168,22 @@ def test_a_bug_of_a_restart_without_a_library_gets_no_remark(write):
     saves = "import os, registry\nassert not os.listdir('/data')\nos.fsync(os.open('/data/a', os.O_CREAT))\n"
     write("web.py", saves + WAITS)
     assert REMARK not in run_script(crash, {"web": "web.py"}).violation.detail
+
+
+def test_the_remark_first_names_the_files_that_a_crash_has_damaged(write):
+    """The program saves its settings without `fsync`, and a library parses them."""
+    write("site-packages/settings.py", "def load(path):\n    assert open(path).read() == 'x' * 9000\n")
+    write(
+        "web.py",
+        "import os, settings\n"
+        "if os.listdir('/data'):\n    settings.load('/data/config')\n"
+        "with open('/data/config', 'w') as file:\n"
+        "    os.fsync(file.fileno())\n    file.write('x' * 9000)\n" + WAITS,
+    )
+
+    def crashes(cluster, client):
+        for _ in range(20):  # One crash may keep all data.
+            yield from crash(cluster, client)
+
+    detail = run_script(crashes, {"web": "web.py"}).violation.detail
+    assert detail.index("lost unsynced data of config") < detail.index("`own_packages`")

@@ -48,8 +48,11 @@ def remark_on(process: ProgramProcess, error: BaseException) -> str:
         candidates = [*dict.fromkeys((*candidates, SQLALCHEMY, *filter(_can_be_imported_twice, plugins)))]
     if not called or not candidates:
         return ""
+    lost = ", ".join(process.host.lost_files)
+    loss = f", but a crash has lost unsynced data of {lost:.200}; besides," if lost else ", and"
     return (
-        " (this code has worked at an earlier start or import, and installed libraries keep their variables; "
+        f" (this code has worked at an earlier start or import{loss} "
+        "installed libraries keep their variables; "
         f"if that is the cause, name the library in `own_packages` of Programs: {', '.join(candidates)})"
     )
 

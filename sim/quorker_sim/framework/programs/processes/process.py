@@ -107,6 +107,7 @@ class ProgramProcess(Process):
         self.is_server: bool = earlier is not None and (earlier.is_server or earlier.has_listened)
         self.served_ns = -math.inf  # when it last asked a database or Redis
         self.inodes: dict[str, Any] = {} if earlier is None else {**earlier.inodes}
+        self.lost_files: list[str] = [] if earlier is None else earlier.lost_files  # by the last loss of data
         if earlier is not None and earlier._left_behind is not None:
             self.files = earlier._left_behind
         self.files.before = self._before_file_call
@@ -181,6 +182,7 @@ class ProgramProcess(Process):
         self._left_behind = None if text == POWER_LOSS else files
         after = self.computer.image or {}
         if text == POWER_LOSS and (lost := [path for path in before if before[path] != after.get(path, 0)]):
+            self.lost_files = lost
             self.site.tell(self.name, EventKind.NOTE, f"loses unsynced data of {', '.join(lost)}", outlined=1)
 
     def drop_objects(self) -> None:

@@ -178,4 +178,4 @@ def test_documented_memory_rule_covers_the_benchmarks_and_the_manifest_follows_i
     manifest = (DEPLOY / "kubernetes/base/members.yaml").read_text()
     (gib,) = re.findall(r"limits: {memory: (\d+)Gi}", manifest)
     assert int(gib) * 1024 >= needed_mib(default_mib)
-    assert f"the Kubernetes manifests allow {gib} GiB" in guide
+    assert f"allow them {gib} GiB of memory" in (ROOT / "docs/operate/kubernetes.md").read_text()

@@ -4,6 +4,7 @@ import json
 import os
 import subprocess
 import sys
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -14,6 +15,7 @@ HERE = Path(__file__).parent
 SEEDS = "150"
 
 
+@cache
 def outcomes(python):
     command, variables = [python, "-B", HERE / "outcomes.py", SEEDS], os.environ | {"PYTHONHASHSEED": "0"}
     return json.loads(subprocess.check_output(command, env=variables))

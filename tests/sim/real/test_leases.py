@@ -162,17 +162,17 @@ def test_slot_that_a_waiting_job_never_returns_is_noticed():
 
 
 @pytest.mark.parametrize(
-    ("name", "lease_ms", "plan"),
+    ("name", "lease_ms", "plan", "oracle"),
     [
-        ("real-fetch-outlives-its-limit", 300, (CUT_OFF,)),
-        ("real-fetch-outlives-its-session", 4_000, (CUT_OFF,)),
-        ("real-fetch-renewal-is-not-sent", 500, ()),
-        ("real-fetch-is-renewed-too-late", 500, ()),
+        ("real-fetch-outlives-its-limit", 300, (CUT_OFF,), "no overlap [T3]"),
+        ("real-fetch-outlives-its-session", 4_000, (CUT_OFF,), "no overlap [T3]"),
+        ("real-fetch-renewal-is-not-sent", 500, (), "no overlap [T3]"),
+        ("real-fetch-is-renewed-too-late", 500, (), "renewals keep a fetch"),
     ],
 )
-def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan):
+def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan, oracle):
     case = with_jobs(of_app(replace(ALONE, plan=plan), "renewed-fetch", 1), invisibility_ms=lease_ms)
-    assert verdict(case, *MUTANTS[name].changes).oracle in MUTANTS[name].oracles
+    assert verdict(case, *MUTANTS[name].changes).oracle == oracle
 
 
 def test_fetch_that_nobody_takes_back_is_noticed():

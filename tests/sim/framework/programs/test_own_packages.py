@@ -72,7 +72,7 @@ def test_a_crash_forgets_the_variables_of_an_installed_package_only_if_it_is_nam
 
 def test_the_errors_of_a_named_package_are_the_users():
     run = run_call(idle, {"web": "installed_shop.server:misspell"}, own_packages=["installed_shop"])
-    assert "AttributeError in web at server.py" in str(run.violation)
+    assert "AttributeError in web at installed_shop/server.py" in str(run.violation)
 
 
 @pytest.mark.parametrize("names", [[], ["installed_shop"]])

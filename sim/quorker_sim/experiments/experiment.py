@@ -45,7 +45,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.pictures.methods import Pictures
 from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.reports import BUGS, collection_paused
-from quorker_sim.stories.explain import outline
+from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import Callback
@@ -186,9 +186,11 @@ class Run(Pictures):
                 stacklevel=3,
             )
 
-    def outline(self) -> str:
-        """Return the faults, leaders, operations and decisions of the run, one in each line."""
-        return self.story.names.with_key("\n".join(outline(self.story)))
+    def outline(self, *, full: bool = False) -> str:
+        """Return the faults, leaders, operations and decisions of the run, one in each line.
+        Without `full`, the middle of a long story has only the faults."""
+        lines = full_outline(self.story) if full else outline(self.story, "call outline(full=True)")
+        return self.story.names.with_key("\n".join(lines))
 
     def shrink(self, runs: int = RUNS_MAX) -> Run:
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries."""

@@ -24,6 +24,7 @@ from quorker_sim.oracles.machine_journal import Journal
 from quorker_sim.pictures.methods import Pictures
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.stories.calls import experience
+from quorker_sim.stories.outline import full_outline
 from quorker_sim.stories.story import RUN, EventKind, Story, line_of
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.violation import Violation
@@ -49,9 +50,7 @@ class SimulationRun(Pictures):
     """Holds one finished run of a `Simulation`.
 
     The story of a program shows each message when it is sent. It also shows when the receiver reads
-    the message, if the message was held, took 50 ms or more, or changed places with another one. A
-    long story keeps the faults, the calls, and the steps in which a host writes or sends something
-    new.
+    the message, if the message was held, took 50 ms or more, or changed places with another one.
     """
 
     history: list[ClientCall]
@@ -116,11 +115,20 @@ class SimulationRun(Pictures):
         if self.violation is None:
             return self
         unreliable = [unreliable_words(self.case.seed, self.difference)] if self.difference else []
-        story = "\n".join([self.outline(), *consequences_in(self.case, self.violation), *unreliable])
+        outline = self._simulation.subject.outline(self.story, self._remedy_below())
+        story = "\n".join([outline, *consequences_in(self.case, self.violation), *unreliable])
         heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
         self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
         STEERING.raised = self
         raise self.violation.with_traceback(None)
+
+    def _remedy_below(self) -> str:
+        """Say how to get all lines of the story, without repeating the long token of `replay`."""
+        if self.needs_two_runs:
+            return f"print simulation.run({token_of(self.case)!r}).outline(full=True)"
+        if self._simulation.printed_reference == UNNAMED:
+            return "add .outline(full=True) to the call below"
+        return "add --full to the command `quorker sim replay` below"
 
     def repeated(self) -> SimulationRun:
         """Run the case again. Return this run if both runs agree. Otherwise set `difference`, and
@@ -184,9 +192,20 @@ class SimulationRun(Pictures):
                 warn(f"the story and the tables come from a second run, and {text}")
         return story
 
-    def outline(self) -> str:
-        """Return the short story of the run: faults, leaders, calls and applied commands."""
-        return self._simulation.subject.outline(self.story)
+    def outline(self, *, full: bool = False, saved_as: str | Path | None = None) -> str:
+        """Return the short story of the run: faults, leaders, calls, statements and commands.
+
+        Args:
+            full: Whether to include the lines that the short story leaves out, such as polls.
+            saved_as: The file of `save_scenario`. If lines are left out, the story then ends with
+                the command that prints all lines from that file.
+        """
+        if full:
+            return "\n".join(full_outline(self.story))
+        remedy = "call outline(full=True)"
+        if saved_as is not None:
+            remedy = f"run: quorker sim replay {shlex.quote(Path(saved_as).as_posix())} --full"
+        return self._simulation.subject.outline(self.story, remedy)
 
     def tell(self) -> str:
         """Return the outline of the run, what its clients experienced, and the verdict."""

@@ -27,12 +27,23 @@ def is_late(story: Story, event: StoryEvent) -> bool:
     return bool(sent) and ("held" in story[sent].details or event.at_ns - story[sent].at_ns >= LATE_NS)
 
 
+def words_of(event: StoryEvent) -> str:
+    """Return the text of an event, with a whole HTTP message instead of its first bytes."""
+    details = event.details
+    if "words" not in details:
+        return event.text
+    peer = f"{details['https']} (TLS)" if "https" in details else details["to"]
+    return f"-> {peer} {details['words']}"
+
+
 def with_delay(story: Story, event: StoryEvent) -> StoryEvent:
-    """Add to the text of a late arrival how long the message took."""
-    if not is_late(story, event):
-        return event
-    delay = time_words(event.at_ns - story[sending_of(event)].at_ns)
-    return replace(event, text=f"{event.text}, sent {delay} ago")
+    """Return the event as a story shows it. A late arrival says how long the message took."""
+    text = words_of(event)
+    if (sent := sending_of(event)) and "words" in story[sent].details:
+        text = f"<- {story[sent].lane} {story[sent].details['words']}"
+    if is_late(story, event):
+        text += f", sent {time_words(event.at_ns - story[sent].at_ns)} ago"
+    return event if text == event.text else replace(event, text=text)
 
 
 def surprising_arrivals(story: Story) -> set[int]:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from quorker_core.packing import Decoded
 from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined, previous_events
+from quorker_sim.stories.polls import repeats
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import JOB, events_about
@@ -84,6 +85,8 @@ def _outline(story: Story) -> list[int]:
     """Return the events that the page shows at first. If there are many calls and decisions, only
     those that concern the violation are included."""
     events = outlined(story)
+    polls = repeats(events) if story.is_of_programs else {}
+    events = [each for each in events if each.number not in polls]
     if len(events) > OUTLINE_MAX:
         about = set(_about_violation(story))
         events = [

@@ -15,10 +15,11 @@ from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from math import ceil
 from typing import Final
 
-from quorker_sim.stories.arrivals import surprising_arrivals, with_delay
+from quorker_sim.stories.arrivals import sending_of, surprising_arrivals, with_delay
 from quorker_sim.stories.folding import Step, folded, is_of_protocol, steps_of
 from quorker_sim.stories.glossary import glossary
 from quorker_sim.stories.logs import log_table
+from quorker_sim.stories.polls import repeats
 from quorker_sim.stories.protocols import telling_steps
 from quorker_sim.stories.story import LOG, NEMESIS, NOTHING, RUN, EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import ENTRY, JOB, REPEATS_MAX, events_about, events_around, subjects_of
@@ -40,6 +41,7 @@ RARE: Final = frozenset(
         EventKind.PHASE,
     }
 )
+OF_FAULTS: Final = RARE - {EventKind.VIOLATION, EventKind.ROLE, EventKind.CONFIG, EventKind.SNAPSHOT}
 OF_THINGS: Final = frozenset(
     {EventKind.VIOLATION, EventKind.HOLD, EventKind.LET_GO, EventKind.DECISION, EventKind.OPERATION}
 )
@@ -132,7 +134,8 @@ def chosen(story: Story, number: int, limit: int) -> tuple[list[int], int]:
     blamed = {story[number].lane, story[number].lane.replace("n", "d", 1)}
     has_raft = any("term" in story[each].details for each in past)
     has_subject = any(JOB.search(story[each].text) for each in (*about, number))
-    of_programs = [each for each in firsts if story[each].details.get("outlined")]
+    polls = repeats(outlined(story)) if story.is_of_programs else {}
+    of_programs = [each for each in firsts if story[each].details.get("outlined") and each not in polls]
     kept = {number}
     for group, share in (
         (about, 1),
@@ -163,7 +166,13 @@ def chosen_steps(story: Story, numbers: Sequence[int]) -> list[Step]:
     wanted = {*numbers}
     steps = (step for step in _steps_to(story, numbers[-1]) if any(each.number in wanted for each in step))
     arrivals = wanted if is_of_protocol(story.events) else surprising_arrivals(story)
-    return [[with_delay(story, each) if each.number in arrivals else each for each in step] for step in steps]
+    return [
+        [
+            with_delay(story, each) if each.number in arrivals or "words" in each.details else each
+            for each in step
+        ]
+        for step in steps
+    ]
 
 
 def _key_events(story: Story, number: int, limit: int) -> list[int]:
@@ -214,6 +223,11 @@ def _is_trouble(event: StoryEvent) -> bool:
     return event.kind in RARE - {EventKind.SNAPSHOT} and _is_news(event)
 
 
+def is_fault(event: StoryEvent) -> bool:
+    """Return whether an event is a fault that has struck, its end, or its effect on a process."""
+    return (event.lane == NEMESIS or event.kind in OF_FAULTS) and _is_news(event)
+
+
 def _is_news(event: StoryEvent) -> bool:
     """Return False for the first start of a process, for roles other than the leader's, and for
     faults that had no effect."""
@@ -249,20 +263,26 @@ def _causes_of(story: Story, numbers: Iterable[int]) -> list[int]:
     return sorted(each for each in causes if story[each].kind in (EventKind.DELIVER, EventKind.PERSIST))
 
 
-def explain(story: Story, number: int | None = None, limit: int = EVENTS_MAX) -> Iterator[str]:
-    """Yield lines that explain what led to the violation, or to event `number`."""
+def explain(
+    story: Story, number: int | None = None, limit: int = EVENTS_MAX, *, all_faults: bool = False
+) -> Iterator[str]:
+    """Yield lines that explain what led to the violation, or to event `number`. With
+    `all_faults`, the faults that do not fit into `limit` are added."""
     if limit < 1:
         raise NothingToExplain(f"the limit is {limit} events: it must be at least 1")
     if number is not None and not 1 <= number <= len(story.events):
         raise NothingToExplain(f"there is no event {number}: this run has events 1 to {len(story.events)}")
     event = violation_of(story) if number is None else story[number]
     shown, whole = chosen(story, event.number, limit)
+    if all_faults:
+        faults = (each for each in story.events[: event.number] if is_fault(each))
+        shown = sorted({*shown, *(each.number for each in faults if each.kind is not EventKind.PHASE)})
     keys = set(_key_events(story, event.number, limit))
     yield f"{CULPRITS.get(event.lane, event.lane)} {_short(_with_rule(event))}"
     yield from str(event.details.get("consequences", "")).splitlines()
     yield ""
     steps = chosen_steps(story, shown)
-    yield f"{sum(map(len, steps))} of the {whole} events that led to it:"
+    yield f"{(count := sum(map(len, steps)))} of the {max(whole, count)} events that led to it:"
     yield from glossary([story[each] for each in shown])
     yield from ["* marks the key events."] if keys else []
     yield ""
@@ -304,16 +324,6 @@ def _logs(story: Story, event: StoryEvent) -> Iterator[str]:
         yield from log_table(story.facts, event.at_ns, int(entry[1]))
 
 
-def outline(story: Story, limit: int = OUTLINE_MAX) -> Iterator[str]:
-    """Yield the story without the members' messages: faults, leaders, calls and decisions. Of a
-    long story, it yields `limit` events from the beginning and the end."""
-    events = folded(steps_of([with_delay(story, each) for each in outlined(story)]))
-    lines = [f"{event.at_ns / 1e6:9.1f} ms  {event.lane:<7} {event.text}" for event in events]
-    if len(lines) > limit:
-        lines[limit // 3 : limit // 3 - limit] = [f"{'':14}… {len(lines) - limit} more"]
-    yield from lines
-
-
 def outlined(story: Story) -> list[StoryEvent]:
     """Return the events that tell the course of the run without its messages."""
     probes, arrivals = story.facts.probe_jobs, surprising_arrivals(story)
@@ -321,7 +331,15 @@ def outlined(story: Story) -> list[StoryEvent]:
     events = [each for each in events if probes.isdisjoint(JOB.findall(each.text))]
     while events and events[-1].kind is EventKind.CRASH:  # the power cut that ends every run
         events.pop()
-    return events
+    with_https = {each.lane for each in events if "https" in each.details}
+    return [
+        each for each in events if not _is_told_as_https(story[sending_of(each) or each.number], with_https)
+    ]
+
+
+def _is_told_as_https(event: StoryEvent, lanes: Container[object]) -> bool:
+    details = event.details
+    return "encrypted" in details and "held" not in details and event.lane in lanes and details["to"] in lanes
 
 
 def _is_outlined(event: StoryEvent) -> bool:

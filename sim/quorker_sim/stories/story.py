@@ -112,6 +112,7 @@ class Story:
         self.marks: list[StoryEvent] = []  # rare situations; each has the number of the event before it
         self.calls: list[CallRecord] = []
         self.names = Names()
+        self.is_of_programs = False
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
         self.cause = NOTHING
         self.also: tuple[int, ...] = ()

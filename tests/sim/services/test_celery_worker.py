@@ -27,4 +27,9 @@ def test_worker_runs_a_task_and_stops_and_its_outline_has_no_banner(monkeypatch,
     assert any("celery@worker" in each.text for each in printed)
     outlined = [each.text for each in printed if each.details.get("outlined")]
     assert outlined == ["prints: saves first", "prints: worker: Warm shutdown (MainProcess)"]
+    story = run.outline()
+    assert "calls " in story.splitlines()[0]
+    assert "LPUSH celery <task redis_notes.save('first') as " in story
+    for noise in ("_kombu.binding", "celeryev", "PING", "QUEUED"):
+        assert (noise in story, noise in run.outline(full=True)) == (False, True)
     assert capfd.readouterr() == ("", "")

@@ -203,7 +203,8 @@ def test_the_story_folds_a_poll_until_it_finds_something():
                 time.sleep(0.1)
 
     results = [line.partition(" -> ")[2] for line in statements_of(run_on_db(poll).check())]
-    assert results == ["no rows", "no rows", "1 row, and commits", "(3)"]
+    assert results[0].startswith("no rows  (and 9 more times until ")
+    assert results[1:] == ["1 row, and commits", "(3)"]
 
 
 def test_the_story_shows_binary_values_and_keeps_text_harmless():

@@ -314,6 +314,27 @@ def test_gap_of_the_imitation_is_an_error_and_a_warning(command, words):
         assert Simulation(Programs(CACHE), Send, faults=[]).search(1).failure is None
 
 
+def test_outline_has_one_line_for_a_transaction_and_hides_no_error():
+    def use():
+        cache = connect()
+        cache.pipeline().incr("n").set("rq:worker:a", "idle").get("n").execute()
+        with pytest.raises(redis.ResponseError):
+            cache.incr("rq:worker:a")
+        (late := cache.pipeline()).watch("n")
+        connect().set("n", '{"body": "", "headers": 1}')
+        late.multi()
+        with pytest.raises(redis.WatchError):
+            late.set("n", 2).execute()
+
+    lines = run_call(use, CACHE).check().outline().splitlines()
+    assert [line.partition("#1 ")[2] for line in lines if "#1 " in line] == [
+        "MULTI; INCRBY n 1 -> 1; GET n -> '1'; EXEC",
+        "INCRBY rq:worker:a 1 -> ERR value is not an integer or out of range",
+        "WATCH n -> OK",
+        "MULTI; SET n 2; EXEC -> nil",
+    ]
+
+
 def test_story_has_a_short_and_printable_line_for_each_command():
     def use():
         (cache := connect(password="made-up")).set("key", "\x1b[0m\n")

@@ -5,7 +5,8 @@ import re
 import pytest
 
 from quorker_sim.stories.arrivals import LATE_NS
-from quorker_sim.stories.explain import explain, outline
+from quorker_sim.stories.explain import explain
+from quorker_sim.stories.outline import outline
 from quorker_sim.stories.story import EventKind, Story
 
 K = EventKind

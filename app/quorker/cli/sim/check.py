@@ -141,7 +141,7 @@ def _report_failure(
     with writing(to):
         smallest.save_scenario(to)
     again = smallest.replay if smallest.needs_two_runs else f"quorker sim replay {shlex.quote(to.as_posix())}"
-    story = smallest.outline().splitlines()
+    story = smallest.outline(saved_as=to).splitlines()
     print_result(
         output,
         {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},

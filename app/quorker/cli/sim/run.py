@@ -101,7 +101,8 @@ def _print_runs(scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str
         print_sometimes(runs)
     else:
         told = min(runs, key=lambda each: -1 if each.wrong else len(unreached(scenario, [each.report])))
-        print_story(scenario, told.report.case)
+        remedy = f"use `quorker sim replay` with --seed {told.report.case.seed} --full"
+        print_story(scenario, told.report.case, remedy)
         print(f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected.")
     print_problems(runs)
     for what in missed:

@@ -239,12 +239,12 @@ def print_counts(runs: Sequence[Judged]) -> None:
     print_table(("SEED", "OUTCOME", "EVENTS", "COMMITTED", "TIME", "DIGEST"), rows)
 
 
-def print_story(scenario: Scenario, case: Case) -> None:
+def print_story(scenario: Scenario, case: Case, remedy: str, *, full: bool = False) -> None:
     """Print the heading of a scenario, and the story of one of its runs."""
     print(f"{scenario.name}, seed {case.seed}")
     if scenario.description:
         print(scenario.description.strip())
-    print("", *summary(scenario, case), sep="\n")
+    print("", *summary(scenario, case, remedy, full=full), sep="\n")
 
 
 def note_course(scenario: Scenario, reports: Sequence[RunReport], mutant: str = "") -> str:
@@ -296,6 +296,7 @@ def replay(
     *,
     which: WhichRun = WhichRun(),
     mutant: Bug = "",
+    full: Annotated[bool, option("Print all lines of the story.", "--full", negative="")] = False,
     trace: Trace = False,
     counts: Counts = False,
     output: Output = "table",
@@ -311,7 +312,9 @@ def replay(
     with with_bug(mutant):
         report = run_traced(case, trace=trace, output=output)
         if output == "table" and not (counts or trace):
-            print_story(scenario, case)
+            print_story(scenario, case, "add --full to this command", full=full)
+        else:
+            warn_unused("no story is printed", full=full or None)
     judged = Judged(report, f"breaks {report.violation}" if report.violation else "", mutant)
     change = note_course(scenario, [report], mutant)
     if output != "table":

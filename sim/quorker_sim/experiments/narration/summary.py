@@ -28,8 +28,9 @@ from quorker_sim.runs.cluster import build, run_case
 from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
-from quorker_sim.stories.explain import OUTLINE_MAX, outline, outlined
+from quorker_sim.stories.explain import OUTLINE_MAX, outlined
 from quorker_sim.stories.logs import logs_at
+from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.phrases import counted, listed, time_words
@@ -92,12 +93,13 @@ def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
     return report, narration
 
 
-def summary(scenario: Scenario, case: Case) -> list[str]:
-    """Run a case of a scenario, and return the lines that tell it."""
+def summary(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> list[str]:
+    """Run a case of a scenario, and return the lines that tell it. See `outline` for `remedy`."""
     story = Story()
     report, narration = narrated(case, story)
-    if narration is None:
-        return [*outline(story), *experience(story.calls), *_guarantees(scenario, report)]
+    if full or narration is None:
+        lines = full_outline(story) if full else outline(story, remedy)
+        return [*lines, *experience(story.calls), *_guarantees(scenario, report)]
     told = [*narration.sentences, *_situations(scenario, story), *_first_failures(story)]
     sentences = sorted(told, key=lambda each: each.at_ns)
     panels = _panels(story)

@@ -71,7 +71,8 @@ def test_clocks_agree_beside_an_app(kind):
 def test_saved_file_keeps_the_rule_with_which_it_was_saved(tmp_path):
     file = tmp_path / "run.toml"
     simulation.run(with_fault(simulation.case(0), "wall-jump")).save_scenario(file)
-    assert "gets its clock corrected, by -80000 ms" in simulation.run(file).outline()
+    story = simulation.run(file).outline()
+    assert story.index("has a clock that is 1.33 min ahead") < story.index("clock corrected, by -80000 ms")
     assert errors == RIGHT
     file.write_text(file.read_text().replace("resets_clocks = true", ""))
     simulation.run(file)

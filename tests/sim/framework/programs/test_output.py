@@ -40,7 +40,8 @@ def test_each_way_to_print_reaches_the_story_as_plain_text_and_not_the_console(c
     printed = [each for each in run.story.events if each.text.startswith("prints: ")]
     texts = [each.text.removeprefix("prints: ") for each in printed]
     assert texts == ["banner 1", "print 1", "stdout", "stderr \\x1b[2J", "one", "two", "three"]
-    assert [text for text in texts if f"prints: {text}" not in run.outline()] == ["banner 1"]
+    assert [each.text for each in printed if not each.details.get("outlined")] == ["prints: banner 1"]
+    assert all(each.text in run.outline(full=True) for each in printed)
     assert capfd.readouterr() == ("", "")
 
 

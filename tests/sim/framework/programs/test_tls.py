@@ -253,6 +253,15 @@ def test_requests_gets_whole_answers_under_faults(authority_file):
         Simulation(Programs({NAME: serve}), Calls).run(seed).repeated().check()
 
 
+def test_story_has_one_line_for_each_https_message(authority_file):
+    def get():
+        requests.get(f"https://{NAME}/a", verify=authority_file)
+
+    request, answer = (line for line in run_call(get, {NAME: serve}).outline().splitlines() if " -> " in line)
+    assert request.endswith(f"-> {NAME} (TLS) GET /a")
+    assert ("-> its client (TLS) 200 OK" in answer, "unfinished" in answer) == (True, False)
+
+
 def test_each_program_trusts_the_authorities_of_its_own_environment(tmp_path, authority_file):
     (main := tmp_path / "main.py").write_text(
         "import ssl\nprint('trusts', 'trustme' in str(ssl.create_default_context().get_ca_certs()))"

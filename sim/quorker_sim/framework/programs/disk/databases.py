@@ -269,7 +269,8 @@ def _abandon(reference: ref[_Connection]) -> None:
 def _narrate(process: ProgramProcess, sql: str) -> None:
     if not WITHOUT_DATA.match(sql):
         text = re.sub(r'"\w+"\.(?=")|"', "", " ".join(sql.split()))
-        shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:CHARACTERS_SHOWN]}..."
+        half = CHARACTERS_SHOWN // 2  # A statement ends with its condition.
+        shown = text if len(text) <= CHARACTERS_SHOWN else f"{text[:half]}...{text[-half:]}"
         kind = EventKind.READ if text.lower().startswith("select") else EventKind.PERSIST
         process.site.tell(process.name, kind, f"SQL: {shown}", outlined=int(process.up.is_set()))
 

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from quorker_sim.cases.case import Fault, FaultKind, Step
+from quorker_sim.framework.programs.network.http_story import HttpStory
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.threading.switching import is_collecting
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
@@ -63,6 +64,7 @@ class Connection(Socket):
         self._is_encrypted: bool | None = None
         self._is_within_message = False  # whether the last send took only a part of its data
         self._is_held = False  # whether a fault delays the next bytes
+        self._http = HttpStory()
 
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
         super().arrive(data, sent)
@@ -197,7 +199,7 @@ class Connection(Socket):
             size = draw.randint(1, size)
         if not self._is_within_message:
             self.process.errors.on_sent(self.process, data)
-        self._transmit(data[:size])
+        self._transmit(data, size)
         self._is_within_message = size < len(data)
         self._suffer(cut if self._is_within_message else self._fault_at(Step.AFTER_SEND))
         return size
@@ -220,27 +222,31 @@ class Connection(Socket):
     def _delay_arrivals(self, seconds: float) -> None:
         self._busy_until = max(self._busy_until, self._site.seconds() + seconds)
 
-    def _transmit(self, data: bytes) -> None:
-        site = self._site
+    def _transmit(self, offered: bytes, size: int) -> None:
+        site, data = self._site, offered[:size]
         # OpenSSL has its own random numbers, so encrypted bytes differ from run to run.
         site.trace.record(
             site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
         )
-        self.other.arrive(data, self._tell_sent(data))
+        self.other.arrive(data, self._tell_sent(data, offered))
         if self.other._is_closed and not self.other._is_half_open:
             self._sent_in_vain_at = min(self._sent_in_vain_at, site.seconds())
         if site.trace.events > site.events_max:
             site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
 
-    def _tell_sent(self, data: bytes) -> Sequence[Sent]:
-        if self._site.trace.story is None:
+    def _tell_sent(self, data: bytes, offered: bytes) -> Sequence[Sent]:
+        if (story := self._site.trace.story) is None:
             return ()
         text, to = f"{len(data)} bytes of TLS" if self._is_encrypted else shown(data), self.other.process.name
         is_outlined = not (self.process.is_service or self.other.process.is_service)
         details: dict[str, Any] = {"to": to, "outlined": int(is_outlined)}
+        if self._is_encrypted:
+            details["encrypted"] = 1
         if self._is_held:
             details |= {"held": 1, "outlined": 1}
         sent = self._site.tell(self.process.name, EventKind.SEND, f"-> {to} {text}", **details)
+        if sent and is_outlined and not self._is_encrypted:
+            self._http.follow(story[sent], offered, len(data), answers_head=self.other._http.asks_for_head)
         self._is_held = False
         return [(sent, (text, {}))]
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from selectors import EVENT_READ, EVENT_WRITE
 from typing import Any, Final
 
+from quorker_sim.framework.programs.network.http_story import tell_plain_text
 from quorker_sim.framework.programs.network.sockets import ProgramSocket, refuse_real_socket
 from quorker_sim.framework.programs.processes.process import here
 from quorker_transport.machine import REAL, running_on
@@ -82,6 +83,7 @@ class _Channel:
         if not size:
             size = self._complete(partial(self._tls.write, data), wait)
             process.errors.on_sent(process, bytes(data))
+            tell_plain_text(process, self, bytes(data)[:size])
         try:
             self._flush(wait)
         except (ssl.SSLWantWriteError, TimeoutError):

@@ -1,4 +1,4 @@
-"""Sets the clocks right when the faults have ended, as a time server would."""
+"""Tells which clocks are wrong, and sets them right after the faults, as a time server would."""
 
 from __future__ import annotations
 
@@ -9,6 +9,18 @@ from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import time_words
+
+
+def tell_wrong_clocks(deployment: ProgramDeployment) -> None:
+    """Tell which clocks are wrong from the start, because no fault announces them."""
+    for name, computer in deployment.computers.items():
+        offset_ms, rate_ppm = computer.clock.wall_offset_ms, computer.clock.rate_ppm
+        offset = f"is {time_words(abs(offset_ms) * MS)} {'ahead' if offset_ms > 0 else 'behind'}"
+        rate = f"runs {abs(rate_ppm) / 10_000:.2g}% too {'fast' if rate_ppm > 0 else 'slowly'}"
+        if errors := [words for words, error in ((offset, offset_ms), (rate, rate_ppm)) if error]:
+            deployment.site.tell(name, EventKind.NOTE, f"has a clock that {' and '.join(errors)}", outlined=1)
 
 
 def reset_clocks(deployment: ProgramDeployment, injected: Iterable[Fault]) -> None:

@@ -51,9 +51,6 @@ class Postgres(Service):
     `random()`, `gen_random_uuid()`, `uuidv7()` and `uuid_generate_v4()` follow the seed.
     `pg_backend_pid()` is the number of the session.
 
-    The outline of a run leaves out what drivers ask by themselves, such as the server's version,
-    and a poll that finds nothing for the third time. `run.story` has those statements too.
-
     `EXPLAIN ANALYZE` and the statistics views show real times. A `RESET ALL` does not lift a
     timeout for the rest of its own message. Clocks and UUIDs are slower than PostgreSQL's own,
     which you notice if a statement evaluates them for many thousands of rows.

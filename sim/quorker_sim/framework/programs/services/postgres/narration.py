@@ -1,15 +1,13 @@
 """Turns the messages of a session into one line for each statement, with its values and result.
 
-The outline of a story leaves out what drivers ask by themselves, polls that find nothing again and
-again, and transactions that contain nothing else. That is a guess, so it never hides an error, a
-wait or a committed change.
+The outline of a story leaves out what drivers ask by themselves, and transactions that contain
+nothing else. That is a guess, so it never hides an error, a wait or a committed change.
 """
 
 from __future__ import annotations
 
 import json
 import re
-from collections import Counter
 from collections.abc import Iterator, Sequence
 from decimal import Decimal
 from typing import Final, NamedTuple
@@ -20,6 +18,7 @@ from quorker_sim.framework.programs.services.postgres.values import decoded
 from quorker_sim.framework.programs.services.postgres.wire import Call, Message, Reader
 
 SQL_CHARS_MAX, LIST_CHARS_MAX, VALUE_CHARS_MAX, ROW_CHARS_MAX, ROWS_MAX = 180, 50, 40, 70, 3
+WRITE_CHARS_MAX: Final = 500  # An ORM writes all columns, and any of them may be the stale one.
 OF_DRIVERS: Final = re.compile(
     r"""[\s;]*+(
         $ | --\ ping | show\b | deallocate\b | discard\b | select\ 1[\s;]*$
@@ -30,7 +29,6 @@ OF_DRIVERS: Final = re.compile(
     )""",
     re.VERBOSE | re.IGNORECASE | re.DOTALL,
 )
-NO_ROWS, POLLS_MAX = "no rows", 2
 BEGINS, ENDS = ("BEGIN", "START TRANSACTION"), ("COMMIT", "ROLLBACK")
 COUNTED: Final = re.compile(r"[A-Z]+ (?:0 )?(\d+)")  # a tag such as "UPDATE 2" or "INSERT 0 1"
 PLAIN_NAME: Final = re.compile(r'"[a-z_][a-z0-9_]*"')
@@ -53,14 +51,11 @@ class Narrator:
         self._count = 0  # of all rows of the current result
         self._results: list[str] = []  # A QUERY can have several statements.
         self._tags: list[str] = []
-        self._in_vain = Counter[str]()
         self._begin = ""  # It is told only before a statement that is outlined.
 
     def lines(self, replies: Sequence[tuple[Message, Message]], *, has_committed: bool) -> Iterator[Line]:
         lines = [line for request, reply in replies for line in self._on_reply(request, reply, has_committed)]
         is_told = any(reply == wire.COMMITTED for _, reply in replies)
-        if has_committed:
-            self._in_vain.clear()
         if has_committed and not is_told:
             lines[-1:] = [Line(f"{lines[-1].text}, and commits" if lines else "commits")]
         yield from lines
@@ -110,7 +105,7 @@ class Narrator:
         if self._rows:
             return ", ".join(self._rows) + (f" of {self._count} rows" if self._count > ROWS_MAX else "")
         if counted := COUNTED.fullmatch(tag):
-            return {"0": NO_ROWS, "1": "1 row"}.get(counted[1], f"{counted[1]} rows")
+            return {"0": "no rows", "1": "1 row"}.get(counted[1], f"{counted[1]} rows")
         return "rolled back" if tag == "ROLLBACK" and tag not in call.statement.sql.upper() else ""
 
     def _finished(self, call: Call, *, has_committed: bool) -> Iterator[Line]:
@@ -122,18 +117,10 @@ class Narrator:
         elif tags in ENDS and self._begin:
             yield Line(f"{self._begin}; {text}", is_outlined=False)
             self._begin = ""
-        elif not has_committed and tags not in ENDS and (is_of_driver(call) or self._is_poll(call, results)):
+        elif not has_committed and tags not in ENDS and is_of_driver(call):
             yield Line(text, is_outlined=False)
         else:
             yield from self._outlined(text)
-
-    def _is_poll(self, call: Call, results: str) -> bool:
-        """Count how often the session has found nothing with this call since its last success."""
-        if results != NO_ROWS:
-            self._in_vain.clear()
-            return False
-        self._in_vain[text := sql_words(call)] += 1
-        return self._in_vain[text] > POLLS_MAX
 
 
 def sql_words(call: Call) -> str:
@@ -151,7 +138,7 @@ def sql_words(call: Call) -> str:
     columns, separator, rest = text.partition(" FROM ")
     if separator and columns.startswith("SELECT ") and len(columns) > LIST_CHARS_MAX:
         text = f"{columns[:LIST_CHARS_MAX].rsplit(' ', 1)[0]} … FROM {rest}"
-    return _cut(text, SQL_CHARS_MAX)
+    return _cut(text, WRITE_CHARS_MAX if text[:6].upper() in ("INSERT", "UPDATE") else SQL_CHARS_MAX)
 
 
 def _needless(tokens: Sequence[Token], names: Sequence[str]) -> set[int]:

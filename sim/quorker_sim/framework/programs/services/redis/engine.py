@@ -20,7 +20,12 @@ from quorker_sim.framework.programs.services.redis.resp import (
     encoded,
     take_command,
 )
-from quorker_sim.framework.programs.services.redis.story import command_text, reply_text
+from quorker_sim.framework.programs.services.redis.story import (
+    Narrator,
+    command_text,
+    is_of_library,
+    reply_text,
+)
 from quorker_sim.framework.programs.services.service import Engine, Session
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.violation import Violation
@@ -36,6 +41,7 @@ class RedisSession(Session):
         self.interpreter = Interpreter(server, connection, number, self.reply)
         self.command: list[bytes] = []  # the newest
         self.untold: list[Reply] = []  # the replies and messages that the story lacks
+        self.narrator = Narrator()
 
     def reply(self, reply: Reply) -> None:
         self.outbox += encoded(reply, is_resp3=self.interpreter.is_resp3)
@@ -83,7 +89,7 @@ class RedisEngine(Engine[RedisSession]):
             session.command, has_advanced = command, True
             if command and not self._perform(session):
                 self._blocked.append(session)
-                self.tell(session, f"{command_text(command)} waits")
+                self.tell(session, f"{command_text(command)} waits", is_outlined=not is_of_library(command))
             self._retry_blocked()
         if session.is_gone and not session.is_closing:
             self._close(session)
@@ -135,15 +141,17 @@ class RedisEngine(Engine[RedisSession]):
         replies, session.untold = session.untold, []
         if session.command[0].upper() in HANDSHAKE:
             return
-        answer = ", ".join(map(reply_text, replies)) or "no reply"
-        self.tell(session, f"{command_text(session.command)} -> {answer}")
+        if self.process.site.trace.story is not None:
+            text, is_outlined = session.narrator.line(session.command, replies)
+            self.tell(session, text, is_outlined=is_outlined)
         if any(isinstance(each, Status) and each.text.startswith(UNKNOWN) for each in replies):
             self._warn(session, "does not know")
 
     def _tell_messages(self) -> None:
         for session in self.sessions:
             for each in session.untold:
-                self.tell(session, f"is sent {reply_text(each)}")
+                is_noise = isinstance(each, list) and is_of_library(each)
+                self.tell(session, f"is sent {reply_text(each)}", is_outlined=not is_noise)
             session.untold.clear()
 
     def _warn(self, session: RedisSession, verb: str) -> None:

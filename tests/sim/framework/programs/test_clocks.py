@@ -68,11 +68,18 @@ def test_clocks_agree_beside_an_app(kind):
     assert errors == dict.fromkeys(RIGHT, (errors["web"][0], 0))
 
 
+def test_story_names_the_clocks_that_are_wrong_from_the_start():
+    clocks = ClockKnobs(rate_ppm=-30_000, wall_offset_ms=-700), ClockKnobs(), ClockKnobs(0, 48_000)
+    assert simulation.run(replace(simulation.case(0), clocks=clocks)).outline().splitlines()[:2] == [
+        "      0.0 ms  web     has a clock that is 700 ms behind and runs 3% too slowly",
+        "      0.0 ms  c2      has a clock that is 48 s ahead",
+    ]
+
+
 def test_saved_file_keeps_the_rule_with_which_it_was_saved(tmp_path):
     file = tmp_path / "run.toml"
     simulation.run(with_fault(simulation.case(0), "wall-jump")).save_scenario(file)
-    story = simulation.run(file).outline()
-    assert story.index("has a clock that is 1.33 min ahead") < story.index("clock corrected, by -80000 ms")
+    assert "gets its clock corrected, by -80000 ms" in simulation.run(file).outline()
     assert errors == RIGHT
     file.write_text(file.read_text().replace("resets_clocks = true", ""))
     simulation.run(file)

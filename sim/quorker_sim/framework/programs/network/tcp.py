@@ -228,13 +228,13 @@ class Connection(Socket):
         site.trace.record(
             site.now_ns(), What.DELIVERED, 0, len(data), 0 if self._is_encrypted else crc32(data)
         )
-        self.other.arrive(data, self._tell_sent(data, offered))
+        self.other.arrive(data, self._tell_part(data, offered))
         if self.other._is_closed and not self.other._is_half_open:
             self._sent_in_vain_at = min(self._sent_in_vain_at, site.seconds())
         if site.trace.events > site.events_max:
             site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
 
-    def _tell_sent(self, data: bytes, offered: bytes) -> Sequence[Sent]:
+    def _tell_part(self, data: bytes, offered: bytes) -> Sequence[Sent]:
         if (story := self._site.trace.story) is None:
             return ()
         text, to = f"{len(data)} bytes of TLS" if self._is_encrypted else shown(data), self.other.process.name

@@ -115,8 +115,8 @@ def reply_text(reply: Reply) -> str:
             return _cut(repr(text)[2:-1], TEXT_MAX)
         case bytes():
             value = _with_short_ids(reply)
-            text = repr(value[:VALUE_BYTES_MAX])[1:] + "..." * (len(value) > VALUE_BYTES_MAX)
-            return _cut(_celery_task(reply), TEXT_MAX) or text
+            start = repr(value[:VALUE_BYTES_MAX])[1:] + "..." * (len(value) > VALUE_BYTES_MAX)
+            return _cut(_celery_task(reply), TEXT_MAX) or start
         case dict():
             pairs = (f"{reply_text(key)}: {reply_text(value)}" for key, value in reply.items())
             return f"{{{_joined(', ', pairs)}}}"

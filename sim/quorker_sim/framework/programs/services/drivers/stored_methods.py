@@ -1,13 +1,15 @@
 """Finds methods of real connections that were stored before a run, as in `run = cursor.execute`.
 
 Such an object calls libpq without looking at its class again, so no patch can stop it. The search
-visits all objects of the process, and is therefore made only for runs that have a service.
+visits all objects of the process, and is therefore made only for runs that have a service. A method
+of psycopg 3 refers to its function, so reference counts usually prove that there is none to find.
 """
 
 from __future__ import annotations
 
 import gc
 import sys
+from collections.abc import Mapping
 from types import BuiltinMethodType, MethodType
 from typing import Any, Final
 
@@ -21,11 +23,14 @@ OF_PSYCOPG2: Final = frozenset(f"{COPYING} execute executemany callproc commit t
 
 def refuse_stored_methods() -> None:
     pq, extensions = sys.modules.get("psycopg.pq"), sys.modules.get("psycopg2.extensions")
+    if pq is not None and not _may_be_bound(pq):
+        pq = None
     if pq is None and extensions is None:
         return
+    kinds = MethodType if pq else None, BuiltinMethodType if extensions else None
     found = [
         each
-        for each in gc.get_objects()
+        for each in _instances_of(*kinds)
         if (type(each) is MethodType and pq and _is_of_psycopg(each, pq))
         or (type(each) is BuiltinMethodType and extensions and _is_of_psycopg2(each, extensions))
     ]
@@ -35,6 +40,22 @@ def refuse_stored_methods() -> None:
                 f"the method {method.__qualname__} was stored before the run, so a program could reach a "
                 "real PostgreSQL server through it: store its object instead, or wrap the call in a function"
             )
+
+
+def _instances_of(one: object, other: object) -> list[Any]:
+    return [each for each in gc.get_objects() if type(each) is one or type(each) is other]
+
+
+def _may_be_bound(pq: Any) -> bool:
+    """Return whether anything but the compiled class refers to one of its functions."""
+    if pq.__impl__ not in ("binary", "c") or not vars(pq.PGconn).keys() >= OF_PSYCOPG:
+        return True
+    alone = _references({"": lambda: None}, "")
+    return any(_references(vars(pq.PGconn), name) != alone for name in OF_PSYCOPG)
+
+
+def _references(members: Mapping[str, Any], name: str) -> int:
+    return sys.getrefcount(getattr(members[name], "__func__", members[name]))
 
 
 def _is_of_psycopg(method: Any, pq: Any) -> bool:

@@ -34,6 +34,7 @@ shared_buffers = 16MB
 dynamic_shared_memory_type = mmap
 wal_level = minimal
 wal_recycle = off
+wal_init_zero = off
 max_wal_senders = 0
 jit = off
 

@@ -7,14 +7,17 @@ cheaper, but its object ids and transaction ids would differ from run to run.
 from __future__ import annotations
 
 import os
+import re
 import selectors
 import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager, suppress
+from functools import cache
+from operator import attrgetter
 from pathlib import Path
 from typing import Any, Final, TypeAlias
 
@@ -27,6 +30,7 @@ Image: TypeAlias = Mapping[str, bytes | None]
 VERSION_MIN: Final = 15
 PATIENCE_SECONDS: Final = 120
 MEMORY_FOLDER, ROOM_BYTES_MIN = "/dev/shm", 1 << 30  # Docker gives it only 64 MB.
+LOG_SEGMENT: Final = re.compile(r"pg_wal/[0-9A-F]{8}([0-9A-F]{8})([0-9A-F]{8})")
 GUARD: Final = """
 trap '' HUP INT TERM
 while read -r line && [ "$line" != end ]; do pid=$line; done
@@ -38,8 +42,9 @@ rm -rf "$0"
 """
 """Reads the id of the running program. If Python is killed, the input ends, and this cleans up."""
 ANNOUNCED: Final = 'echo $$ && exec "$0" "$@" >/dev/null'
-APART: Final[dict[str, Any]] = {"env": {"PATH": os.defpath}, "cwd": "/", "start_new_session": True}
-"""Keeps the user's `PG...` variables, and the terminal's Ctrl-C, from a program."""
+APART: Final[dict[str, Any]] = {"env": {"PATH": os.defpath, "TZ": "UTC"}, "cwd": "/", "start_new_session": True}
+"""Keeps the user's `PG...` variables, and the terminal's Ctrl-C, from a program. Without `TZ`,
+`initdb` would read all time zones to find that of the machine."""
 
 
 class Folder:
@@ -61,22 +66,18 @@ class Folder:
                 os.chown(f"{self.path}/{name}", self._owner, self._owner)
 
     def read(self) -> Image:
-        paths = sorted(each for each in Path(self.path).rglob("*") if not each.is_symlink())
-        return {
-            str(each.relative_to(self.path)): None if each.is_dir() else each.read_bytes() for each in paths
-        }
+        return {name: data for name, data in _contents(self.path, "") if not _is_spare_log(name, data)}
 
     @contextmanager
     def running(self, *command: str | Path) -> Generator[subprocess.Popen[Any]]:
         """Run a program as the owner, at most until the block ends."""
+        launcher, options = _becoming(self._owner)
         with subprocess.Popen(
-            ["/bin/sh", "-c", ANNOUNCED, *command],
+            [*launcher, "/bin/sh", "-c", ANNOUNCED, *command],
             stdin=subprocess.DEVNULL,
             stdout=self._guard,
             stderr=subprocess.PIPE,
-            user=self._owner,
-            group=self._owner,
-            extra_groups=None if self._owner is None else [],
+            **options,
             **APART,
         ) as program:
             try:
@@ -86,6 +87,41 @@ class Folder:
                     program.send_signal(signal.SIGQUIT)
                     program.communicate()
                 os.write(self._guard, b"\n")
+
+
+def _contents(folder: str, prefix: str) -> Iterator[tuple[str, bytes | None]]:
+    for entry in sorted(os.scandir(folder), key=attrgetter("name")):
+        if entry.is_dir(follow_symlinks=False):
+            yield prefix + entry.name, None
+            yield from _contents(entry.path, f"{prefix}{entry.name}/")
+        elif not entry.is_symlink():
+            with open(entry, "rb", buffering=0) as file:
+                yield prefix + entry.name, file.read()
+
+
+def _is_spare_log(name: str, data: bytes | None) -> bool:
+    """Return whether this is an old segment of the log that was renamed for later use. Its first
+    page then has another position than its name says. The server creates a segment if it needs one."""
+    if not (data and (found := LOG_SEGMENT.fullmatch(name))):
+        return False
+    position = (int(found[1], 16) << 32) + int(found[2], 16) * len(data)
+    return int.from_bytes(data[8:16], sys.byteorder) != position
+
+
+@cache
+def _becoming(owner: int | None) -> tuple[list[str], dict[str, Any]]:
+    """Return the first words of a command, and the options of `Popen`, that run it as `owner`.
+
+    To change the user itself, Python needs a full fork, after which its first write to each page of
+    its memory is a page fault. That costs more than the server's start, so `setpriv` comes first.
+    """
+    if owner is None:
+        return [], {}
+    launcher = ["setpriv", f"--reuid={owner}", f"--regid={owner}", "--clear-groups"]
+    with suppress(OSError, subprocess.CalledProcessError):  # That of BusyBox lacks these options.
+        subprocess.run([*launcher, "true"], capture_output=True, check=True, **APART)
+        return launcher, {}
+    return [], {"user": owner, "group": owner, "extra_groups": []}
 
 
 @contextmanager

@@ -4,9 +4,10 @@
     python bench/bug_search.py raft saga --first-seeds 7000
     python bench/bug_search.py --results DIR --measure this compare with the release's saved trials
 
-The rows are the simulations of examples/bug_gallery and tests/published_bugs. A trial runs one row
-from one first seed, and ends after three failures or the seeds of a default search. A correct
-version gets a tenth of those seeds. The exit code is 1 if this version raises a false alarm.
+The rows are the simulations of examples/bug_gallery, of the hotel and the bank, and of
+tests/published_bugs. A trial runs one row from one first seed, and ends after three failures or the
+seeds of a default search. A correct version gets a tenth of those seeds. The exit code is 1 if this
+version raises a false alarm.
 """
 
 from __future__ import annotations
@@ -33,9 +34,15 @@ from servers import LAST_RELEASE, RELEASED
 
 from quorker_jepsen_like.released import python_with
 from quorker_sim import Simulation
+from tests.e2e.examples import database_bugs
 from tests.published_bugs import catalogue
 
-SEEDS: Final = {"Hosts": (1_000, 3_000), "Programs": (100, 100), "published": (100, 300)}
+SEEDS: Final = {
+    "Hosts": (1_000, 3_000),
+    "Programs": (100, 100),
+    "databases": (100, 100),
+    "published": (100, 300),
+}
 """The seeds of a default search, and how far this version goes on if it finds nothing in them."""
 LIMITS: Final = {"threaded:race_on_variable"}  # Documented limits have a row, but are not summed up.
 VERSIONS: Final = {"this": "this version", "release": LAST_RELEASE}
@@ -48,6 +55,7 @@ class Row(NamedTuple):
     simulation: str
     packages: tuple[str, ...] = ()
     symptom: str = ""
+    folder: Path = GALLERY
 
     @property
     def is_correct(self) -> bool:
@@ -59,6 +67,9 @@ def all_rows() -> Iterator[Row]:
         for name, value in vars(importlib.import_module(file.stem)).items():
             if isinstance(value, Simulation):
                 yield Row(f"{file.stem}:{name}", type(value.subject).__name__, f"{file.stem}:{name}")
+    for name, bug in database_bugs.BUGS.items():  # The campaign database-bugs tests their fixes.
+        file = database_bugs.EXAMPLES / bug.file
+        yield Row(name, "databases", f"{file.stem}:{name}", (), bug.symptom, file.parent)
     fixes = {fixed: name for name, (_, _, fixed) in catalogue.BUGS.items() if fixed}
     yield from (_published(name, broken, symptom) for name, (broken, symptom, _) in catalogue.BUGS.items())
     for fixed, name in fixes.items():
@@ -92,7 +103,7 @@ def python_of(version: str) -> list[str | Path]:
 
 def measure(row: Row, version: str, options: argparse.Namespace) -> None:
     """Run the trials of a row in a new process, and append them to the version's file."""
-    path = [catalogue.HERE, catalogue.installed(*row.packages)] if row.packages else [GALLERY]
+    path = [catalogue.HERE, catalogue.installed(*row.packages)] if row.packages else [row.folder]
     order = {
         "simulation": row.simulation,
         "path": [*map(str, path)],

@@ -6,6 +6,7 @@ This file also runs on the last release, so it uses only the public API.
 from __future__ import annotations
 
 import json
+import re
 import sys
 import time
 import warnings
@@ -24,12 +25,12 @@ class Budget(NamedTuple):
 
 
 def trial(simulation: Simulation, first_seed: int, budget: Budget, symptom: str) -> dict[str, Any]:
-    """Count the runs whose violation contains `symptom`."""
+    """Count the runs whose violation matches the pattern `symptom`."""
     began, runs, failures = time.process_time(), 0, []
     while len(failures) < budget.failures and runs < (budget.seeds if failures else budget.seeds_max):
         violation = simulation.run(first_seed + runs).violation
         runs += 1
-        if violation is not None and symptom in str(violation):
+        if violation is not None and re.search(symptom, str(violation)):
             failures.append({"runs": runs, "seconds": time.process_time() - began, "text": str(violation)})
     seconds = time.process_time() - began
     return {"first_seed": first_seed, "runs": runs, "seconds": seconds, "failures": failures}

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
 OPTION = "quorker_app"
 SEARCH_OPTIONS = ("--quorker-seeds", "--quorker-first", "--quorker-time", "--quorker-replay")
+STEERING_OPTIONS = (*SEARCH_OPTIONS, "--quorker-shrink-time")
 FAILURES = "sim-failures"
 
 
@@ -36,6 +37,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     add("--quorker-seeds", type=int, metavar="N", help="Run this many seeds in each search.")
     add("--quorker-first", type=int, metavar="SEED", help="Begin each search at this seed. Default: 0.")
     add("--quorker-time", metavar="TIME", help="Stop each search after this time: 90s, 10m, 2h.")
+    add("--quorker-shrink-time", metavar="TIME", help="Stop shrinking after this time. Default: 1m.")
     add("--quorker-replay", metavar="FILE", help="Run this saved failure or token instead of its search.")
     add("--quorker-failures", metavar="DIR", help=f"Save failures here. Default: {FAILURES} in the rootdir.")
 
@@ -92,18 +94,18 @@ class Searches:
         self._config = config
         self._given = [name for name in SEARCH_OPTIONS if config.getoption(name) is not None]
         self._is_unused = bool(self._given) and not config.getoption("--collect-only")
-        if self._given:
-            self._steer()
+        if given := [name for name in STEERING_OPTIONS if config.getoption(name) is not None]:
+            self._steer(given[0])
 
-    def _steer(self) -> None:
+    def _steer(self, option: str) -> None:
         from quorker_core.errors import InvalidInput
 
         try:
             from quorker_sim.framework.steering import STEERING
         except ImportError as error:
-            raise pytest.UsageError(f'{self._given[0]} needs pip install "quorker[sim]": {error}') from None
+            raise pytest.UsageError(f'{option} needs pip install "quorker[sim]": {error}') from None
         try:
-            STEERING.set_options(*map(self._config.getoption, SEARCH_OPTIONS))
+            STEERING.set_options(*map(self._config.getoption, STEERING_OPTIONS))
         except InvalidInput as error:
             raise pytest.UsageError(str(error)) from None
         self._config.add_cleanup(STEERING.set_options)

@@ -127,3 +127,12 @@ def test_options_that_are_wrong_or_unused_are_reported(run):
     code, printed = run("pytest --quorker-seeds=0")
     assert (code, "--quorker-seeds is 0" in printed) == (pytest.ExitCode.USAGE_ERROR, True)
     assert "--quorker-seeds had no effect" in run("pytest --quorker-seeds=5", "def test(): pass")[1]
+
+
+def test_option_sets_the_time_for_shrinking(run):
+    command = "python -m pytest -k test_named --quorker-first=50"
+    advice = re.search(r"such as (--quorker-shrink-time=\w+)", run(f"{command} --quorker-shrink-time=1us")[1])
+    code, printed = run(f"{command} {advice[1]}")
+    assert code == 1
+    assert "1 of Asks" in printed
+    assert "Shrinking was stopped" not in printed

@@ -4,6 +4,9 @@ Each step changes the case in one way and keeps the change if the run still fail
 case draws other random numbers, so a candidate that passes is retried with a few seeds; this makes
 plans a third shorter. Faults, operations and nodes are removed first. What remains becomes shorter,
 earlier and milder.
+
+A run of a user's application can take seconds. Its case therefore begins with a few large steps,
+each of which saves many small ones if it succeeds.
 """
 
 from __future__ import annotations
@@ -49,6 +52,7 @@ EVENTS_FACTOR: Final = 3  # a candidate may have this many times the events of t
 EVENTS_MIN: Final = 2_000
 BUDGET_ORACLE: Final = "event budget"
 LISTS: Final = ("plan", "traps", "ops", "custom", "moves")
+LAST_REQUESTS: Final = (1, 2, 4)
 STRIDE: Final = 2  # Shrinking tries durations that grow by a factor of 2 ** STRIDE.
 SHIFTS: Final = (16, 8, 4, 2, 1)
 """To shrink a number, it is shifted right by each of these bit counts, the smallest result
@@ -141,6 +145,9 @@ class _Shrinker:
         else:
             self._events_max = self.case.events_max
         try:
+            if _has_slow_runs(self.case):
+                self.runs_until = self.runs_max
+                self._take_large_steps()
             self._settles(self._leave_out_all, self.runs_max - self.runs_max // REFINED)
             while self._settles(self._refine, self.runs_max):
                 self._settles(self._leave_out_all, self.runs_max)
@@ -164,12 +171,19 @@ class _Shrinker:
             by()
         return size_of(self.case) < first
 
+    def _take_large_steps(self) -> None:
+        if self.case.plan or self.case.traps:
+            self._try(replace(self.case, plan=(), traps=(), clocks=()), "no faults", self.reseeds)
+        self._first_of(_last_requests(self._cut_short()), 0)
+
     def _leave_out_all(self) -> None:
         self._try(self._cut_short(), "ends after the violation", self.reseeds)
         for name in LISTS:
             if (plan := self.report.simpler_plan) is not None:
                 self._try(replace(self.case, plan=plan), "steps count from their request", 0)
             self._shorten(name)
+        if _has_slow_runs(self.case):
+            self._first_of(_all_at_once(self.case), 0)
         self._first_of(_fewer_nodes(self.case), self.reseeds)
         self._first_of(_fewer_clients(self.case), self.reseeds)
         self._try(replace(self.case, clocks=()), "true clocks", self.reseeds)
@@ -386,6 +400,43 @@ def _towards_zero(number: int) -> Iterator[int]:
 # ---------------------------------------------------------------------- smaller cases
 
 
+def _has_slow_runs(case: Case) -> bool:
+    return bool(case.simulation) and case.real
+
+
+def _last_requests(case: Case) -> Candidates[Case]:
+    """Yield cases with only the last few requests, the fewest first."""
+    for count in LAST_REQUESTS:
+        if count <= len(case.custom) // 2:
+            yield replace(case, custom=case.custom[-count:]), f"only the last {count} of the requests"
+
+
+def _all_at_once(case: Case) -> Candidates[Case]:
+    """Yield the case without its idle time at both ends, first with the default settings too."""
+    starts = [each.at_ns for each in _timed(case)]
+    ends = [fault.at_ns + fault.for_ns for fault in case.plan]
+    first_ns, last_ns = min(starts, default=0), max([0, *starts, *ends])
+    chaos_ns = max(MS, min(case.chaos_ns - first_ns, (last_ns - first_ns) // MS * MS + MS))
+    plain = short = replace(_retimed(case, lambda ns: ns - first_ns), chaos_ns=chaos_ns)
+    for knob in _unusual_knobs(case):
+        plain = _with_knob(plain, *knob)
+    yield replace(plain, clocks=()), "no idle time, and default settings"
+    yield short, "no idle time"
+
+
+def _timed(case: Case) -> list[Fault | Op | CustomStep]:
+    return [*case.plan, *case.ops, *case.custom]
+
+
+def _retimed(case: Case, new_time: Callable[[int], int]) -> Case:
+    return replace(
+        case,
+        plan=tuple(replace(fault, at_ns=new_time(fault.at_ns)) for fault in case.plan),
+        ops=tuple(replace(op, at_ns=new_time(op.at_ns)) for op in case.ops),
+        custom=tuple(replace(step, at_ns=new_time(step.at_ns)) for step in case.custom),
+    )
+
+
 def _milder(case: Case, section: str, name: str, default: object) -> Candidates[Case]:
     """Yield cases in which this knob is nearer to its default, if it is a time or a probability."""
     if isinstance(default, int) and name.endswith(MEASURED):
@@ -448,16 +499,9 @@ def _within(ops: Iterable[Op], count: int, *, is_of_member: bool, jobs: JobsKnob
 
 def _less_chaos(case: Case) -> Candidates[Case]:
     """Yield cases whose chaos phase ends earlier, or in which everything takes half the time."""
-    timed: list[Fault | Op | CustomStep] = [*case.plan, *case.ops, *case.custom]
-    last_ns = max((each.at_ns for each in timed), default=0) // MS * MS + MS
+    last_ns = max((each.at_ns for each in _timed(case)), default=0) // MS * MS + MS
     yield replace(case, chaos_ns=last_ns), f"a chaos of {last_ns // MS} ms"
-    hastened = replace(
-        case,
-        chaos_ns=case.chaos_ns // 2,
-        plan=tuple(replace(fault, at_ns=fault.at_ns // 2) for fault in case.plan),
-        ops=tuple(replace(op, at_ns=op.at_ns // 2) for op in case.ops),
-        custom=tuple(replace(step, at_ns=step.at_ns // 2) for step in case.custom),
-    )
+    hastened = replace(_retimed(case, lambda ns: ns // 2), chaos_ns=case.chaos_ns // 2)
     if hastened.chaos_ns >= MS:
         yield hastened, "everything in half the time"
 

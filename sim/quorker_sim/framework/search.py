@@ -24,6 +24,7 @@ FRUITLESS_BY_CHANCE: Final = 3  # Faults alone can spoil this many runs of a ver
 SEEDS: Final = 100
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
+SAMPLED, SAMPLED_EVERY = (0, 2), 40  # the same if determinism is not required; run 10 is the next
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +119,11 @@ class Search:
 
     def should_repeat(self, number: int) -> bool:
         """Return whether to repeat the run with this number, from 0, even if it passes."""
-        return not self._unreliable and (number < REPEATED_FIRST or not number % REPEATED_EVERY)
+        if self._unreliable:
+            return False
+        if self._requires_determinism:
+            return number < REPEATED_FIRST or not number % REPEATED_EVERY
+        return number in SAMPLED or number % SAMPLED_EVERY == REPEATED_EVERY
 
     def _weigh(self, seed: int, evidence: Evidence) -> None:
         for kind, text in evidence.suspicions.items():

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
@@ -34,8 +35,13 @@ if TYPE_CHECKING:
     from quorker_sim.framework.simulation import Simulation
 
 SHRINK_RUNS: Final = 150
+SHRINK_SECONDS: Final = 60.0  # for the command and under pytest
 DETERMINISTIC: Final = "runs are deterministic"
 BEFORE_REQUESTS: Final = "it fails before the first request and the first fault"
+SHRINK_LONGER: Final = (
+    "Shrinking was stopped. For a shorter story, run the test with a higher limit, "
+    "such as --quorker-shrink-time=10m."
+)
 UNNAMED: Final = "unnamed"  # the name of a simulation that is not a variable in a file
 
 
@@ -44,6 +50,12 @@ def unreliable_words(seed: int, difference: str) -> str:
         f"seed {seed} is not deterministic, so replays, stories and shrinking are unreliable; {difference}. "
         "To make this an error, pass require_determinism=True to the Simulation"
     )
+
+
+def stop_after(seconds: float | None) -> Callable[[], bool]:
+    """Return a function that says whether this much real time has passed. None is no limit."""
+    begun = time.monotonic()
+    return lambda: seconds is not None and time.monotonic() - begun >= seconds
 
 
 class SimulationRun(Pictures):
@@ -66,6 +78,7 @@ class SimulationRun(Pictures):
     ) -> None:
         self.journal, self.undecided = journal, undecided
         self.is_repeated = False
+        self.is_shrunk_in_part = False  # whether shrinking was stopped while it had more to try
         self.search_number = 0  # which search of a test has found this failure, from 1
         self.difference = ""  # how a repetition has differed from this run
         self._simulation, self.report, self.history = simulation, report, history
@@ -119,6 +132,8 @@ class SimulationRun(Pictures):
         story = "\n".join([outline, *consequences_in(self.case, self.violation), *unreliable])
         heading = BEFORE_REQUESTS if self.report.fails_early else describe(self.case)
         self.violation.__notes__ = [f"\n{heading}:\n{story}\n", f"Again: {self.replay}"]
+        if self.is_shrunk_in_part and STEERING.test:
+            self.violation.add_note(SHRINK_LONGER)
         STEERING.raised = self
         raise self.violation.with_traceback(None)
 
@@ -135,8 +150,10 @@ class SimulationRun(Pictures):
         return a run that reports it as a violation."""
         self.is_repeated, simulation = True, self._simulation
         stories = Story(), Story()
-        again = simulation.report(self.case, Trace())
+        again = simulation.report(self.case, trace := Trace(Story() if self.violation else None))
         if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
+            if trace.story is not None:
+                self.story = trace.story  # This saves a third run.
             return self
         for story in stories:
             simulation.report(self.case, Trace(story))
@@ -160,14 +177,18 @@ class SimulationRun(Pictures):
     ) -> SimulationRun:
         """Return the smallest run that breaks the same guarantee, after at most `runs` tries, or
         as soon as `is_stopped` returns true."""
-        case = self.case
+        case, has_stopped = self.case, False
         if self.needs_two_runs:
             return self
 
         def run_alike(candidate: Case) -> RunReport:
             """Run a smaller case, but skip it if it changes the heartbeat interval. Faster
             heartbeats would clutter the report."""
-            if candidate.raft.heartbeat_ms != case.raft.heartbeat_ms or is_stopped():
+            nonlocal has_stopped
+            if candidate == case and self.is_repeated and not self.difference:
+                return self.report
+            has_stopped = has_stopped or is_stopped()
+            if candidate.raft.heartbeat_ms != case.raft.heartbeat_ms or has_stopped:
                 return RunReport(candidate, "", None, 0, 0, 0)
             return self._simulation.report(candidate, Trace())
 
@@ -176,10 +197,13 @@ class SimulationRun(Pictures):
         except NothingToShrink:
             if self.violation is None:
                 raise
-            return self  # The failure is not deterministic, and must not get lost.
-        run = self._simulation.run(replace(smallest, events_max=case.events_max))
+            smallest = case  # The failure is not deterministic, and must not get lost.
+        smallest = replace(smallest, events_max=case.events_max)
+        run = self if smallest == case else self._simulation.run(smallest)
+        run = self if run.violation is None else run
         run.difference, run.search_number = self.difference, self.search_number
-        return self if run.violation is None else run
+        run.is_shrunk_in_part = has_stopped
+        return run
 
     @cached_property
     def story(self) -> Story:

@@ -55,6 +55,7 @@ class Steering:
     first: int | None = None
     seconds: float | None = None
     replay: Replay | None = None
+    shrink_seconds: float | None = None
     test: str = ""
     searches: int = 0  # how many the current test has begun
     was_used: bool = False  # whether a search of the current test has taken the replay, or else the limits
@@ -66,6 +67,7 @@ class Steering:
         first: int | None = None,
         time: str | None = None,
         replay: str | None = None,
+        shrink_time: str | None = None,
     ) -> None:
         """Take the options of pytest. Raises `InvalidInput`."""
         if seeds is not None and seeds < 1:
@@ -73,6 +75,9 @@ class Steering:
         self.seeds, self.first = seeds, None if first is None else checked_seed(first, "--quorker-first")
         self.seconds = None if time is None else read_seconds(time, "--quorker-time")
         self.replay = None if replay is None else Replay(replay)
+        self.shrink_seconds = (
+            None if shrink_time is None else read_seconds(shrink_time, "--quorker-shrink-time")
+        )
 
     def begin_test(self, test: str) -> None:
         self.test, self.searches, self.was_used, self.raised = test, 0, False, None

@@ -14,10 +14,11 @@ import pytest
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, InvalidInput, QuorkerError
-from quorker_sim import Simulation, SimulationWarning, Workload
+from quorker_sim import Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.scenario import load
-from quorker_sim.framework import seed_runs
+from quorker_sim.framework import seed_runs, simulation_run
 from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.framework.steering import STEERING
 from tests.sim.framework.targets import TARGETS
 
 pytestmark = pytest.mark.slow
@@ -257,7 +258,73 @@ def test_terminal_shows_a_failure_before_it_is_shrunk(checking, capsys, monkeypa
     checking("assert seed != 2")
     monkeypatch.setattr(sys.stderr, "isatty", lambda: is_terminal)
     assert main(["sim", "test", FILE, "--jobs", "1", "--runs", "3"]) == EXIT_REFUSED
-    assert ("seed 2 fails; shrinking it with up to 3 runs" in capsys.readouterr().err) == is_terminal
+    shown = capsys.readouterr().err
+    assert (
+        "seed 2 fails, and is saved in shrunk.toml; shrinking it with up to 3 runs," in shown
+    ) == is_terminal
+    assert ("asks 'hello'" in shown) == is_terminal
+
+
+def test_failure_is_saved_before_shrinking_begins(checking, monkeypatch):
+    simulation, saved = checking("assert seed != 2"), []
+    monkeypatch.setattr(
+        SimulationRun, "shrink", lambda run, *_, **__: saved.append(load("shrunk.toml")) or run
+    )
+    assert main(["sim", "test", FILE]) == EXIT_REFUSED
+    assert saved[0].case.custom == simulation.case(2).custom
+
+
+@pytest.fixture
+def slow_runs(monkeypatch):
+    """Let two minutes pass between any two looks of the shrinker at its clock."""
+    monkeypatch.setattr(simulation_run, "time", SimpleNamespace(monotonic=itertools.count(0, 120).__next__))
+
+
+@pytest.mark.usefixtures("slow_runs")
+def test_command_stops_shrinking_after_a_minute_and_says_how_to_continue(checking, capsys):
+    case = checking("assert False").case(0)
+    assert main(["sim", "test", FILE]) == EXIT_REFUSED
+    assert load("shrunk.toml").case.custom == case.custom
+    command = capsys.readouterr().out.partition("to continue, run quorker ")[2].splitlines()[0]
+    assert main(command.split()) == EXIT_REFUSED
+    smallest = load("shrunk.toml").case
+    assert (smallest.custom, smallest.events_max) == ((), case.events_max)
+
+
+@pytest.mark.usefixtures("slow_runs")
+@pytest.mark.parametrize("option", [["--runs", "150"], ["--shrink-time", "10h"]])
+def test_options_lift_the_time_limit_of_shrinking(checking, capsys, option):
+    checking("assert False")
+    assert main(["sim", "test", FILE, *option]) == EXIT_REFUSED
+    assert not load("shrunk.toml").case.custom
+    assert "to continue" not in capsys.readouterr().out
+
+
+@pytest.mark.usefixtures("slow_runs")
+@pytest.mark.parametrize("test", ["", "test_shop.py::test_order"])
+def test_check_stops_shrinking_only_under_pytest(checking, monkeypatch, test):
+    monkeypatch.setattr(STEERING, "test", test)
+    with pytest.raises(Violation) as raised:
+        checking("assert False").check()
+    assert ("--quorker-shrink-time" in raised.value.__notes__[-1]) == bool(test)
+    assert bool(STEERING.raised.case.custom) == bool(test)
+
+
+@pytest.mark.parametrize("kind", ["programs", "app"])
+def test_shrinking_of_slow_runs_begins_with_no_faults_and_the_last_request(kind):
+    target, ask = TARGETS[kind]
+
+    class Asks(Workload):
+        def request(self, client, draw):
+            yield ask(client)
+
+        def check(self, client):
+            assert not self.cluster.history
+
+    failure = Simulation(target, Asks, faults=["pause"]).run()
+    assert failure.case.plan
+    smallest = failure.shrink(3).case
+    assert (smallest.plan, smallest.custom) == ((), failure.case.custom[-1:])
 
 
 PREPARES_DATA = """

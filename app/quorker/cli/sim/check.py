@@ -10,7 +10,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
 
-from quorker.cli.output import print_json, print_note, print_result
+from quorker.cli.output import print_json, print_note, print_result, printable
 from quorker.cli.sim.runs import (
     Bug,
     Jobs,
@@ -22,7 +22,7 @@ from quorker.cli.sim.runs import (
     with_bug,
     writing,
 )
-from quorker.cli.values import option
+from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe
@@ -30,7 +30,13 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.framework.seed_runs import Budget, seed_range
 from quorker_sim.framework.simulation import search_within, simulation_at
-from quorker_sim.framework.simulation_run import BEFORE_REQUESTS, SHRINK_RUNS, SimulationRun
+from quorker_sim.framework.simulation_run import (
+    BEFORE_REQUESTS,
+    SHRINK_RUNS,
+    SHRINK_SECONDS,
+    SimulationRun,
+    stop_after,
+)
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.reports import consequences_in
@@ -56,15 +62,21 @@ def run_tests(
     time: Time = None,
     first: Annotated[int, option("The first seed.")] = 0,
     jobs: Jobs = 1,
-    runs: Annotated[int, option("Maximum number of runs for shrinking.")] = SHRINK_RUNS,
+    runs: Annotated[
+        int | None, option(f"Maximum number of runs for shrinking. Default: {SHRINK_RUNS}.")
+    ] = None,
+    shrink_time: Annotated[
+        DurationOption, option("Stop shrinking after this time. Default, unless --runs is given: 1m.")
+    ] = None,
     to: Annotated[Path, option("Scenario file for the shrunk run.")] = Path("shrunk.toml"),
     output: Output = "table",
 ) -> int:
     """Test your state machine, App or programs under faults. Exit code 1 means a broken guarantee.
 
     The first failing run is shrunk, printed as a story, and saved as a scenario file. A run that
-    fails before its first request and its first fault is not shrunk. A pass says what was tested.
-    The exit code is also 1 if no run reaches a situation of `sometimes`.
+    fails before its first request and its first fault is not shrunk. A terminal also shows the
+    story before shrinking. A pass says what was tested. The exit code is also 1 if no run reaches a
+    situation of `sometimes`.
 
     Ctrl-C stops after the current runs, and reports what was found.
     """
@@ -81,7 +93,7 @@ def run_tests(
                 warn(warning)
             document = _document(found, warnings)
             if found.failure is not None:
-                smallest = _shrunk(found.failure, runs, budget)
+                smallest = _shrunk(found.failure, to, runs, shrink_time, budget)
                 document["interrupted"] = bool(came)
                 return _report_failure(found.failure, smallest, to, document, output)
             if came:
@@ -90,13 +102,24 @@ def run_tests(
         return _judge_pass(found, document, output)
 
 
-def _shrunk(failure: SimulationRun, runs: int, budget: Budget) -> SimulationRun:
-    """Shrinking can take minutes, so tell a person at a terminal that the search has succeeded."""
+def _shrunk(
+    failure: SimulationRun, to: Path, runs: int | None, seconds: float | None, budget: Budget
+) -> SimulationRun:
+    """Shrinking takes time, so save the failure first, and show it to a person at a terminal."""
     if failure.report.fails_early:
         return failure
+    if runs is None:
+        runs, seconds = SHRINK_RUNS, SHRINK_SECONDS if seconds is None else seconds
+    if to.is_file() or not to.exists():  # A pipe must get only one scenario.
+        with writing(to):
+            failure.save_scenario(to)
     if sys.stderr.isatty():
-        print_note(f"seed {failure.case.seed} fails; shrinking it with up to {runs} runs, or until Ctrl-C")
-    return failure.shrink(runs, is_stopped=budget.is_stopped)
+        print(*map(printable, failure.outline(saved_as=to).splitlines()), sep="\n", file=sys.stderr)
+        limit = f"{runs} runs" + ("" if seconds is None else f" and {seconds:g} seconds")
+        saved = f"seed {failure.case.seed} fails, and is saved in {to}"
+        print_note(f"{saved}; shrinking it with up to {limit}, or until Ctrl-C")
+    is_late = stop_after(seconds)
+    return failure.shrink(runs, is_stopped=lambda: budget.is_stopped() or is_late())
 
 
 def _document(found: Search, warnings: list[str]) -> dict[str, object]:
@@ -140,7 +163,10 @@ def _report_failure(
     seed = failure.case.seed
     with writing(to):
         smallest.save_scenario(to)
-    again = smallest.replay if smallest.needs_two_runs else f"quorker sim replay {shlex.quote(to.as_posix())}"
+    file = shlex.quote(to.as_posix())
+    again = smallest.replay if smallest.needs_two_runs else f"quorker sim replay {file}"
+    further = f"quorker sim shrink {file} --to {file}" if smallest.is_shrunk_in_part else ""
+    document |= {"shrink_further": further}
     story = smallest.outline(saved_as=to).splitlines()
     print_result(
         output,
@@ -154,6 +180,7 @@ def _report_failure(
             *_traceback_of(smallest),
             "",
         ),
+        *([f"shrinking was stopped; to continue, run {further}"] if further else []),
         f"written: {to} ({again})",
     )
     return EXIT_REFUSED

@@ -411,6 +411,8 @@ def shrink(
         raise InvalidInput(f"{error}: only a run that fails can be shrunk") from None
     except Interrupted as end:
         found, is_interrupted = end.found, True
+    if case.simulation:  # The run of a fixed program may need more events than its failure.
+        found = replace(found, case=replace(found.case, events_max=case.events_max))
     _print_found(found, to, output, mutant, is_interrupted)
     with writing(to):
         save(

@@ -52,7 +52,7 @@ class FaultDrawing:
             usual = [kind for kind in DRAWN if kind in self.possible]
             return [*self._draw_faults(case, [*usual, *LIKELY]), *self._draw_for_clients(case)]
         usable = [kind for kind in kinds if kind in self.possible]
-        cancels = _draw_cancels(case) if K.CLIENT_CANCEL in usable else ()
+        cancels = draw_cancels(case) if K.CLIENT_CANCEL in usable else ()
         return [*self._draw_faults(case, usable), *cancels] if usable else []
 
     def _draw_for_clients(self, case: Case) -> Iterator[Fault]:
@@ -62,7 +62,7 @@ class FaultDrawing:
             return
         draw = Stream(case.seed, "faults of network clients")
         if draw.below(2) or not case.seed % 2:
-            yield from _draw_cancels(case)
+            yield from draw_cancels(case)
         for kind in (K.SILENT_CRASH, K.CLIENT_ISOLATE):
             if not draw.below(2) and kind in self.possible:
                 yield from self._with_targets(draw, [draw_fault(draw, case, [kind])])
@@ -94,7 +94,7 @@ class FaultDrawing:
                 yield replace(fault, target=Target.ANY, node=node, host=host, peer=peer)
 
 
-def _draw_cancels(case: Case) -> Iterator[Fault]:
+def draw_cancels(case: Case) -> Iterator[Fault]:
     """Yield cancellations that begin just before a request. Most are so short that they strike only
     its first call, so that each one can be shrunk away by itself. They aim at no more than half of
     the requests, because only calls that complete can show what a fault has done."""

@@ -47,6 +47,7 @@ MISTAKES: Final = (*BLUNDERS, ArithmeticError, LookupError, NotImplementedError,
 OF_FAULTS: Final = (OSError, EOFError, NotApplied, Rejected, Unknown, asyncio.CancelledError)
 RESTART_SECONDS: Final = 0.1
 REMEDY: Final = "if the program does that on purpose, name the class in `expected_errors` of Programs"
+FOR_STORY: Final = "to see its story, pass strict_errors=True to Programs and begin the search at this seed"
 STRICT_REMEDY: Final = "strict_errors allows only what `expected_errors` names"
 SERVER_ERROR: Final = re.compile(rb"HTTP/1\.[01] (5\d\d)[ \r]")
 
@@ -117,7 +118,7 @@ class ErrorJudge:
             in_loop(partial(process.site.fail, violation))
         else:
             remedy = f"if it does that on purpose, add {status} to `expected_errors` of Programs"
-            self.warn_unless_faulted(event, event, remedy)
+            self.warn_unless_faulted(event, event, f"{FOR_STORY}; {remedy}")
 
     # ------------------------------------------------------------------ errors that are not caught
 
@@ -193,7 +194,8 @@ class ErrorJudge:
             return
         if is_mistake or (is_healthy and not is_handled and not follows_io_error(error)):
             name, when = type(error).__name__, " before any fault" if is_healthy else ""
-            text = f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}{when}: {REMEDY}"
+            remedy = f"{FOR_STORY}; {REMEDY}" if is_healthy else REMEDY
+            text = f"{process.name} {verb} {error_repr(error):.200} at {line_of(error)}{when}: {remedy}"
             text += self.remark_on(process, error)
             self.evidence.suspicions.setdefault(name, text)
         self._excuse(process, error, verb)
@@ -204,7 +206,7 @@ class ErrorJudge:
             _fail(process, error, f" ({STRICT_REMEDY})")
         elif not (process.is_dead or process.site.is_over):
             event = f"{process.name} {verb} {class_and_line(error)}"
-            self.warn_unless_faulted(type(error).__name__, event, REMEDY)
+            self.warn_unless_faulted(type(error).__name__, event, f"{FOR_STORY}; {REMEDY}")
 
     # ------------------------------------------------------------------ tasks
 

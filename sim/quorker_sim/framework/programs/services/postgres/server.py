@@ -42,7 +42,11 @@ rm -rf "$0"
 """
 """Reads the id of the running program. If Python is killed, the input ends, and this cleans up."""
 ANNOUNCED: Final = 'echo $$ && exec "$0" "$@" >/dev/null'
-APART: Final[dict[str, Any]] = {"env": {"PATH": os.defpath, "TZ": "UTC"}, "cwd": "/", "start_new_session": True}
+APART: Final[dict[str, Any]] = {
+    "env": {"PATH": os.defpath, "TZ": "UTC"},
+    "cwd": "/",
+    "start_new_session": True,
+}
 """Keeps the user's `PG...` variables, and the terminal's Ctrl-C, from a program. Without `TZ`,
 `initdb` would read all time zones to find that of the machine."""
 

@@ -1,0 +1,98 @@
+"""Draws the gentle seeds of `Programs`, with which a search begins.
+
+Most bugs of applications need two requests that overlap, and at most one fault. In a run that is
+crowded with faults, half of the calls fail, each crash repeats the program's slow start, and the
+story is long. So a gentle seed has all requests of its workloads, in bursts, on the network of a
+data centre and with true clocks. It has no fault, one fault, or faults of one kind.
+
+A seed alone must decide its case, whichever search runs it. The order therefore repeats, and a
+search from any multiple of 20 begins gently.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from enum import Enum, auto
+from typing import Final
+
+from quorker_sim.cases.case import Case, Step, by_time
+from quorker_sim.cases.fault_rules import AT_STEPS, without_idle_faults
+from quorker_sim.framework.programs.faults.fault_drawing import (
+    LIKELY,
+    FaultDrawing,
+    draw_cancels,
+    with_followers,
+)
+from quorker_sim.framework.step_drawing import (
+    in_bursts,
+    with_crashes,
+    with_cuts,
+    with_holds,
+    with_late_commits,
+    with_lost_replies,
+)
+from quorker_sim.world.kernel import SECOND, US
+from quorker_sim.world.randomness import Stream
+
+LONG_HOLD_NS: Final = 6 * SECOND  # Many libraries give up after 5 seconds.
+FAST_NS: Final = (50 * US, 200 * US)  # With these latencies, 400 SQL statements fit into a second.
+GAPS: Final = (0, 8, 32, 128)  # The requests of a burst are up to this many packets' times apart.
+
+
+class Mix(Enum):
+    NO_FAULT = auto()
+    ONE_HOLD = auto()
+    ONE_CRASH = auto()
+    ONE_FAULT = auto()
+    HOLDS = auto()
+    CANCELS = auto()
+    CRASHES = auto()
+    LOST_REPLIES = auto()
+    HARSH = auto()
+
+
+M = Mix
+ORDER: Final = (
+    M.NO_FAULT,     M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT,
+    M.LOST_REPLIES, M.HOLDS,    M.CANCELS,   M.HARSH,
+    M.CRASHES,      M.HOLDS,    M.HARSH,     M.HARSH,
+    M.CANCELS,      M.NO_FAULT, M.HARSH,     M.CANCELS,
+    M.HARSH,        M.HARSH,    M.HARSH,     M.HARSH,
+)  # fmt: skip
+"""A harsh seed draws its faults by its column: the last two also disturb the clients."""
+
+
+def mix_of(seed: int) -> Mix:
+    return ORDER[seed % len(ORDER)]
+
+
+def without_faults(case: Case) -> Case:
+    """Return the case with overlapping requests in a healthy world."""
+    median_ns = Stream(case.seed, "fast network").between(*FAST_NS)
+    network = replace(case.network, median_ns=median_ns)
+    return in_bursts(replace(case, network=network, clocks=(), plan=(), traps=()), GAPS)
+
+
+def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:
+    """Return the case of a seed that is not harsh. `steps` are those that its programs can take."""
+    case, has_database = without_faults(case), Step.BEFORE_STATEMENT in steps
+    match mix := mix_of(case.seed):
+        case M.ONE_HOLD | M.HOLDS:
+            case = with_holds(case, LONG_HOLD_NS)
+            case = with_late_commits(case) if has_database else case
+        case M.ONE_CRASH:
+            case = with_crashes(case, steps)
+        case M.LOST_REPLIES if has_database:
+            case = with_lost_replies(case, AT_STEPS)
+        case M.CRASHES | M.LOST_REPLIES:
+            case = with_cuts(with_crashes(case, steps), AT_STEPS)
+        case M.ONE_FAULT:
+            case = without_idle_faults(replace(case, plan=by_time(faults.drawn(case, LIKELY))))
+        case M.CANCELS:
+            case = with_followers(replace(case, plan=by_time(draw_cancels(case))))
+        case _:
+            pass
+    if mix in (M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT):
+        return replace(case, plan=tuple(Stream(case.seed, "one fault").sample(case.plan, 1)))
+    return case

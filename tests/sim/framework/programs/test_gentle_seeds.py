@@ -1,0 +1,95 @@
+"""A search of programs begins with overlapping requests and few faults, and leads to a story."""
+
+import asyncio
+import re
+from itertools import pairwise
+
+import psycopg
+import pytest
+
+from quorker import App
+from quorker_sim import Postgres, Programs, Simulation, SimulationWarning, Workload
+from quorker_sim.world.kernel import MS
+from tests.support.postgres import needs_postgres
+
+ROUND_TRIPS = 300
+
+
+async def echo():
+    async def answer(reader, writer):
+        while data := await reader.read(100):
+            writer.write(data)
+
+    await (await asyncio.start_server(answer, "0.0.0.0", 80)).serve_forever()
+
+
+async def chat(text=b"x", times=ROUND_TRIPS):
+    reader, writer = await asyncio.open_connection("web", 80)
+    for _ in range(times):
+        writer.write(text)
+        await reader.readexactly(len(text))
+    writer.close()
+
+
+def query():
+    with psycopg.connect("postgresql://postgres@db") as db:
+        for _ in range(ROUND_TRIPS):
+            db.execute("SELECT count(*) FROM post")
+
+
+class Calls(Workload):
+    def __init__(self, *call, requests=20):
+        self.call, self.requests = call, requests
+
+    def request(self, client, draw):
+        yield client.call(*self.call)
+
+
+@pytest.mark.parametrize("first", [0, 7_000, 10**9])
+@pytest.mark.parametrize("app", [None, App("gentle")])
+@pytest.mark.parametrize("duration", [None, 30])
+def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
+    simulation = Simulation(Programs({"web": echo}, app=app), Calls(chat), duration=duration)
+    cases = [simulation.case(first + number) for number in range(100)]
+    assert [len(case.plan) for case in cases[:4]] == [0, 1, 1, 1]
+    for case in cases[:4]:
+        assert (case.clocks, case.traps, len(case.custom)) == ((), (), 20)
+        assert any(later.at_ns - each.at_ns < MS for each, later in pairwise(case.custom))
+    assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 25
+
+
+def test_each_seed_draws_the_faults_that_the_user_names():
+    simulation = Simulation(Programs({"web": echo}), Calls(chat), faults=["pause"])
+    assert all({fault.kind for fault in simulation.case(seed).plan} == {"pause"} for seed in range(20))
+
+
+@pytest.mark.parametrize(
+    ("hosts", "call"),
+    [
+        ({"web": echo}, chat),
+        pytest.param(
+            {"db": Postgres(sql="CREATE TABLE post ()")}, query, marks=[needs_postgres, pytest.mark.slow]
+        ),
+    ],
+)
+def test_chatty_call_ends_in_time_on_the_slowest_network_without_faults(hosts, call):
+    simulation = Simulation(Programs(hosts), Calls(call, requests=2), faults=[])
+    cases = map(simulation.case, range(200))
+    slowest = max(cases, key=lambda case: (case.network.latency == "heavy", case.network.median_ns))
+    assert {each.ok for each in simulation.run(slowest).history} == {True}
+
+
+def refuse():
+    raise ConnectionRefusedError
+
+
+@pytest.mark.parametrize("call", [(chat, b"HTTP/1.1 500 Oops\r\n", 1), (refuse,)])
+def test_warning_of_an_error_without_a_fault_leads_to_its_story(call):
+    workload = Calls(*call, requests=4)
+    with pytest.warns(SimulationWarning) as seen:
+        assert not Simulation(Programs({"web": echo}), workload).search(range(40, 42)).failure
+    seed = int(re.match(r"in seed (\d+), .* pass strict_errors=True", str(seen[0].message))[1])
+    smallest = (
+        Simulation(Programs({"web": echo}, strict_errors=True), workload).search([seed]).failure.shrink()
+    )
+    assert (smallest.case.plan, len(smallest.case.custom)) == ((), 1)

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from quorker_sim import Violation
+from quorker_sim import Programs, Simulation, Violation, Workload
 from quorker_sim.framework.simulation import simulation_at
 from tests.sim.framework.programs.running import run_script
 
@@ -91,6 +91,20 @@ class Failing(Workload):
 
 simulation = Simulation(Programs({"web": "chatty_sim:chatter"}), Failing, faults=[])
 """
+
+
+def test_failure_of_an_unnamed_simulation_names_a_call_for_all_lines(tmp_path):
+    class Failing(Workload):
+        def request(self, client, draw):
+            assert (yield client.call(int)).value
+
+    (main := tmp_path / "main.py").write_text("print('banner')")
+    simulation = Simulation(Programs({"web": main}), Failing, faults=[])
+    with pytest.raises(Violation) as raised:
+        simulation.run(0).check()
+    story, again = raised.value.__notes__
+    full = eval(again.removeprefix("Again: ") + re.search(r"add (\S+) to the call below", story)[1])
+    assert ("banner" in story, "banner" in full) == (False, True)
 
 
 def printed_by(command):

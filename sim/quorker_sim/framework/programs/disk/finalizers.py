@@ -15,6 +15,7 @@ from types import FunctionType, GeneratorType, new_class
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
+_QUALIFIED_NAME: Final = vars(type)["__qualname__"]
 _openers: Final = WeakValueDictionary[int, object]()  # of the current run, by their ids
 
 
@@ -55,11 +56,19 @@ def _without_finalizer(kind: type) -> type:
     return new_class(kind.__name__, (kind,), exec_body=lambda body: body.update(members))
 
 
+def _simplify_name(kind: type) -> None:
+    """Let a class be freed whose name is a subclass of `str`, as that of Celery's `Proxy` is. The
+    collector does not follow a name, so it would keep all modules that the name refers to."""
+    if type(name := _QUALIFIED_NAME.__get__(kind)) is not str:
+        _QUALIFIED_NAME.__set__(kind, str.__str__(name))
+
+
 def disarm_own_code(objects: Iterable[Any], is_own: Callable[[dict[str, Any]], bool]) -> None:
     """Replace the finalizers of classes, and end generators, if `is_own` accepts their globals.
     The guard must refuse changes meanwhile."""
     for each in objects:
         if issubclass(type(each), type):
+            _simplify_name(each)
             names = ("__del__", "close") if io.IOBase in each.__mro__ else ("__del__",)
             methods: list[Any] = [each.__dict__.get(name) for name in names]
             if any(type(method) is FunctionType and is_own(method.__globals__) for method in methods):

@@ -14,6 +14,7 @@ from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
 from contextvars import Context, ContextVar
 from functools import cache, partial
+from threading import get_ident
 from typing import Any, Final, TypeVar
 from urllib.parse import parse_qsl, unquote, urlsplit
 
@@ -38,6 +39,9 @@ REMEDY: Final = (
 )
 WRITER_OF_BYTECODE: Final = "<frozen importlib._bootstrap_external>"
 
+collecting: Final[set[int]] = set()
+"""Holds the thread that collects the garbage of a setup. The collector can interrupt the change of
+a context variable, so it must not set one."""
 _on_change: Final = ContextVar[Callable[[str], None] | None]("on a change of a real file", default=None)
 _importer: Final = ContextVar[ProgramProcess | None]("the importer of a shared module", default=None)
 
@@ -62,12 +66,18 @@ def _on_event(event: str, args: tuple[Any, ...]) -> None:
     if event == "open" and (process or _importer.get()) and terminal.leads_to_terminal(args[0]):
         terminal.fail_to_open(args[0])
     react = _on_change.get() if process is None else partial(_stop_program, process)
+    if process is None and get_ident() in collecting:
+        react = _end_finalizer
     if react is not None and (paths := _changed_paths(event, args)):
         caller = sys._getframe(1).f_back  # pyright: ignore[reportPrivateUsage]
         writes_bytecode = caller is not None and caller.f_code.co_filename == WRITER_OF_BYTECODE
         for path in paths:
             if not (writes_bytecode and _is_in_bytecode_cache(path)):
                 react(path)
+
+
+def _end_finalizer(path: str) -> None:
+    raise ChangeRefused(path)
 
 
 def _is_in_bytecode_cache(path: str) -> bool:
@@ -111,7 +121,7 @@ def stop_unsimulated_code(target: str) -> None:
         remedy = "name the program by its file, and an installed package in `own_packages`"
     elif (process := TURNS.process_of_thread()) is not None:
         place, remedy = "in an empty contextvars.Context", "use contextvars.copy_context instead"
-    elif _on_change.get() is not None:
+    elif _on_change.get() is not None or get_ident() in collecting:
         raise ChangeRefused(target)
     else:
         return

@@ -15,22 +15,41 @@ import logging
 import sys
 import weakref
 from collections.abc import Callable, Generator
-from contextlib import contextmanager, suppress
-from itertools import count
+from contextlib import contextmanager, nullcontext, suppress
 from traceback import clear_frames
 from typing import Any, Final, cast
 
-from quorker_sim.framework.programs.disk import finalizers, guard
+from quorker_sim.framework.programs.disk import finalizers, garbage, guard
 from quorker_sim.framework.programs.processes.memory import Memory, MemorySwitch
 from quorker_sim.framework.programs.processes.process import current, here
 
 RUNS_PER_FULL_COLLECTION: Final = 25  # Explicit collections keep Python from starting its own.
-_runs: Final = count(1)
+GROWTH_MAX: Final = 1.5  # of Python's memory between two full collections
+
+
+class _Collector:
+    """Collects before each run. A library may keep the modules of one run until the next, and only
+    a full collection frees them then."""
+
+    def __init__(self) -> None:
+        self._runs = self._blocks = 0
+
+    def collect(self, *, fully: bool) -> None:
+        self._runs += 1
+        gc.collect(1)
+        blocks = sys.getallocatedblocks()
+        self._blocks = self._blocks or blocks
+        if fully or self._runs >= RUNS_PER_FULL_COLLECTION or blocks > self._blocks * GROWTH_MAX:
+            gc.collect()
+            self._runs, self._blocks = 0, sys.getallocatedblocks()
+
+
+_collector: Final = _Collector()
 
 
 @contextmanager
 def guarding_real_files(
-    memories: MemorySwitch, drop: Callable[[], None], warnings: dict[str, str]
+    memories: MemorySwitch, drop: Callable[[], None], warnings: dict[str, str], *, frees_garbage: bool
 ) -> Generator[None]:
     """Guard real files from the programs that run in the block, and then close `memories` and free
     their objects. `drop` removes the run's references to them. Automatic collection must be off."""
@@ -44,10 +63,11 @@ def guarding_real_files(
 
     guard.install()
     weakref.finalize(memories, int).detach()  # Its first call registers a real exit handler.
-    gc.collect(1 if next(_runs) % RUNS_PER_FULL_COLLECTION else 2)
+    _collector.collect(fully=frees_garbage)  # The test's own garbage may change real files.
     collections = gc.get_stats()
     try:
-        yield
+        with garbage.freeing_plain_garbage() if frees_garbage else nullcontext():
+            yield
     finally:
         are_young = gc.get_stats() == collections
         memories.use(None)
@@ -61,6 +81,7 @@ def guarding_real_files(
                 )
             memories.close()
             drop()
+            garbage.spared.clear()
             gc.collect(0 if are_young else 2)
 
 
@@ -105,11 +126,11 @@ def _register_at_exit(_: object, function: Any, /, *args: Any, **named: Any) -> 
     return function
 
 
-def _register_at_fork(real: Any, /, **hooks: Any) -> None:
+def _register_at_fork(real: Any, /, *args: Any, **hooks: Any) -> None:
     """Drop the hooks of a process's own modules. A program cannot fork, and Python would keep the
     hooks and their modules for ever, and call them when the test forks."""
     if _memory_of_caller() is None:
-        real(**hooks)
+        real(*args, **hooks)
 
 
 def _finalize(real: Any, finalizer: Any, target: object, function: Any, /, *args: Any, **named: Any) -> None:
@@ -123,11 +144,19 @@ def _finalize(real: Any, finalizer: Any, target: object, function: Any, /, *args
             return function(*given, **keywords)
         return None
 
+    guarded.__qualname__ = str(getattr(function, "__qualname__", ""))  # for `garbage`
     real(finalizer, target, guarded, *args, **named)
     finalizer.atexit = False
     is_temporary = getattr(function, "__module__", "") == "tempfile"  # It would warn of a crashed process.
     if is_temporary or _memory_of_caller() is not None:
         here().memories.undo.callback(finalizer.detach)
+
+
+def _finalize_at_exit(real: Any, finalizer: Any, /, *args: Any, **named: Any) -> None:
+    """End the finalizers that a process's own modules give to `multiprocessing`, as Celery's do."""
+    real(finalizer, *args, **named)
+    if _memory_of_caller() is not None:
+        here().memories.undo.callback(finalizer.cancel)
 
 
 def _add_log_handler(_: object, handler: logging.Handler) -> None:
@@ -145,6 +174,9 @@ def _is_of_program(_: logging.LogRecord) -> bool:
 OF_LEFTOVERS: Final[dict[str, Callable[..., Any]]] = {
     "atexit:register": _register_at_exit,
     "logging:_addHandlerRef": _add_log_handler,
+    "gc:collect": garbage.collect_on_request,
+    "multiprocessing.util:Finalize.__init__": _finalize_at_exit,
+    "multiprocessing.util:register_after_fork": _register_at_fork,
     "os:register_at_fork": _register_at_fork,
     "weakref:finalize.__init__": _finalize,
 }

@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.disk import reads
 from quorker_sim.framework.programs.processes.process import here, refuse
 from quorker_transport.machine import REAL, running_on
 
@@ -121,6 +122,7 @@ def _is_directory(name: str) -> bool:
 
 
 def _target_of_link(path: str) -> str | None:
+    reads.report("os.readlink", (path,))
     with running_on(REAL), suppress(OSError):
         return os.readlink(path)
     return None
@@ -139,6 +141,7 @@ def real_path_of(number: int) -> str:
 def real_status(name: str) -> os.stat_result | None:
     """Return the status of the real file, if the host sees one under this name."""
     if not is_simulated(name):
+        reads.report("os.lstat", (name,))
         with running_on(REAL), suppress(FileNotFoundError, NotADirectoryError):
             return os.lstat(name)
     return None

@@ -274,10 +274,17 @@ class MemorySwitch(trio.abc.Instrument):
         """Return whether another process, an earlier run or the test has imported this module."""
         return file in _imported_files or any(file in each.files() for each in self.used)
 
+    def _restore_click(self) -> None:
+        """Each copy of Celery wraps an inherited method of click, and so keeps the copy before."""
+        error: Any = getattr(sys.modules.get("click.exceptions"), "NoSuchOption", object)
+        if self.owns(getattr(vars(error).get("show"), "__globals__", {})):
+            del error.show
+
     def close(self) -> None:
         """Put the shared modules back after the run, and let those of the processes be freed."""
         self.use(None)
         self.undo.close()
+        self._restore_click()
         for memory in self.used:
             memory.clear()
         for clear in getattr(typing, "_cleanups", ()) if self.used else ():  # the caches of generic types

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import count
 from typing import Any, Final, Generic, TypeAlias, TypeVar
@@ -38,8 +38,9 @@ class Service(ABC):
             raise InvalidInput(f"port is {port!r}: it must be a number from 1 to 65535")
         self.port = port
 
-    def prepare(self, host: str, run_setup: RunSetup) -> None:  # noqa: B027
-        """Make what all runs share, unless it exists. This is called before each run."""
+    def prepare(self, host: str, run_setup: RunSetup, surroundings: Mapping[str, object]) -> None:  # noqa: B027
+        """Make what all runs share, unless it exists. This is called before each run.
+        `surroundings` has the options of `Programs` that affect a setup."""
 
     @abstractmethod
     def open(self, undo: ExitStack) -> Engine[Any]:

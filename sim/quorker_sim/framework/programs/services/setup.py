@@ -21,9 +21,19 @@ def setup_installation(
 ) -> Installation:
     """Return the hosts of a setup, with its program last. Caches are among them. Other databases
     are not, because what the setup wrote there would be lost."""
-    caches = {name: each for name, each in usual.services.items() if not each.has_transactions}
-    mains: dict[str, Main] = {**caches, host: service, f"{host}-setup": main}
+    mains: dict[str, Main] = {**_caches(usual), host: service, f"{host}-setup": main}
     return replace(usual, mains=mains, has_cluster=False, expected_errors=())
+
+
+def _caches(usual: Installation) -> dict[str, Service]:
+    return {name: each for name, each in usual.services.items() if not each.has_transactions}
+
+
+def surroundings(usual: Installation) -> dict[str, object]:
+    """Return all that a setup can notice of the installation, by the names that a user knows."""
+    options = ("runs_in", "data_dir", "own_packages", "copy_on_write")
+    caches = [(name, type(each), vars(each)) for name, each in _caches(usual).items()]
+    return {"the hosts with Redis": caches, **{f"`{name}`": getattr(usual, name) for name in options}}
 
 
 def setup_case(installation: Installation) -> Case:

@@ -2,23 +2,28 @@
 
 from __future__ import annotations
 
+import os
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.framework.programs.processes.named import Program, program_of
-from quorker_sim.framework.programs.services.postgres import catalog
+from quorker_sim.framework.programs.processes.named import NamedProgram, Program, commands_of, program_of
+from quorker_sim.framework.programs.services.kept.copies import Image
+from quorker_sim.framework.programs.services.kept.inputs import Circumstances, search_path
+from quorker_sim.framework.programs.services.kept.keeping import Prepared, reused_or_prepared, say
+from quorker_sim.framework.programs.services.kept.recording import Recording
+from quorker_sim.framework.programs.services.postgres import catalog, versions
 from quorker_sim.framework.programs.services.postgres.backend import QueryFailed, connect
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
 from quorker_sim.framework.programs.services.postgres.dumps import Query, queries_of
 from quorker_sim.framework.programs.services.postgres.installation import find_programs
 from quorker_sim.framework.programs.services.postgres.server import (
-    Image,
     Server,
+    configured,
     initialized,
     open_server,
     version_of,
@@ -35,6 +40,10 @@ OF_OTHER_ROLES: Final = re.compile(r'role ".*" does not exist|must be (member of
 ROLE_REMEDY: Final = (
     "if that role owns the database, pass it as user=... to Postgres. "
     "Otherwise run pg_dump with --no-owner --no-privileges, or create the role first in `sql`"
+)
+FUNCTION_IS_NOT_KEPT: Final = (
+    "is prepared anew and not kept, because its setup is a function, which can read any variable of "
+    'this process: name it as "module:function"'
 )
 
 
@@ -78,6 +87,12 @@ class Postgres(Service):
         extensions: Installed extensions that only a superuser can create, such as "vector".
             Migrations can create trusted extensions, such as `btree_gist` and `pg_trgm`.
         port: The port of the simulated host.
+        cache_dir: A folder that keeps the prepared database for later commands. It is prepared anew
+            after a change in these arguments, in a file, folder or module that the setup has read
+            or looked for, in the environment, or in the installed software. Variables that describe
+            a shell or a test, such as `SHLVL` and `PYTEST_CURRENT_TEST`, count only if the setup
+            reads them, or copies the whole environment. The folder holds the 16 copies that were
+            used last. A setup that is a function is never kept, so name it as "module:function".
     """
 
     has_transactions = True
@@ -91,6 +106,7 @@ class Postgres(Service):
         database: str = "postgres",
         extensions: Sequence[str] = (),
         port: int = 5432,
+        cache_dir: str | Path | None = None,
     ) -> None:
         super().__init__(port)
         main = None if setup is None else program_of("the setup", setup)
@@ -105,21 +121,56 @@ class Postgres(Service):
         self._user, self._database = _checked_name("user", user), _checked_name("database", database)
         self._extensions = _checked_extensions(extensions)
         self._doubts = {each: f"the sql of Postgres {each}" for text, _ in parts for each in text.doubts}
+        self._cache_dir = None if cache_dir is None else _checked_folder(cache_dir)
         self._prepared: tuple[Path, Image] | None = None
 
-    def prepare(self, host: str, run_setup: RunSetup) -> None:
+    def prepare(self, host: str, run_setup: RunSetup, surroundings: Mapping[str, object]) -> None:
         if self._prepared is not None:
             return
         programs = find_programs()
+        if self._cache_dir is None:
+            prepared = self._prepare(programs, host, run_setup)
+        elif self._setup is None or isinstance(self._setup, NamedProgram):
+            settings = {"the name of the host": host, **surroundings, **versions.of_machine(programs)}
+            now = self._circumstances(self._cache_dir, settings)
+            prepared = reused_or_prepared(host, now, partial(self._record, programs, host, run_setup))
+        else:
+            say(host, FUNCTION_IS_NOT_KEPT)
+            prepared = self._prepare(programs, host, run_setup)
+        self._doubts |= prepared.warnings
+        self._prepared = programs, configured(prepared.image)
+
+    def _circumstances(self, cache_dir: str, settings: Mapping[str, object]) -> Circumstances:
+        commands = [] if self._setup is None else commands_of(self._setup)
+        arguments = {
+            "`setup`": commands,
+            "`sql`": self._queries,
+            "`user`": self._user,
+            "`database`": self._database,
+            "`extensions`": self._extensions,
+            "`port`": self.port,
+        }
+        folders = search_path(each.folder for each in commands[:1])  # Later commands add theirs.
+        return Circumstances(cache_dir, {**arguments, **settings}, folders)
+
+    def _record(self, programs: Path, host: str, run_setup: RunSetup, recording: Recording) -> Prepared:
+        with recording.watching():
+            prepared = self._prepare(programs, host, run_setup)
+        with open_server(programs, prepared.image) as server:  # Even a query can change the files.
+            for each in versions.files_of(programs, server, self._database):
+                recording.note(*each)
+        return prepared
+
+    def _prepare(self, programs: Path, host: str, run_setup: RunSetup) -> Prepared:
         with open_server(programs, _empty_image(programs)) as server:
             try:
                 self._create(server)
             except QueryFailed as error:
                 remedy = f": {ROLE_REMEDY}" if OF_OTHER_ROLES.match(str(error)) else ""
                 raise InvalidInput(f"the database of {host} cannot be prepared: {error}{remedy}") from None
-            if self._setup is not None:
-                self._doubts |= run_setup(_InSetup(self.port, server, self._database), self._setup)
-            self._prepared = programs, server.shut_down()
+            service = _InSetup(self.port, server, self._database)
+            warnings = {} if self._setup is None else run_setup(service, self._setup)
+            return Prepared(server.shut_down(), warnings)
 
     def _create(self, server: Server) -> None:
         wall_us = (EPOCH_MS - SETUP_LEAD_MS) * 1_000
@@ -172,6 +223,12 @@ def _checked_name(argument: str, name: object) -> str:
     if not (isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= NAME_BYTES_MAX):
         raise InvalidInput(f"{argument} is {name!r:.80}: it must be a name of 1 to {NAME_BYTES_MAX} bytes")
     return name
+
+
+def _checked_folder(folder: object) -> str:
+    if not (isinstance(folder, str | Path) and folder and "\0" not in str(folder)):
+        raise InvalidInput(f'cache_dir is {folder!r:.80}: name a folder, such as ".quorker-cache"')
+    return os.path.realpath(os.path.expanduser(folder))
 
 
 def _checked_extensions(extensions: Sequence[str]) -> list[str]:

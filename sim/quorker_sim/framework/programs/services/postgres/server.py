@@ -14,19 +14,18 @@ import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Generator, Iterator, Mapping
+from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
 from operator import attrgetter
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.framework.programs.services.kept.copies import Image
 from quorker_sim.framework.programs.services.postgres import catalog
 from quorker_sim.framework.programs.services.postgres.installation import HOW_TO_INSTALL, SETTING, account
 
-Image: TypeAlias = Mapping[str, bytes | None]
-"""Holds a data directory by relative paths. A folder is None, and comes before its files."""
 VERSION_MIN: Final = 15
 PATIENCE_SECONDS: Final = 120
 MEMORY_FOLDER, ROOM_BYTES_MIN = "/dev/shm", 1 << 30  # Docker gives it only 64 MB.
@@ -105,7 +104,8 @@ def _contents(folder: str, prefix: str) -> Iterator[tuple[str, bytes | None]]:
 
 def _is_spare_log(name: str, data: bytes | None) -> bool:
     """Return whether this is an old segment of the log that was renamed for later use. Its first
-    page then has another position than its name says. The server creates a segment if it needs one."""
+    page then has another position than its name says. The server creates a segment if it needs
+    one."""
     if not (data and (found := LOG_SEGMENT.fullmatch(name))):
         return False
     position = (int(found[1], 16) << 32) + int(found[2], 16) * len(data)
@@ -172,7 +172,13 @@ def initialized(programs: Path) -> Image:
         raise InvalidInput(
             f"{programs} has PostgreSQL {version}, but a simulation needs {VERSION_MIN} or later: {HOW_TO_INSTALL}"
         )
-    return {**image, "postgresql.conf": catalog.settings(version).encode(), catalog.CLOCK_FILE: b""}
+    return configured(image)
+
+
+def configured(image: Image) -> Image:
+    """Return the files with only the simulation's settings. Others could name real folders."""
+    settings = catalog.settings(version_of(image)).encode()
+    return {**image, "postgresql.conf": settings, "postgresql.auto.conf": b"", catalog.CLOCK_FILE: b""}
 
 
 class Server:

@@ -33,7 +33,9 @@ def nearby(case: Case, number: int) -> Case:
     if turn % 2:
         plan = tuple(_at_another_step(fault, draw) if fault.waits else fault for fault in varied.plan)
         varied = replace(varied, plan=plan, traps=tuple(_at_another_step(trap, draw) for trap in case.traps))
-    return varied if varied != case and is_meaningful(varied) else reseeded
+    # Without a delay, a case with few faults has few variants.
+    known = [case, nearby(case, len(DELAYS_MS))] if turn > 1 and not place else [case]
+    return varied if varied not in known and is_meaningful(varied) else reseeded
 
 
 def _at_another_step(item: CountedT, draw: Stream) -> CountedT:

@@ -14,7 +14,7 @@ from quorker_sim.world.randomness import Stream
 DURATION_MIN_NS: Final = 100 * MS
 K = FaultKind
 OUTAGES: Final = (K.CRASH, K.SILENT_CRASH, K.PAUSE, K.ISOLATE, K.MUTE, K.LINE_STALL, K.CLIENT_ISOLATE)
-OUTAGE_SECONDS: Final = (6, 12, 35, 65)  # Each is a little more than a common timeout of libraries.
+OUTAGE_SECONDS: Final = (12, 65, 6, 35)  # Each is a little more than a common timeout of libraries.
 QUIET_EVERY, OUTAGE_EVERY = 4, 8  # seeds
 QUIET_NS: Final = 3 * SECOND
 
@@ -42,14 +42,16 @@ def with_long_faults(case: Case) -> Case:
 def with_outage(case: Case) -> Case:
     """In every fourth seed, move a third of the requests into a quiet period after the last fault,
     where they show whether the programs have recovered. In every eighth seed, one fault first lasts
-    long enough for timeouts and heartbeats to act."""
+    long enough for timeouts and heartbeats to act. Few seeds have that, so the lengths take
+    turns."""
     if (case.seed + 1) % QUIET_EVERY:
         return case
     draw, plan = Stream(case.seed, "outage"), [*as_it_happens(case).plan]
     outages = [number for number, fault in enumerate(plan) if fault.kind in OUTAGES]
     if outages and not (case.seed + 1) % OUTAGE_EVERY:
         number = draw.choice(outages)
-        plan[number] = replace(plan[number], for_ns=draw.choice(OUTAGE_SECONDS) * SECOND)
+        seconds = OUTAGE_SECONDS[case.seed // OUTAGE_EVERY % len(OUTAGE_SECONDS)]
+        plan[number] = replace(plan[number], for_ns=seconds * SECOND)
     end_ns = max([case.chaos_ns, *(fault.at_ns + fault.for_ns for fault in plan)])
     steps = (
         step if draw.below(3) else replace(step, at_ns=end_ns + draw.below(QUIET_NS // MS) * MS)

@@ -149,14 +149,16 @@ class SimulationRun(Pictures):
         """Run the case again. Return this run if both runs agree. Otherwise set `difference`, and
         return a run that reports it as a violation."""
         self.is_repeated, simulation = True, self._simulation
-        stories = Story(), Story()
         again = simulation.report(self.case, trace := Trace(Story() if self.violation else None))
         if (again.digest, again.violation is None) == (self.report.digest, self.violation is None):
             if trace.story is not None:
                 self.story = trace.story  # This saves a third run.
             return self
+        stories = Story(), Story()
         for story in stories:
-            simulation.report(self.case, Trace(story))
+            broken = simulation.report(self.case, Trace(story)).violation
+            if broken and self.violation and broken.oracle == self.violation.oracle:
+                self.story = story  # A further run might not fail.
         # A program's banner may have an address or a process id, which changes nothing in the run.
         events = ([each for each in story.events if "banner" not in each.details] for story in stories)
         lines = zip_longest(*(map(line_of, each) for each in events), fillvalue="nothing")
@@ -199,7 +201,7 @@ class SimulationRun(Pictures):
                 raise
             smallest = case  # The failure is not deterministic, and must not get lost.
         smallest = replace(smallest, events_max=case.events_max)
-        run = self if smallest == case else self._simulation.run(smallest)
+        run = self if smallest == case else self._simulation.run_with_story(smallest)
         run = self if run.violation is None else run
         run.difference, run.search_number = self.difference, self.search_number
         run.is_shrunk_in_part = has_stopped

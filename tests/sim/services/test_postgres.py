@@ -41,7 +41,7 @@ def test_clocks_and_random_values_follow_the_seed():
                 "CREATE FUNCTION f() RETURNS date LANGUAGE plpgsql AS $$ BEGIN RETURN current_date; END $$"
             )
             db.execute("BEGIN")
-            time.sleep(10)
+            time.sleep(10.001)  # A simulated wall clock has whole milliseconds.
             assert one(db, "SELECT clock_timestamp() - now()")[0].seconds == 10
             times = one(db, "SELECT CURRENT_TIMESTAMP(0), localtimestamp, f(), timeofday()::date")
             assert {each.year for each in times} == {datetime.now(UTC).year} == {2023}

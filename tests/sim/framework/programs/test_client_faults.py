@@ -157,7 +157,8 @@ def test_only_half_of_the_seeds_draw_the_faults_that_keep_calls_from_completing(
         return {fault.kind for case in map(Simulation(subject, Calls).case, seeds) for fault in case.plan}
 
     kinds = {"client-cancel", "client-isolate", "silent-crash"}
-    assert [kinds & kinds_of(range(first, 120, 4)) for first in range(4)] == [set(), set(), kinds, kinds]
+    assert sum(bool(kinds & kinds_of(range(first, 200, 20))) for first in range(20)) <= 10
+    assert kinds <= kinds_of(range(0, 120, 2)) & kinds_of(range(1, 120, 2))
 
 
 # ---------------------------------------------------------------------- searches

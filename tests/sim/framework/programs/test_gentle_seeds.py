@@ -2,7 +2,7 @@
 
 import asyncio
 import re
-from itertools import pairwise
+from itertools import count, pairwise
 
 import psycopg
 import pytest
@@ -93,3 +93,14 @@ def test_warning_of_an_error_without_a_fault_leads_to_its_story(call):
         Simulation(Programs({"web": echo}, strict_errors=True), workload).search([seed]).failure.shrink()
     )
     assert (smallest.case.plan, len(smallest.case.custom)) == ((), 1)
+
+
+def test_story_of_a_shrunk_failure_comes_from_the_run_that_failed():
+    runs = count()
+
+    class Unrepeatable(Calls):
+        def check(self, client):
+            raise AssertionError(f"in run {next(runs)}.")
+
+    smallest = Simulation(Programs({"web": echo}), Unrepeatable(int), faults=[]).run().shrink(3)
+    assert str(smallest.violation) in smallest.outline()

@@ -68,10 +68,11 @@ def mix_of(seed: int) -> Mix:
 
 
 def without_faults(case: Case) -> Case:
-    """Return the case with overlapping requests in a healthy world."""
+    """Return the case in a healthy world, in most seeds with overlapping requests."""
     median_ns = Stream(case.seed, "fast network").between(*FAST_NS)
     network = replace(case.network, median_ns=median_ns)
-    return in_bursts(replace(case, network=network, clocks=(), plan=(), traps=()), GAPS)
+    case = replace(case, network=network, clocks=(), plan=(), traps=())
+    return case if mix_of(case.seed) is M.HARSH and case.seed % 2 else in_bursts(case, GAPS)
 
 
 def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from quorker import App
     from quorker.testing import AppUnderTest
     from quorker_sim import SimulationRun
-    from quorker_sim.framework.steering import Steering
+    from quorker_sim.framework.steering import RacesFailure, Steering
 
 OPTION = "quorker_app"
 SEARCH_OPTIONS = ("--quorker-seeds", "--quorker-first", "--quorker-time", "--quorker-replay")
@@ -135,7 +135,7 @@ class Searches:
         if run is not None and is_cause and report.failed and run.search_number and not steering.replay:
             report.quorker_saved = self._save(run, item, call.when)
 
-    def _save(self, run: SimulationRun, item: pytest.Item, phase: str) -> str:
+    def _save(self, run: SimulationRun | RacesFailure, item: pytest.Item, phase: str) -> str:
         """Save a failure, and return the line that says how to replay it."""
         from quorker_sim.framework.steering import save_failure
 

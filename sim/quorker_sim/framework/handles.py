@@ -124,6 +124,7 @@ class SimulatedCluster(ABC):
         self.resolve: Callable[[Fault], Fault]
         self.on_inject: Callable[[Fault, str], None]
         self.on_query: Callable[[str, str, Sequence[object]], list[tuple[UserValue, ...]]] | None = None
+        self.stage: object = None  # the engine of the run
         self.story = story
 
     @property

@@ -8,10 +8,11 @@ search, and the rest of the test runs as usual.
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from dataclasses import dataclass
 from hashlib import blake2b
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.limits import checked_seed
@@ -19,7 +20,9 @@ from quorker_sim.cases.replay import PREFIX, case_of
 from quorker_sim.cases.scenario import load
 from quorker_sim.cases.simulation_files import split
 from quorker_sim.framework.injection import Duration, read_duration
+from quorker_sim.framework.races.saved import is_saved_races, read_saved
 from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:
     from quorker_sim.framework.simulation_run import SimulationRun
@@ -33,10 +36,9 @@ class Replay:
     `InvalidInput`."""
 
     def __init__(self, source: str) -> None:
-        saved = None if source.startswith(PREFIX) else load(source)
-        reference = (case_of(source)[0] if saved is None else saved.case).simulation
-        self.source = source if saved is None else str(Path(source).absolute())
-        self._search = saved.name if saved is not None and SEARCH_NAME.match(saved.name) else ""
+        name, reference = _origin_of(source)
+        self.source = source if source.startswith(PREFIX) else str(Path(source).absolute())
+        self._search = name if SEARCH_NAME.match(name) else ""
         self._place = _place_of(reference)
         self.owner = self._search or f"the simulation {reference!r}"
 
@@ -44,9 +46,29 @@ class Replay:
         return search == self._search if self._search else _place_of(reference) == self._place
 
 
+def _origin_of(source: str) -> tuple[str, str]:
+    """Return the name of a saved failure, and the reference to its simulation."""
+    if source.startswith(PREFIX):
+        return "", case_of(source)[0].simulation
+    if is_saved_races(source):
+        races = read_saved(Path(source))
+        return races.name, races.simulation
+    saved = load(source)
+    return saved.name, saved.case.simulation
+
+
 def _place_of(reference: str) -> tuple[Path, str] | None:
     file, name = split(reference)
     return (file.resolve(), name) if file.suffix == ".py" else None
+
+
+class RacesFailure(NamedTuple):
+    """Lets a test runner save the reports of `Races` as it saves a `SimulationRun`."""
+
+    violation: Violation
+    search_number: int
+    case: str  # tells two failures of one test apart
+    save_scenario: Callable[..., None]
 
 
 @dataclass(slots=True)
@@ -59,7 +81,7 @@ class Steering:
     test: str = ""
     searches: int = 0  # how many the current test has begun
     was_used: bool = False  # whether a search of the current test has taken the replay, or else the limits
-    raised: SimulationRun | None = None  # the last run whose violation the current test has raised
+    raised: SimulationRun | RacesFailure | None = None  # the last failure that the current test has raised
 
     def set_options(
         self,
@@ -90,6 +112,11 @@ class Steering:
         self.was_used = True
         return self.replay.source
 
+    def time_limit(self, seconds: float | None) -> float | None:
+        """Return the time for a search without seeds that asks for this limit."""
+        self.was_used |= self.replay is None and self.seconds is not None
+        return self.seconds or seconds
+
     def limits(self, count: int | None, seconds: float | None) -> tuple[int, int | None, float | None]:
         """Return the first seed, the count and the time for a search that asks for these limits."""
         has_limits = self.seeds is not None or self.seconds is not None
@@ -115,7 +142,7 @@ def _name_of(number: int, test: str) -> str:
     return f"search {number} of {test}"
 
 
-def save_failure(run: SimulationRun, test: str, folder: Path) -> Path:
+def save_failure(run: SimulationRun | RacesFailure, test: str, folder: Path) -> Path:
     """Save the failure of a test's search. No other test or case gets the same file. Raises
     `OSError`."""
     name = _name_of(run.search_number, test)

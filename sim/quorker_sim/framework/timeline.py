@@ -77,7 +77,7 @@ class Timeline:
         self._faults_until_ns = 0  # the end of the faults that may outlast the duration
         self._takes_faults = True
         self.injected: list[Fault] = []
-        cluster.resolve, cluster.on_inject = resolve, self._inject
+        cluster.stage, cluster.resolve, cluster.on_inject = stage, resolve, self._inject
 
     def run(self) -> ProcessGenerator:
         calm_ns = self._case.calm_ns

@@ -301,6 +301,8 @@ class ProgramSocket(socket.socket):
     def send(self, data: Any, flags: int = 0, /) -> int:
         part = bytes(memoryview(data).cast("B")[:WINDOW_BYTES]) if len(data) else b""
         was_dead = self.process.is_dead
+        if self.connection is not None:
+            self.connection.note_line()
         sent = self._perform("send", EVENT_WRITE, lambda: self._established().send(part), flags)
         if self.process.is_dead and not was_dead:
             die()

@@ -11,7 +11,9 @@ import errno
 import math
 import os
 import socket
+import sys
 from collections.abc import Sequence
+from traceback import walk_stack
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
@@ -19,6 +21,7 @@ from quorker_sim.cases.case import Fault, FaultKind, Step
 from quorker_sim.framework.programs.network.http_story import HttpStory
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.threading.switching import is_collecting
+from quorker_sim.framework.programs.verdict.lines import users_line
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
@@ -53,6 +56,7 @@ class Connection(Socket):
     def __init__(self, process: ProgramProcess, address: tuple[str, int], options: Options) -> None:
         super().__init__(process)
         self.address, self.options = address, options
+        self.line = ""  # of the code that has sent last; see `note_line`
         self.has_sent_eof = self._has_stopped_reading = False
         self._unread = 0  # the bytes that are under way to this end, or wait there
         self._is_aborted = False  # whether the peer gets a reset instead of the end of the stream
@@ -170,6 +174,11 @@ class Connection(Socket):
         """Return the error of a broken connection, or 0 if a call has got it already."""
         error, self._error = self._error, 0
         return error
+
+    def note_line(self) -> None:
+        """Remember the calling line of the program, if the peer wants to know it."""
+        if self.other.process.wants_lines:
+            self.line = str(users_line(walk_stack(sys._getframe())))  # pyright: ignore[reportPrivateUsage]
 
     def send(self, data: bytes) -> int:
         """Send a part of `data` and return its size, or raise `BlockingIOError`."""

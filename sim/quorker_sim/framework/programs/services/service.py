@@ -115,6 +115,10 @@ class Engine(ABC, Generic[S]):
     def query(self, sql: str, parameters: Sequence[object]) -> list[tuple[Any, ...]]:
         raise InvalidInput(f"{self.process.name} has no SQL for `query`: use `client.call`")
 
+    def checkpoint(self) -> Callable[[], None] | None:
+        """Return a function that brings back the current data, if the engine has it in memory."""
+        return None
+
     def tell(self, session: S, text: str, *, is_outlined: bool = True) -> None:
         """Add a line to the story. The outline shows these lines instead of the packets."""
         name, site = self.process.name, self.process.site

@@ -84,6 +84,14 @@ class ErrorJudge:
         self._tasks: dict[Process, WeakValueDictionary[int, asyncio.Task[Any]]] = {}
         self._numbers = count()
 
+    @property
+    def expected_statuses(self) -> set[int]:
+        return {each for each in self._expected if isinstance(each, int)}
+
+    def expect_all(self) -> None:
+        """From now on, only count the errors of programs."""
+        self._expected |= {_name_of(Exception), _name_of(SystemExit)}
+
     def _is_expected(self, error: BaseException) -> bool:
         """Compare names, because a host with its own modules has its own copy of each class."""
         return not isinstance(error, Violation) and not self._expected.isdisjoint(

@@ -28,10 +28,11 @@ BLOCKING: Final = (
     "describe_portal close_prepared close_portal change_password encrypt_password"
 )
 NOT_BLOCKING: Final = (
-    "socket connect_poll reset_poll consume_input send_query send_query_params send_query_prepared "
+    "socket connect_poll reset_poll consume_input "
     "send_prepare send_describe_prepared send_describe_portal send_close_prepared send_close_portal "
     "send_flush_request put_copy_data put_copy_end get_copy_data enter_pipeline_mode pipeline_sync"
 )
+STATEMENTS: Final = "send_query send_query_params send_query_prepared"
 WAITS: Final = {"wait": "wait_select", "wait_connect": "wait_connect_gen", "_ready": "_ready_select"}
 """Names the functions of `psycopg.waiting` that may be written in C, each with one in Python."""
 USE_CONNECTION: Final = "use the methods of psycopg.Connection or AsyncConnection"
@@ -45,6 +46,7 @@ def patch_pq(pq: Any, patches: Patches, relays: Relays) -> None:
     kind, calls = pq.PGconn, _Calls(pq, relays)
     patches.switch(kind, "connect_start", calls.connect_start)
     patches.switch(kind, NOT_BLOCKING, calls.use)
+    patches.switch(kind, STATEMENTS, calls.send)
     patches.switch(kind, "get_result", calls.get_result)
     patches.switch(kind, "get_cancel", calls.get_cancel)
     patches.wrap(kind, "finish", calls.finish)
@@ -78,6 +80,11 @@ class _Calls:
     def use(self, real: Any, pgconn: Any, /, *args: Any, **named: Any) -> Any:
         if pgconn.status != BAD:
             self._relays.own(self._host_of(pgconn))
+        return real(pgconn, *args, **named)
+
+    def send(self, real: Any, pgconn: Any, /, *args: Any, **named: Any) -> Any:
+        if pgconn.status != BAD:
+            self._relays.own(self._host_of(pgconn)).note_line()
         return real(pgconn, *args, **named)
 
     def get_result(self, real: Any, pgconn: Any) -> Any:

@@ -163,6 +163,7 @@ class _Calls:
     def _wait(self, connection: Any) -> None:
         relay = self._relays.own(self._host_of(connection))
         relay.attach(connection.fileno())
+        relay.note_line()
         seconds = relay.settings.timeout_seconds if relay in self._connecting else None
         while state := connection.poll():
             event = EVENT_READ if state == self._extensions.POLL_READ else EVENT_WRITE

@@ -108,6 +108,10 @@ class Relay(ProgramSocket):
             line.connect_ex(self.target)
         return line
 
+    def note_line(self) -> None:
+        if self._peer is not None:
+            self._peer.connection.note_line()
+
     def close_real_sockets(self) -> None:
         self._real.close()
 

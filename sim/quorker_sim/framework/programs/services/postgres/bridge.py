@@ -17,8 +17,8 @@ from __future__ import annotations
 import math
 import re
 import signal
-from collections.abc import Iterable, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Generator, Iterable, Sequence
+from contextlib import ExitStack, closing, contextmanager
 from typing import Any, Final
 
 from quorker_core.errors import InvalidInput
@@ -59,6 +59,8 @@ class Bridge(Engine[SqlSession]):
     ) -> None:
         super().__init__(port)
         self.has_delays = True
+        self.on_step: Callable[[Step, SqlSession], None] | None = None  # runs before a fault can strike
+        self._undo = undo
         self._server, self._database, self._doubts = server, database, doubts
         self._monitor = Monitor(undo.enter_context(closing(connect(server, catalog.ADMIN, database))))
         self._by_pid: dict[int, SqlSession] = {}
@@ -184,6 +186,8 @@ class Bridge(Engine[SqlSession]):
 
     def _reach(self, step: Step, session: SqlSession) -> None:
         """Count a step for the client and for the server, and perform the fault that is due."""
+        if self.on_step is not None:
+            self.on_step(step, session)
         for process in (session.client, self.process):
             if (fault := process.fault_at(step)) is None:
                 continue
@@ -313,6 +317,29 @@ class Bridge(Engine[SqlSession]):
         """Most runs record no story, and so never produce the lines."""
         for text, is_outlined in () if self.process.site.trace.story is None else lines:
             self.tell(session, text, is_outlined=is_outlined)
+
+    # ------------------------------------------------------------------ changes by the simulator
+
+    def connect_as(self, role: str) -> Backend:
+        """Open a connection that lasts until the end of the run. Use it only in `unnoticed`."""
+        return self._undo.enter_context(closing(connect(self._server, role, self._database)))
+
+    @contextmanager
+    def unnoticed(self) -> Generator[None]:
+        """Keep the commits of this block from counting as those of a program."""
+        with on_real_machine():
+            yield
+            self._monitor.has_new_commit()
+
+    def busy_session(self) -> SqlSession | None:
+        """Return a session whose statement has not ended, or that has uncommitted changes."""
+        with on_real_machine():
+            for each in (each for each in self._living() if each.has_started):
+                if each.batch or each.is_parked:
+                    return each
+                if not each.backend.is_idle and self._monitor.has_written(each.backend):
+                    return each
+        return None
 
     # ------------------------------------------------------------------ queries of a workload
 

@@ -7,6 +7,7 @@ the client that has waited longest, before any other command can take it, as in 
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 import trio
@@ -63,6 +64,9 @@ class RedisEngine(Engine[RedisSession]):
 
     def accept(self, connection: Connection, number: int) -> RedisSession:
         return RedisSession(connection, number, self._server)
+
+    def checkpoint(self) -> Callable[[], None]:
+        return self._server.checkpoint()
 
     def crash(self) -> None:
         for each in self.sessions:

@@ -1,0 +1,130 @@
+"""Cuts the story of a trial down to the statements that a reader needs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from quorker_sim.cases.case import FaultKind, Step
+from quorker_sim.framework.races.footprints import joined
+from quorker_sim.framework.races.oracle import Verdict
+from quorker_sim.framework.races.plan import Disturbance, Topic
+from quorker_sim.framework.races.serial import order_words
+from quorker_sim.framework.races.statements import SqlStep
+from quorker_sim.framework.races.tally import Finding, Line
+from quorker_sim.framework.races.trials import Trial
+from quorker_sim.framework.summary import harmless
+from quorker_sim.stories.story import StoryEvent
+
+STEPS_MAX: Final = 14
+AFTERWARDS: Final = "afterwards"
+
+
+def finding_of(
+    topic: Topic, disturbance: Disturbance, trial: Trial, verdict: Verdict, events: Sequence[StoryEvent]
+) -> Finding:
+    struck, names = trial.struck, _names_of(trial)
+    assert struck is not None
+    owners, texts = dict(_owners(trial, names)), _texts(trial, events)
+    relevant = _relevant(trial, owners, texts, is_pair=len(topic) > 1)
+    shown = _most_telling(relevant, struck, verdict, texts)
+    rows = [
+        (
+            event.number,
+            0,
+            Line(owners[step], event.text.removeprefix(f"{step.session[1]} "), harmless(step.line)),
+        )
+        for step in shown
+        for event in texts[step]
+    ]
+    act, how = _disturbance_words(disturbance.kind, struck, names)
+    rows.append((struck.event, 1, Line(owners[struck], act, is_fault=True)))
+    story = [line for _, _, line in sorted(rows)]
+    if omitted := len(relevant) - len(shown):
+        story.append(Line("", f"({omitted} more not shown)"))
+    answers = [f"{name}: {call.answer}" for name, call in zip(names, trial.calls, strict=True)]
+    nearest = order_words(verdict.order)
+    return Finding(topic, struck.origin, how, answers, nearest, verdict.differences, trial.errors, story)
+
+
+def _names_of(trial: Trial) -> list[str]:
+    names = [call.name for call in trial.calls]
+    return (
+        names if len({*names}) == len(names) else [f"{name} {number}" for number, name in enumerate(names, 1)]
+    )
+
+
+def _disturbance_words(kind: FaultKind, struck: SqlStep, names: Sequence[str]) -> tuple[str, str]:
+    """Return the words for the story, and those for the heading."""
+    if kind is FaultKind.HOLD:
+        what = "commit" if struck.spot.step is Step.BEFORE_COMMIT else "statement"
+        return "is held", f"{names[1]} runs while {names[0]} is held before its {what} at {struck.line}"
+    act = f"{struck.spot.host} {'crashes after' if kind is FaultKind.CRASH else 'loses the reply to'} the commit"
+    return act, f"{act} at {struck.line}"
+
+
+def _owners(trial: Trial, names: Sequence[str]) -> Iterator[tuple[SqlStep, str]]:
+    """Yield each step with its call. While both calls run, the step's session decides."""
+    by_session: dict[tuple[str, str], str] = {}
+    for step in trial.steps:
+        calls = zip(names, trial.calls, strict=True)
+        running = [name for name, call in calls if call.began_ns < step.at_ns <= call.ended_ns]
+        if len(running) < 2 or step.at_ns < trial.released_ns:
+            by_session[step.session] = running[-1] if running else AFTERWARDS
+        yield step, by_session.get(step.session, step.session[1])
+
+
+def _texts(trial: Trial, events: Sequence[StoryEvent]) -> dict[SqlStep, list[StoryEvent]]:
+    """Return the events of each statement: its waits, and its result."""
+    texts = {step: list[StoryEvent]() for step in trial.steps if not step.has_committed}
+    for step, found in texts.items():
+        for event in (events[at] for at in range(step.event, len(events))):
+            if (event.lane, event.details.get("session")) != step.session:
+                continue
+            text = event.text.removeprefix(f"{step.session[1]} ")
+            if not text.upper().startswith(("BEGIN", "START ", "IS NOTIFIED")) or " -> " in text:
+                found.append(event)
+                if not text.startswith("waits for"):
+                    break
+    return texts
+
+
+def _has_trouble(events: Sequence[StoryEvent]) -> bool:
+    return len(events) > 1 or any(" -> error " in event.text for event in events)
+
+
+def _relevant(
+    trial: Trial, owners: dict[SqlStep, str], texts: dict[SqlStep, list[StoryEvent]], *, is_pair: bool
+) -> list[SqlStep]:
+    """Return the statements that conflict with another call, or the writes of a single call."""
+    if not is_pair:
+        return [step for step in texts if step.footprint.written]
+    others = {
+        name: joined(step.footprint for step in trial.steps if owners[step] != name)
+        for name in {*owners.values()}
+    }
+    return [
+        step for step in texts if step is trial.struck or step.footprint.conflicts_with(others[owners[step]])
+    ]
+
+
+def _most_telling(
+    steps: list[SqlStep], struck: SqlStep, verdict: Verdict, texts: dict[SqlStep, list[StoryEvent]]
+) -> list[SqlStep]:
+    """Prefer errors and waits, then the tables that differ, then writes, then what is near the
+    disturbance."""
+    tables = {
+        word for place in verdict.differences for word in place.lower().split(".")
+    } | struck.footprint.written
+
+    def rank(step: SqlStep) -> tuple[bool, bool, bool, int]:
+        is_key, (used, written) = step is struck or _has_trouble(texts[step]), step.footprint
+        is_early_read = step.event <= struck.event and not written
+        return (
+            not is_key,
+            tables.isdisjoint(written or used),
+            not (written or is_early_read),
+            abs(step.event - struck.event),
+        )
+
+    return sorted(steps, key=rank)[:STEPS_MAX]

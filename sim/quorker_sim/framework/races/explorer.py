@@ -1,0 +1,183 @@
+"""Chooses the disturbances of each topic, and runs their trials in one start of the programs."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import permutations
+from typing import Final, NamedTuple
+
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.framework.on_programs import ProgramRun
+from quorker_sim.framework.races.accept import accepting
+from quorker_sim.framework.races.background import Script
+from quorker_sim.framework.races.excerpt import finding_of
+from quorker_sim.framework.races.footprints import Footprint, joined
+from quorker_sim.framework.races.oracle import SerialOracle
+from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
+from quorker_sim.framework.races.serial import SerialRuns
+from quorker_sim.framework.races.statements import numbered
+from quorker_sim.framework.races.tally import Tally
+from quorker_sim.framework.races.trials import Trial, Trials
+from quorker_sim.world.kernel import MS
+
+HOLD_MARGIN_NS: Final = 30 * MS
+# A program that chooses at random must not get a report by chance.
+CONFIRMING_TRIALS, CONFIRMING_REPETITIONS = 2, 5
+
+
+class Suspect(NamedTuple):
+    topic: Topic
+    disturbance: Disturbance
+    places: frozenset[str]
+
+
+class Explorer:
+    """Adds to `tally` what it tries. Its scripts raise `InvalidInput`."""
+
+    def __init__(self, run: ProgramRun, plan: Plan, tally: Tally) -> None:
+        self.run, self._plan, self._tally = run, plan, tally
+        self._trials = Trials(run, plan, tally)
+        self._serial = SerialRuns(self._trials, plan, tally)
+        self._has_redis = not all(
+            each.has_transactions for each in run.deployment.installation.services.values()
+        )
+
+    def prepare(self, names: Iterable[str]) -> Script[None]:
+        """Run the setup, and each of these calls alone."""
+        yield from self._trials.prepare()
+        self._doubt_restless()
+        for name in dict.fromkeys(names):
+            yield from self._serial.survey(name)
+            self._doubt_call(name)
+
+    def explore(self, topic: Topic) -> Script[list[Suspect]]:
+        """Try each disturbance of a topic."""
+        oracle, suspects, trials = (yield from self._oracle_of(topic)), list[Suspect](), list[Trial]()
+        for disturbance in oracle.disturbances:
+            trial = yield from self._disturbed(disturbance, oracle.hold_ns)
+            if trial.struck is None:
+                continue
+            trials.append(trial)
+            verdict = yield from oracle.judge(trial, disturbance.kind)
+            if verdict.differences:
+                suspects.append(Suspect(topic, disturbance, frozenset(verdict.differences)))
+            for loser in () if verdict.differences else verdict.losers:
+                yield from self._serial.checked((loser.name,))  # A throttle refuses a single call too.
+                self._tally.losers[f"{loser.name} with {loser.answer}"] += 1
+        if len(topic) > 1 and trials:
+            self._doubt_overlap(topic, trials)
+        (self._tally.tried if oracle.disturbances else self._tally.skipped).append(topic)
+        return suspects
+
+    def confirm(self, suspect: Suspect) -> Script[None]:
+        """Add a finding if the suspect's trial is unexplained each time. This needs a story."""
+        (topic, disturbance, _), story = suspect, self.run.site.trace.story
+        assert story is not None
+        oracle = yield from self._oracle_of(topic)
+        for number in range(1, CONFIRMING_TRIALS + 1):
+            trial = yield from self._disturbed(disturbance, oracle.hold_ns)
+            end = len(story.events)
+            verdict = yield from oracle.judge(trial, disturbance.kind, CONFIRMING_REPETITIONS)
+            if trial.struck is None or not verdict.differences:
+                return
+            if number == CONFIRMING_TRIALS:
+                self._tally.findings.append(
+                    finding_of(topic, disturbance, trial, verdict, story.events[:end])
+                )
+
+    def _disturbed(self, disturbance: Disturbance, hold_ns: int) -> Script[Trial]:
+        trial = yield from self._trials.disturbed(disturbance, hold_ns)
+        if trial.struck is None:
+            yield from self._serial.checked(disturbance.calls[:1])
+            trial = yield from self._trials.disturbed(disturbance, hold_ns)
+        if trial.struck is None:
+            self._warn(
+                f"{disturbance.calls[0]} does not always run the same statements, so some of its steps were "
+                "not tried: turn off its caches and random choices"
+            )
+        else:
+            self._tally.struck[str(disturbance.kind)] += 1
+        return trial
+
+    # ------------------------------------------------------------------ the disturbances
+
+    def _oracle_of(self, topic: Topic) -> Script[SerialOracle]:
+        orders, disturbances = [*dict.fromkeys(permutations(topic))], list[Disturbance]()
+        if len(topic) == 1:
+            disturbances += self._interruptions(topic[0])
+        elif self._footprint(topic[0]).conflicts_with(self._footprint(topic[1])):
+            for order in orders:
+                yield from self._serial.repeat(order, 1)
+                disturbances += self._holds(*order)
+        calls = (call for order in orders for trial in self._serial.of[order] for call in trial.calls)
+        hold_ns = HOLD_MARGIN_NS + 2 * max((call.ended_ns - call.began_ns for call in calls), default=0)
+        refusals = {*range(400, 500), *self.run.deployment.errors.expected_statuses}
+        shared = self._plan, self._trials, self._serial, self._tally
+        return SerialOracle(topic, *shared, disturbances, hold_ns, refusals)
+
+    def _footprint(self, name: str) -> Footprint:
+        return joined(step.footprint for trial in self._serial.of[name,] for step in trial.steps)
+
+    def _holds(self, held: str, other: str) -> list[Disturbance]:
+        """Return a hold before each statement or commit that conflicts with the other call."""
+        alone, both = self._serial.alone(held), self._serial.of[held, other][0]
+        as_second = (step.footprint for step in both.steps if step.at_ns >= both.calls[1].began_ns)
+        footprint = joined([self._footprint(other), *as_second])
+        holds = [
+            Disturbance((held, other), FaultKind.HOLD, step.spot, nth)
+            for step, nth in numbered(alone.steps)
+            if step.at_ns <= alone.calls[0].ended_ns
+            and not step.has_committed
+            and step.footprint.conflicts_with(footprint)
+        ]
+        # The first hold gives a serial order, unless the calls share something outside the database.
+        return holds if held == other or self._has_redis else holds[1:] or holds
+
+    def _interruptions(self, name: str) -> Iterator[Disturbance]:
+        for step, nth in numbered(self._serial.alone(name).steps):
+            if step.has_committed:
+                yield Disturbance((name,), FaultKind.CONNECTION_RESET, step.spot, nth)
+                yield Disturbance((name,), FaultKind.CRASH, step.spot, nth)
+
+    # ------------------------------------------------------------------ what a pass does not show
+
+    def _warn(self, text: str) -> None:
+        self._tally.warnings[text] = text
+
+    def _doubt_restless(self) -> None:
+        for place in self._trials.restless:
+            self._tally.accepted.update(entries := accepting(self._plan.accept, (), place))
+            if not entries:
+                self._warn(
+                    f"{place} changes without any call, so it is not compared: "
+                    f"turn that work off, or add {place!r} to `accept`"
+                )
+
+    def _doubt_call(self, name: str) -> None:
+        alone = self._serial.alone(name)
+        if self._serial.has_background(name):
+            self._tally.with_background.add(name)
+        if not alone.changes and (answer := alone.calls[0].answer).value is None:
+            self._warn(
+                f"{name} ends with {answer}, but changes no row: check its login and its data. "
+                "If it only reads, return what should be compared, such as `response.json()`"
+            )
+        for error in alone.errors:
+            self._warn(f"even when {name} runs alone, a program has the error {error}: correct that first")
+
+    def _doubt_overlap(self, topic: Topic, trials: Iterable[Trial]) -> None:
+        for trial in trials:
+            held, other = self._footprint(trial.calls[0].name), trial.calls[1]
+            meanwhile = (step for step in trial.steps if other.began_ns < step.at_ns < trial.released_ns)
+            if any(step.footprint.conflicts_with(held) for step in meanwhile):
+                return
+        self._tally.warnings.setdefault(
+            "no overlap",
+            f"the statements of {title_of(topic)} never overlapped: if the cause is a lock in memory or a server "
+            "with one thread, they can still race between processes, so send the calls to two hosts",
+        )
+
+    def finish(self) -> None:
+        self._tally.warnings |= self.run.timeline.cluster.evidence.suspicions
+        for kind, text in self._trials.state.unrestored():
+            self._tally.warnings.setdefault(kind, text)

@@ -1,0 +1,156 @@
+"""Looks for a serial order that explains a disturbed trial.
+
+Two calls may end as they do in either order. A call that is refused with a status 4xx, and has no
+effect, is a clean loser. An interrupted call must be done, or else fail and have no effect.
+
+A comparison with few repetitions is strict, because it has seen few values vary. So further serial
+trials run only while a trial is unexplained.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import permutations
+from typing import Final, NamedTuple
+
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.framework.races.accept import accepting
+from quorker_sim.framework.races.background import Script
+from quorker_sim.framework.races.comparison import (
+    Change,
+    Changes,
+    Differences,
+    differences,
+    row_of,
+    varying_places,
+)
+from quorker_sim.framework.races.plan import Disturbance, Plan, Topic
+from quorker_sim.framework.races.serial import LATER_NS, SerialRuns
+from quorker_sim.framework.races.tally import Tally
+from quorker_sim.framework.races.trials import MadeCall, Trial, Trials
+
+
+VARIANT_REPETITIONS: Final = 2
+
+
+class Verdict(NamedTuple):
+    order: Topic  # the nearest
+    differences: Differences  # without those that are accepted
+    losers: list[MadeCall]
+
+
+class _Match(NamedTuple):
+    """Assigns the calls of a trial to those of a serial order."""
+
+    order: Topic
+    repetitions: Sequence[Trial]
+    winners: Sequence[MadeCall]
+    losers: list[MadeCall]
+
+
+@dataclass(slots=True)
+class SerialOracle:
+    """Judges the trials of one topic."""
+
+    topic: Topic
+    plan: Plan
+    trials: Trials
+    serial: SerialRuns
+    tally: Tally
+    disturbances: Sequence[Disturbance]
+    hold_ns: int
+    refusals: Collection[int]  # the statuses of a clean loser
+    _slow: dict[Topic, list[Trial]] = field(default_factory=dict[Topic, list[Trial]])
+    _variants: dict[Topic, list[Trial]] = field(default_factory=dict[Topic, list[Trial]])
+
+    def judge(self, trial: Trial, kind: FaultKind, repetitions: int = 2) -> Script[Verdict]:
+        for more in self._further_trials(trial, kind, repetitions):
+            if not self._differences(trial, self._nearest(trial), self._is_accepted):
+                break
+            yield from more
+        match = self._nearest(trial)
+        for place in self._differences(trial, match, lambda _: False) if self.plan.accept else ():
+            self.tally.accepted.update(accepting(self.plan.accept, self.topic, place))
+        self.tally.varying |= varying_places([_outcome(each, each.calls) for each in match.repetitions])
+        return Verdict(match.order, self._differences(trial, match, self._is_accepted), match.losers)
+
+    # ------------------------------------------------------------------ further serial trials
+
+    def _further_trials(self, trial: Trial, kind: FaultKind, repetitions: int) -> Iterator[Script[None]]:
+        orders = [*dict.fromkeys(match.order for match in self._matches(trial))]
+        orders.sort(key=self._nearest(trial).order.__ne__)
+        yield from (self.serial.repeat(order, 2) for order in orders)
+        if kind is FaultKind.HOLD:
+            yield from (self._run_slowly(order) for order in orders if order and order not in self._slow)
+            if any(self.serial.has_background(name) for name in self.topic):
+                yield from (self._run_variant(order, is_hurried=True) for order in orders if len(order) > 1)
+        elif kind is FaultKind.CRASH and any(
+            step.has_committed and step.at_ns >= trial.released_ns for step in trial.steps
+        ):
+            yield from (self._run_variant(order, restarts=True) for order in orders)
+        yield self.serial.repeat(self._nearest(trial).order, repetitions)
+
+    def _run_slowly(self, order: Topic) -> Script[None]:
+        """Let stored durations vary, because a hold makes them longer."""
+        spots = {each.spot for each in self.disturbances}
+        trial = yield from self.trials.serial(order, LATER_NS // 2, slow=spots, hold_ns=self.hold_ns)
+        self._slow[order] = [] if self.serial.disagreement(self.serial.of[order][0], trial) else [trial]
+
+    def _run_variant(self, order: Topic, *, is_hurried: bool = False, restarts: bool = False) -> Script[None]:
+        """Allow what happens even without a disturbance: the second call may come before the
+        background work of the first, and a program may write rows whenever it starts."""
+        trials = self._variants.setdefault(order, [])
+        while len(trials) < VARIANT_REPETITIONS:
+            late_ns = len(trials) * LATER_NS
+            trials.append(
+                (yield from self.trials.serial(order, late_ns, is_hurried=is_hurried, restarts=restarts))
+            )
+
+    # ------------------------------------------------------------------ comparing
+
+    def _matches(self, trial: Trial) -> Iterator[_Match]:
+        for order, winners, losers in self._assignments(trial.calls):
+            yield _Match(order, [*self.serial.of[order], *self._slow.get(order, ())], winners, losers)
+            if order in self._variants:
+                yield _Match(order, self._variants[order], winners, losers)
+
+    def _assignments(
+        self, calls: list[MadeCall]
+    ) -> Iterator[tuple[Topic, Sequence[MadeCall], list[MadeCall]]]:
+        if len(self.topic) == 1:  # After an interruption, only the rows are compared.
+            yield self.topic, [], []
+            if calls[-1].answer.has_failed and self.topic[0] not in self.plan.retried:
+                yield (), [], []
+            return
+        for winners in (each for count in (2, 1, 0) for each in permutations(calls, count)):
+            losers = [call for call in calls if call not in winners]
+            if all(call.answer.has_failed for call in losers):
+                yield tuple(call.name for call in winners), winners, losers
+
+    def _nearest(self, trial: Trial) -> _Match:
+        return min(
+            self._matches(trial), key=lambda each: len(self._differences(trial, each, self._is_accepted))
+        )
+
+    def _differences(self, trial: Trial, match: _Match, is_ignored: Callable[[str], bool]) -> Differences:
+        found = Differences()
+        for call in (call for call in match.losers if call.answer.status not in self.refusals):
+            found[str(call.answer)] = f"{call.name} ends with {call.answer}"
+        for call, wanted in zip(match.winners, match.repetitions[0].calls, strict=False):
+            if call.answer.status != wanted.answer.status:
+                found[str(call.answer)] = f"{call.name} ends with {call.answer}, not {wanted.answer}"
+        serial = [_outcome(each, each.calls[: len(match.winners)]) for each in match.repetitions]
+        found = {place: words for place, words in found.items() if not is_ignored(place)}
+        return found | differences(_outcome(trial, match.winners), serial, is_ignored)
+
+    def _is_accepted(self, place: str) -> bool:
+        return bool(accepting((*self.plan.accept, *self.trials.restless), self.topic, place))
+
+
+def _outcome(trial: Trial, calls: Sequence[MadeCall]) -> Changes:
+    """Return the changes of a trial. What a function has returned counts as one more table."""
+    results: dict[str, Change] = {}
+    for call in (call for call in calls if call.answer.value is not None):
+        results.setdefault(f"{call.name}()", Change([], [])).added.append(row_of(call.answer.value))
+    return trial.changes | results

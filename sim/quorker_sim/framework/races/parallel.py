@@ -1,0 +1,71 @@
+"""Shares the topics of a search between several processes."""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Sequence
+from contextlib import closing
+from functools import partial
+from itertools import takewhile
+from typing import TYPE_CHECKING, Final, cast
+
+from quorker_core.errors import InvalidInput, QuorkerError
+from quorker_sim.campaign.processes import Died, Pool, Preparation
+from quorker_sim.cases.simulation_files import import_variable
+from quorker_sim.framework.races.plan import Topic
+from quorker_sim.framework.races.runs import Runs
+from quorker_sim.framework.races.tally import Tally
+from quorker_sim.framework.seed_runs import Budget
+from quorker_sim.world.violation import Violation, error_words
+
+if TYPE_CHECKING:
+    from quorker_sim.framework.races.races import Races
+
+SHARES_PER_JOB: Final = 3  # Each share costs a start of the programs.
+USE_ONE_JOB: Final = "search in one process, with --jobs 1 or jobs=1"
+
+
+def search_in_processes(
+    races: Races, topics: Sequence[Topic], budget: Budget, tally: Tally, on_progress: Callable[[], None]
+) -> None:
+    """Add to `tally` what other processes find. They import `races` one after the other."""
+    deadline, count = (
+        time.time() + (budget.seconds or math.inf),
+        min(len(topics), budget.jobs * SHARES_PER_JOB),
+    )
+    numbers = takewhile(
+        lambda at: not (at and (budget.is_stopped() or time.time() >= deadline)), range(count)
+    )
+    work, prepare = (
+        partial(_search, races.reference, deadline),
+        partial(_import, races.reference, races.fingerprint),
+    )
+    with closing(Pool(work, (topics[at::count] for at in numbers))) as pool:
+        imports = Preparation(prepare, on_progress, lambda: False, budget.is_of_command)
+        if (problem := pool.prepare(min(budget.jobs, count), imports)) is not None:
+            raise QuorkerError(f"another process cannot import {races.reference} ({problem}): {USE_ONE_JOB}")
+        for _, answer in pool.answers(lambda _: on_progress()):
+            if isinstance(answer, Died):
+                raise QuorkerError(f"another process ended with exit code {answer.exit_code}: {USE_ONE_JOB}")
+            if isinstance(answer, Exception):
+                raise answer
+            tally.add(answer)
+            on_progress()
+
+
+def _import(reference: str, fingerprint: str) -> str | None:
+    try:
+        is_same = getattr(import_variable(reference), "fingerprint", None) == fingerprint
+    except BaseException as error:  # noqa: BLE001  # The parent reports it.
+        return error_words(error)
+    return None if is_same else "the import gives other Races, so assign the variable only once"
+
+
+def _search(reference: str, deadline: float, topics: Sequence[Topic]) -> Tally | Exception:
+    races, tally = cast("Races", import_variable(reference)), Tally()
+    try:
+        Runs(races.programs, races.plan, tally, lambda: None).search(topics, lambda: time.time() >= deadline)
+    except (InvalidInput, Violation) as error:
+        return error
+    return tally

@@ -1,0 +1,194 @@
+"""Defines `Races`, which searches a program for races without a written check."""
+
+from __future__ import annotations
+
+import math
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from multiprocessing import current_process
+from pathlib import Path
+from time import monotonic  # This name keeps the real function during a run.
+from typing import Final, TypeAlias
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.simulation_files import reference_to
+from quorker_sim.framework.injection import Duration
+from quorker_sim.framework.on_programs import Programs
+from quorker_sim.framework.races import arguments
+from quorker_sim.framework.races.parallel import search_in_processes
+from quorker_sim.framework.races.plan import Plan, Topic
+from quorker_sim.framework.races.runs import Runs
+from quorker_sim.framework.races.saved import read_saved
+from quorker_sim.framework.races.search import RaceSearch, counted
+from quorker_sim.framework.races.tally import Tally
+from quorker_sim.framework.search import PROGRESS_SECONDS
+from quorker_sim.framework.seed_runs import Budget
+from quorker_sim.framework.steering import STEERING, RacesFailure, read_seconds
+from quorker_sim.world.violation import Violation
+from quorker_sim.world.warning import warn
+
+Function: TypeAlias = Callable[..., object] | str
+SERIAL: Final = "each outcome has a serial order"
+UNLIMITED: Final = Budget(())
+
+
+class Races:
+    """Runs a few ordinary calls two at a time, and reports each outcome that no serial order gives.
+
+    Each call runs against itself and each other call, and is held before each statement that
+    conflicts with the other. After each commit, the reply of the database is lost once, and the
+    program crashes once. The call must then be done, or else fail and leave no change.
+
+    An outcome consists of the rows in PostgreSQL and the answers. The answer of a response of
+    requests, httpx, urllib or aiohttp is its status, that of an error is its class, and any other
+    result is compared as a whole. A call may lose a race cleanly: it changes nothing, and ends with
+    a status 4xx, or with a status in the `expected_errors` of `Programs`.
+
+    Before each trial, the rows, the keys of Redis and the wall clocks go back to the end of the
+    setup. Sequences, files, an App's job store and the memory of the programs do not. Raises
+    `InvalidInput`.
+
+    Args:
+        programs: The application, with at least one `Postgres`.
+        calls: Sync or async functions that each make one request, or a dict of them by name. A
+            text such as "module:function" is imported in the client. Each must succeed alone.
+        setup: A function that runs in a client after each start of the simulation. If it returns
+            something, such as ids and cookies, each call gets a copy as its argument.
+        accept: The differences that are harmless: a table, a column as in "item.likes", an answer
+            as in "status 500", or a result as in "like()". A report's title limits an entry, as in
+            "like & rename: item.likes". `*` matches any text.
+        retried: The calls, or their names, that a client repeats after a failure. After an
+            interruption and the retry, such a call must be done exactly once.
+        settle: The simulated time without a commit after which background work has ended: seconds,
+            a `timedelta`, or a text such as "30s", up to 2 minutes. A trial also waits for an
+            App's outbox, and for its jobs that are due within a minute.
+        crashes: Whether to lose replies and to crash. False tries only the pairs.
+    """
+
+    def __init__(
+        self,
+        programs: Programs,
+        calls: Sequence[Function] | Mapping[str, Function],
+        *,
+        setup: Function | None = None,
+        accept: Sequence[str] = (),
+        retried: Sequence[Function] = (),
+        settle: Duration = 5,
+        crashes: bool = True,
+    ) -> None:
+        self.programs, named = arguments.checked_programs(programs), arguments.checked_calls(calls)
+        self.plan = Plan(
+            named,
+            None if setup is None else arguments.checked_function("setup", setup),
+            arguments.checked_accept(accept),
+            arguments.checked_retried(retried, named, crashes),
+            arguments.checked_settle(settle),
+            crashes,
+        )
+        caller = sys._getframe(1)  # pyright: ignore[reportPrivateUsage]
+        self._globals = caller.f_globals
+        # Another process must get the same from its import.
+        self.fingerprint = repr((caller.f_lineno, [*named], replace(self.plan, calls={}, setup=None)))
+        self.imported_from: tuple[Path, str] | None = None  # the file and the variable that a command named
+
+    @property
+    def reference(self) -> str:
+        # This is how a command in the current directory finds the object. It is "" if none can.
+        if self.imported_from is not None:
+            return reference_to(*self.imported_from)
+        names = [name for name, value in self._globals.items() if value is self]
+        file = self._globals.get("__file__")
+        return reference_to(Path(file), names[0]) if names and file else ""
+
+    def search(self, *, time: Duration | None = None, jobs: int = 1) -> RaceSearch:
+        """Try all pairs and interruptions, and return the reports. A long search prints its
+        progress to stderr. If it has shown less than it should, it warns with `SimulationWarning`.
+        Raises `InvalidInput` if a call fails even alone or serial runs disagree, and `Violation` if
+        a program cannot run.
+
+        Args:
+            time: The real time after which no further pair begins: seconds, a `timedelta`, or a
+                text such as "10m". Repeating the reports from a fresh start takes extra time.
+            jobs: The number of processes that share the pairs. Each imports the file anew, so the
+                `Races` must be a variable of a module.
+        """
+        budget = Budget((), None if time is None else read_seconds(time, "time"), jobs)
+        if file := STEERING.begin_search(self.reference):
+            return self.replay(file)
+        return self.search_topics(None, replace(budget, seconds=STEERING.time_limit(budget.seconds)))
+
+    def check(self, *, time: Duration | None = None, jobs: int = 1) -> RaceSearch:
+        """Search like `search`, and raise a `Violation` with the reports if there are any.
+
+        Args:
+            time: The real time after which no further pair begins.
+            jobs: The number of processes.
+        """
+        __tracebackhide__ = True
+        search = self.search(time=time, jobs=jobs)
+        if violation := violation_of(search):
+            STEERING.raised = RacesFailure(violation, STEERING.searches, str(violation), search.save)
+            raise violation
+        return search
+
+    def replay(self, file: str | Path) -> RaceSearch:
+        """Try only the calls of a saved report, at every step that they have today."""
+        topics = read_saved(Path(file)).topics
+        for name in (name for topic in topics for name in topic if name not in self.plan.calls):
+            raise InvalidInput(f"{file}: there is no call {name!r}; one of: {', '.join(self.plan.calls)}")
+        return self.search_topics(topics)
+
+    def check_regression(self, file: str | Path) -> RaceSearch:
+        """Replay a saved report, and raise a `Violation` if its calls get a report again."""
+        __tracebackhide__ = True
+        if violation := violation_of(search := self.replay(file)):
+            raise violation
+        return search
+
+    def search_topics(self, chosen: Sequence[Topic] | None, budget: Budget = UNLIMITED) -> RaceSearch:
+        # Commands and reports call this. None means all topics.
+        topics, tally = chosen or self.plan.topics(), Tally()
+        progress, deadline = _Progress(tally, len(topics)), monotonic() + (budget.seconds or math.inf)
+        if budget.jobs > 1 and self._can_be_parallel(budget.jobs):
+            search_in_processes(self, topics, budget, tally, progress.show)
+        else:
+            runs = Runs(self.programs, self.plan, tally, progress.show)
+            runs.search(topics, lambda: budget.is_stopped() or monotonic() >= deadline)
+        search = RaceSearch(self, topics, tally, is_whole=chosen is None)
+        for warning in search.warnings:
+            warn(warning)
+        return search
+
+    def _can_be_parallel(self, jobs: int) -> bool:
+        if not self.reference:
+            reason = "other processes cannot import these Races: make them a variable of a module"
+        elif current_process().daemon:
+            reason = "a daemon process cannot start other processes: search with one job"
+        else:
+            return True
+        warn(f"the search runs in one process instead of {jobs}, because {reason}")
+        return False
+
+
+def violation_of(search: RaceSearch) -> Violation | None:
+    if not search.reports:
+        return None
+    titles = ", ".join(dict.fromkeys(report.title for report in search.reports))
+    violation = Violation(SERIAL, f"{counted(len(search.reports), 'report')}, about {titles}")
+    violation.add_note(f"\n{search}")
+    return violation
+
+
+class _Progress:
+    def __init__(self, tally: Tally, total: int) -> None:
+        self._tally, self._total, self._shown_at, self._stream = tally, total, monotonic(), sys.stderr
+
+    def show(self) -> None:
+        if monotonic() - self._shown_at >= PROGRESS_SECONDS:
+            self._shown_at, tally = monotonic(), self._tally
+            found = f", {len(tally.findings)} with a report so far" * bool(tally.findings)
+            self._stream.write(
+                f"{tally.done} of {self._total} pairs and calls in {tally.trials} trials{found}\n"
+            )
+            self._stream.flush()

@@ -1,0 +1,115 @@
+"""Starts the programs for a search: once for many topics, and once more for each suspect."""
+
+from __future__ import annotations
+
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Sequence
+from itertools import chain
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import HOUR_NS, Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs
+from quorker_sim.framework.handles import SimulatedClient
+from quorker_sim.framework.on_programs import ProgramRun, Programs
+from quorker_sim.framework.parts import Oracle
+from quorker_sim.framework.races.accept import entry_for
+from quorker_sim.framework.races.background import Script
+from quorker_sim.framework.races.explorer import Explorer, Suspect
+from quorker_sim.framework.races.plan import Plan, Topic
+from quorker_sim.framework.races.tally import Finding, Tally
+from quorker_sim.framework.simulation import Simulation
+from quorker_sim.framework.summary import harmless
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import US
+
+SEARCH_SEED, CONFIRMATION_SEED = 0, 1
+STARTS_MAX: Final = 12  # of one host in a run, because a crashed process keeps its memory until the end
+ATTEMPTS_MAX: Final = 2  # to confirm suspects that differ in the same places
+
+
+class Runs:
+    """Adds the trials of some topics to `tally`. Raises `InvalidInput`, or the `Violation` of a
+    program that cannot run."""
+
+    def __init__(self, programs: Programs, plan: Plan, tally: Tally, on_progress: Callable[[], None]) -> None:
+        self._programs, self._plan, self._tally, self._on_progress = programs, plan, tally, on_progress
+
+    def search(self, topics: Sequence[Topic], is_over: Callable[[], bool]) -> None:
+        """Try at least one topic, and further ones until `is_over`."""
+        left, suspects = deque(topics), list[Suspect]()
+
+        def explore(explorer: Explorer) -> Script[None]:
+            yield from explorer.prepare(chain(*left))
+            while left:
+                suspects.extend((yield from explorer.explore(left.popleft())))
+                self._on_progress()
+                if is_over():
+                    left.clear()
+                if _is_worn(explorer.run):
+                    break
+            explorer.finish()
+
+        while left:
+            self._run(explore, self._tally, SEARCH_SEED, Trace())
+        self._confirm_all(suspects)
+
+    def _confirm_all(self, suspects: Iterable[Suspect]) -> None:
+        """Leave out each suspect that the `accept` lines of earlier findings cover."""
+        covered, failures = set[str](), Counter[frozenset[str]]()
+        for suspect in suspects:
+            entries = frozenset(entry_for(suspect.topic, place) for place in suspect.places)
+            if entries <= covered or failures[entries] >= ATTEMPTS_MAX:
+                continue
+            if (finding := self._confirmed(suspect)) is None:
+                failures[entries] += 1
+                continue
+            if not (found := {entry_for(suspect.topic, place) for place in finding.differences}) <= covered:
+                self._tally.findings.append(finding)
+            covered |= found
+        self._tally.unrepeated += [min(entries - covered) for entries in failures if not entries <= covered]
+
+    def _confirmed(self, suspect: Suspect) -> Finding | None:
+        def confirm(explorer: Explorer) -> Script[None]:
+            yield from explorer.prepare(suspect.topic)
+            yield from explorer.confirm(suspect)
+
+        self._run(confirm, own := Tally(), CONFIRMATION_SEED, Trace(Story()))
+        self._tally.trials += own.trials
+        self._on_progress()
+        return next(iter(own.findings), None)
+
+    def _run(self, script: Callable[[Explorer], Script[None]], tally: Tally, seed: int, trace: Trace) -> None:
+        plan = self._plan
+
+        class Races(Oracle):
+            def setup(self, client: SimulatedClient) -> Script[None]:
+                run = self.cluster.stage
+                assert isinstance(run, ProgramRun)
+                yield from script(Explorer(run, plan, tally))
+                run.site.end()
+
+        violation = Simulation(self._programs, Races).report(self._case(seed), trace).violation
+        if violation is not None and isinstance(cause := violation.__cause__, InvalidInput):
+            raise InvalidInput(harmless(str(cause))) from cause.__cause__
+        if violation is not None:
+            raise violation
+
+    def _case(self, seed: int) -> Case:
+        """Return a fast and healthy world. An App gets one member, which is mostly silent."""
+        return Case(
+            seed,
+            self._programs.case(seed, 1).voters,
+            calm_ns=24 * HOUR_NS,
+            raft=RaftKnobs(election_ms=1_000, heartbeat_ms=200),
+            network=NetworkKnobs(latency="constant", median_ns=50 * US),
+            disk=DiskKnobs(latency="constant", files=True),
+            jobs=JobsKnobs(clients=2, colocated=0, ttl_ms=5_000),
+            real=True,
+            waits_for_servers=True,
+        )
+
+
+def _is_worn(run: ProgramRun) -> bool:
+    starts = max(each.starts for each in run.deployment.computers.values())
+    return starts > STARTS_MAX or run.kernel.now > HOUR_NS

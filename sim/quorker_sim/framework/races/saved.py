@@ -1,0 +1,77 @@
+"""Reads and writes the file of a report, which is a stored format:
+
+    [races]
+    simulation = "test_races.py:races"
+    pairs = [["redeem", "redeem"]]
+    interrupted = ["buy"]
+
+The file names only the calls. A fix changes their statements, so a saved position would soon point
+at nothing. A replay tries every step that these calls have today.
+"""
+
+from __future__ import annotations
+
+import json
+import tomllib
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.simulation_files import moved
+from quorker_sim.framework.races.plan import Topic
+
+DEFAULTS: Final[dict[str, Any]] = {"name": "", "simulation": "", "pairs": [], "interrupted": []}
+
+
+class SavedRaces(NamedTuple):
+    topics: tuple[Topic, ...]
+    simulation: str = ""  # relative to the current directory
+    name: str = ""  # of the search, if pytest has saved it
+
+    def write(self, path: Path) -> None:
+        """Raises `OSError`."""
+        values = {
+            "name": self.name,
+            "simulation": moved(self.simulation, Path(), path.parent),
+            "pairs": [topic for topic in self.topics if len(topic) > 1],
+            "interrupted": [topic[0] for topic in self.topics if len(topic) == 1],
+        }
+        lines = (
+            f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items() if value
+        )
+        path.write_text("".join(["[races]\n", *lines]), encoding="utf-8")
+
+
+def _document_of(path: Path) -> dict[str, Any]:
+    try:
+        return tomllib.loads(path.read_text(encoding="utf-8-sig"))
+    except (OSError, ValueError, RecursionError) as error:
+        raise InvalidInput(f"cannot read {path}: {error}") from None
+
+
+def is_saved_races(source: str) -> bool:
+    try:
+        return Path(source).is_file() and "races" in _document_of(Path(source))
+    except (InvalidInput, OSError):
+        return False
+
+
+def read_saved(path: Path) -> SavedRaces:
+    """Raises `InvalidInput`."""
+    document = _document_of(path)
+    if [*document] != ["races"] or not hasattr(document["races"], "items"):
+        raise InvalidInput(f"{path} must have only the table [races]: write it with `report.save(FILE)`")
+    table: dict[str, Any] = DEFAULTS | document["races"]
+    for key, value in table.items():
+        if key not in DEFAULTS:
+            raise InvalidInput(f"{path}: there is no key {key!r}; one of: {', '.join(DEFAULTS)}")
+        if type(value) is not type(DEFAULTS[key]):
+            raise InvalidInput(f"{path}: {key} is {value!r:.80}: it must be a {type(DEFAULTS[key]).__name__}")
+    topics = [*table["pairs"], *([name] for name in table["interrupted"])]
+    are_pairs = all(type(each) in (list,) and len(each) == 2 for each in table["pairs"])
+    if not (topics and are_pairs and all(type(name) is str for each in topics for name in each)):
+        raise InvalidInput(
+            f'{path} must name calls, as in pairs = [["pay", "cancel"]] or interrupted = ["pay"]'
+        )
+    simulation = moved(table["simulation"], path.parent, Path())
+    return SavedRaces(tuple(dict.fromkeys(map(tuple, topics))), simulation, table["name"])

@@ -1,0 +1,135 @@
+"""Defines the result of a search for races: its reports, what it tried, and what it cannot see."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from pathlib import Path
+from textwrap import wrap
+from typing import TYPE_CHECKING, Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.races.plan import Topic, title_of
+from quorker_sim.framework.races.report import RaceReport
+from quorker_sim.framework.races.saved import SavedRaces
+from quorker_sim.framework.races.tally import Finding, Tally
+from quorker_sim.framework.summary import WIDTH, count_lines, harmless
+
+if TYPE_CHECKING:
+    from quorker_sim.framework.races.races import Races
+
+NAMES_MAX: Final = 8
+UNSEEN: Final = (
+    "states that the setup does not create",
+    "three calls at once",
+    "races within one statement",
+    "bugs that serial runs have too",
+    "the bodies of responses",
+    "effects outside PostgreSQL, such as mails and keys of Redis",
+)
+
+
+class RaceSearch:
+    """Holds the result of `Races.search`. `print` shows the reports, and what was tried."""
+
+    reports: list[RaceReport]
+    """The outcomes that no serial order gives, grouped by their cause."""
+    trials: int
+    """How often calls were made from the state of the setup, including the serial runs."""
+    tried: list[str]
+    """The titles of the pairs and of the interrupted calls that were tried."""
+    skipped: list[str]
+    """The pairs without conflicting statements, and the calls without a commit to interrupt."""
+    not_reached: list[str]
+    """The pairs and the calls for which no time was left."""
+    not_repeated: list[str]
+    """The differences that did not come again after a fresh start, and so got no report."""
+    warnings: list[str]
+    """The reasons why the search has shown less than it should."""
+
+    def __init__(self, races: Races, topics: Sequence[Topic], tally: Tally, *, is_whole: bool) -> None:
+        self._races, self._tally = races, tally
+        self._findings = sorted(tally.findings, key=lambda each: topics.index(each.topic))
+        causes: dict[object, list[Finding]] = {}
+        for finding in self._findings:
+            causes.setdefault(finding.cause, []).append(finding)
+        self.reports = [RaceReport(races, findings) for findings in causes.values()]
+        self.trials, self.not_repeated = tally.trials, tally.unrepeated
+        self.tried, self.skipped = (
+            [title_of(t) for t in topics if t in each] for each in (tally.tried, tally.skipped)
+        )
+        self.not_reached = [title_of(each) for each in topics if each not in tally.tried + tally.skipped]
+        self.warnings = [*map(harmless, [*tally.warnings.values(), *self._doubts(is_whole=is_whole)])]
+
+    def _doubts(self, *, is_whole: bool) -> Iterator[str]:
+        if self.not_repeated:
+            yield (
+                f"these differences did not repeat after a fresh start: {_listed(self.not_repeated)}. "
+                "Look for random choices, state in memory, or work that outlasts `settle`"
+            )
+        if self.not_reached:
+            yield f"the search ended before {_listed(self.not_reached)}: allow more time, or more jobs"
+        elif not is_whole:
+            for title in self.skipped:
+                yield f"{title} has no conflicting statement or commit any more, so its replay tests nothing"
+        else:
+            if not any(len(each) > 1 for each in self._tally.tried):
+                yield "no two calls have conflicting statements before their answers: pass calls that write"
+            for entry in (each for each in self._races.plan.accept if each not in self._tally.accepted):
+                yield f"accept has {entry!r}, which matches no difference: correct or remove it"
+
+    def __repr__(self) -> str:
+        return "\n\n".join([*map(repr, self.reports), self.evidence()])
+
+    def evidence(self) -> str:
+        """Return a few lines about what the search has tried, and what it cannot see."""
+        tally, pairs = self._tally, sum(len(each) > 1 for each in self._tally.tried)
+        verdict = counted(len(self.reports), "report") if self.reports else "no report"
+        calls = counted(len(tally.tried) - pairs, "interrupted call")
+        lines = [f"{verdict} from {counted(self.trials, 'trial')} of {counted(pairs, 'pair')} and {calls}"]
+        lines += count_lines("faults", tally.struck, 1) + count_lines("refused cleanly", tally.losers, 2)
+        for title, names in (
+            ("skipped, without a conflict or a commit", self.skipped),
+            ("not reached", self.not_reached),
+            ("not repeated", self.not_repeated),
+            ("new values not compared, because they vary", sorted(tally.varying)),
+            ("background work compared, but never held", sorted(tally.with_background)),
+        ):
+            lines += _wrapped(f"{title} ({len(names)}): {_listed(names)}") if names else ()
+        return "\n".join([*lines, *_wrapped(f"cannot see: {'; '.join(UNSEEN)}")])
+
+    def as_dict(self) -> dict[str, object]:
+        """Return the result as `quorker sim test --output json` prints it."""
+        return {
+            "reports": [each.as_dict() for each in self.reports],
+            "trials": self.trials,
+            "tried": self.tried,
+            "skipped": self.skipped,
+            "not_reached": self.not_reached,
+            "not_repeated": self.not_repeated,
+            "struck": dict(self._tally.struck),
+            "refused": dict(self._tally.losers),
+            "varying": sorted(self._tally.varying),
+            "background": sorted(self._tally.with_background),
+            "cannot_see": [*UNSEEN],
+            "warnings": self.warnings,
+        }
+
+    def save(self, path: str | Path, *, name: str = "") -> None:
+        """Write all reports into one file, like `RaceReport.save`. pytest uses `name` to find the
+        search that the file belongs to. Raises `InvalidInput` if there is no report."""
+        if not self._findings:
+            raise InvalidInput("this search has no report to save: look at its `reports` first")
+        topics = tuple(dict.fromkeys(each.topic for each in self._findings))
+        SavedRaces(topics, self._races.reference, name).write(Path(path))
+
+
+def counted(count: int, noun: str) -> str:
+    return f"{count} {noun}{'s' * (count != 1)}"
+
+
+def _listed(names: Sequence[str]) -> str:
+    return ", ".join(names[:NAMES_MAX]) + (f" and {len(names) - NAMES_MAX} more" if names[NAMES_MAX:] else "")
+
+
+def _wrapped(text: str) -> Iterable[str]:
+    return wrap(harmless(text), WIDTH, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)

@@ -1,0 +1,104 @@
+"""Runs and keeps the serial trials of one start, and stops a search that cannot trust them."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from itertools import pairwise
+from typing import Final
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.framework.races.accept import accepting
+from quorker_sim.framework.races.background import Script
+from quorker_sim.framework.races.comparison import UNCHANGED, Change
+from quorker_sim.framework.races.plan import Plan, Topic
+from quorker_sim.framework.races.tally import Tally
+from quorker_sim.framework.races.trials import Trial, Trials
+from quorker_sim.world.kernel import MS
+
+LATER_NS: Final = 1_117 * MS  # for each repetition; both the seconds and their fraction change
+PROMPT_NS, SHORT_QUIET_NS = 10 * MS, 50 * MS
+REMEDY: Final = (
+    "Races restores only PostgreSQL and Redis. Turn off throttles and caches that live in memory or in files, "
+    "raise `settle` if background work comes late, or name a table with random rows in `accept`"
+)
+
+
+def order_words(order: Topic) -> str:
+    return ", then ".join(order) if len(order) > 1 else f"{order[0]} alone" if order else "nothing done"
+
+
+class SerialRuns:
+    """Holds the repetitions of each order. Its scripts raise `InvalidInput`."""
+
+    def __init__(self, trials: Trials, plan: Plan, tally: Tally) -> None:
+        self.of = defaultdict[Topic, list[Trial]](list, {(): [Trial()]})
+        self._trials, self._plan, self._tally = trials, plan, tally
+
+    def alone(self, name: str) -> Trial:
+        """Return the second repetition of a call, because the first one also fills caches."""
+        return self.of[name,][1]
+
+    def has_background(self, name: str) -> bool:
+        alone = self.alone(name)
+        return any(step.has_committed and step.at_ns > alone.calls[0].ended_ns for step in alone.steps)
+
+    def survey(self, name: str) -> Script[None]:
+        """Run a call alone. If all its work ends promptly, later trials need not wait long."""
+        yield from self.repeat((name,), 2)
+        if all(map(_is_prompt, self.of[name,])):
+            self._trials.quiet_ns[name] = min(SHORT_QUIET_NS, self._plan.settle_ns)
+
+    def repeat(self, order: Topic, count: int) -> Script[None]:
+        """Run an order until it has `count` repetitions."""
+        while order and (number := len(self.of[order])) < count:
+            self.of[order].append((yield from self.checked(order, number * LATER_NS)))
+
+    def checked(self, order: Topic, late_ns: int = 0) -> Script[Trial]:
+        """Run an order, and stop unless the programs behave as before."""
+        trial = yield from self._trials.serial(order, late_ns)
+        if self._problem(order, trial) and self._trials.may_be_damaged:
+            yield from self._trials.restart()
+            trial = yield from self._trials.serial(order, late_ns)
+        if problem := self._problem(order, trial):
+            raise InvalidInput(problem)
+        return trial
+
+    def _problem(self, order: Topic, trial: Trial) -> str:
+        first, alone = trial.calls[0], self.of[order[:1]]
+        if not alone and first.answer.has_failed:
+            details = "; ".join(filter(None, [f"{first.answer.detail:.250}", *trial.errors]))
+            return (
+                f"{first.name} fails even alone, with {first.answer}{f' ({details})' * bool(details)}: "
+                "correct the call, or let `setup` create what it needs"
+            )
+        words = self.disagreement((self.of[order] or alone or [trial])[0], trial)
+        return words and f"the serial runs of {order_words(order)} disagree: {words}. {REMEDY}"
+
+    def disagreement(self, before: Trial, now: Trial) -> str:
+        """Return how two trials differ in their statuses or their numbers of rows, or ""."""
+        for old, new in zip(before.calls, now.calls, strict=False):
+            if old.answer.status != new.answer.status:
+                return f"{old.name} ends first with {old.answer}, and later with {new.answer}"
+        for table in sorted({*before.changes, *now.changes}) if len(before.calls) == len(now.calls) else ():
+            first, later = (each.changes.get(table, UNCHANGED) for each in (before, now))
+            if _size_words(first) != _size_words(later) and not self._may_differ(table, first, later):
+                return f"{table} has first {_size_words(first)}, and later {_size_words(later)}"
+        return ""
+
+    def _may_differ(self, table: str, first: Change, later: Change) -> bool:
+        entries = (*self._plan.accept, *self._trials.restless)
+        of_columns = [
+            each for each in entries if each.startswith(f"{table}.") and first.growth == later.growth
+        ]
+        self._tally.accepted.update(found := accepting(entries, (), table) or of_columns)
+        return bool(found)
+
+
+def _size_words(change: Change) -> str:
+    return f"{len(change.added)} new and {len(change.removed)} replaced or deleted rows"
+
+
+def _is_prompt(trial: Trial) -> bool:
+    ended_ns = trial.calls[0].ended_ns
+    times = [step.at_ns for step in trial.steps if step.has_committed and step.at_ns > ended_ns]
+    return all(later - earlier <= PROMPT_NS for earlier, later in pairwise([ended_ns, *times]))

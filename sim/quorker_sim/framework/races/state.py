@@ -1,0 +1,67 @@
+"""Brings the rows, the keys of Redis and the wall clocks back to the start of all trials."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+
+from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
+from quorker_sim.framework.programs.services.postgres.bridge import Bridge
+from quorker_sim.framework.races.change_log import ChangeLog
+from quorker_sim.framework.races.comparison import Change
+from quorker_sim.world.kernel import MS
+
+
+def bridges_of(deployment: ProgramDeployment) -> list[Bridge]:
+    return [each for each in deployment.engines.values() if isinstance(each, Bridge)]
+
+
+class State:
+    """Follows the changes from now on. Trials begin at the current wall time, and with the data of
+    the last `keep`."""
+
+    def __init__(self, deployment: ProgramDeployment) -> None:
+        self._deployment, bridges = deployment, bridges_of(deployment)
+        self.logs = {each: ChangeLog(each, f"{each.process.name}." * (len(bridges) > 1)) for each in bridges}
+        self._names = [*deployment.hosts, *deployment.hosts_of_clients]
+        self._wall_ms = deployment.computers[self._names[0]].clock.wall_ms(deployment.site.now_ns())
+        self._restorers: list[Callable[[], None]] = []
+        self._files: dict[tuple[str, str], bytes] = {}
+
+    def keep(self) -> None:
+        for log in self.logs.values():
+            log.forget()
+        self._restorers = [*filter(None, (each.checkpoint() for each in self._deployment.engines.values()))]
+        self._files = dict(self._read_files())
+
+    def restore(self, late_ns: int = 0) -> None:
+        """Go back, so that no token of the setup expires. The clocks are `late_ns` ahead."""
+        for log in self.logs.values():
+            log.undo()
+        for restore in self._restorers:
+            restore()
+        now_ns = self._deployment.site.now_ns()
+        for name in self._names:
+            clock = self._deployment.computers[name].clock
+            clock.jump_wall(self._wall_ms + late_ns // MS - clock.wall_ms(now_ns))
+
+    def changes(self) -> dict[str, Change]:
+        return {table: change for log in self.logs.values() for table, change in log.changes().items()}
+
+    def unrestored(self) -> Iterator[tuple[str, str]]:
+        """Yield the kind and the text of a warning for each change that `restore` leaves."""
+        effect = "which Races neither restores nor compares: test that with a Workload"
+        for host, path in sorted(dict(self._files.items() ^ dict(self._read_files()).items())):
+            yield f"files of {host}", f"{host} writes files, such as {path}, {effect}"
+        for tag in (tag for log in self.logs.values() for tag in log.definitions()):
+            yield tag, f"a call runs {tag}, {effect}"
+
+    def _read_files(self) -> Iterator[tuple[tuple[str, str], bytes]]:
+        for name in self._names:
+            for path, content in self._deployment.processes[name].files.image().items():
+                if content is not None:
+                    yield (name, path), content
+            databases = sorted((self._deployment.site.scratch / name / "databases").rglob("*"))
+            yield (
+                (name, "an SQLite database"),
+                b"".join(each.read_bytes() for each in databases if each.is_file()),
+            )

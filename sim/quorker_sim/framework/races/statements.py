@@ -1,0 +1,83 @@
+"""Describes the steps that programs take at one database."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Iterator
+from functools import lru_cache
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
+
+from quorker_sim.cases.case import Step
+from quorker_sim.framework.programs.services.postgres.bridge import Bridge
+from quorker_sim.framework.programs.services.postgres.session import SqlSession
+from quorker_sim.framework.races.footprints import Footprint, Schema, joined, words_of
+from quorker_sim.framework.races.plan import Spot
+
+ANY_CLIENT: Final = "the client"
+NO_DIGITS: Final = str.maketrans("", "", "0123456789")  # Drivers number their cursors and savepoints.
+VALUES: Final = ("true", "false", "null", "e")
+
+
+class SqlStep(NamedTuple):
+    """Describes a statement that is about to run, or a commit that has just happened."""
+
+    spot: Spot
+    footprint: Footprint  # of a commit: what its transaction has written
+    line: str  # of the application
+    process: str
+    session: tuple[str, str]  # the database's host, and a name such as "web#3"
+    at_ns: int
+    event: int  # the number of the story's last event before the step
+
+    @property
+    def has_committed(self) -> bool:
+        return self.spot.step is Step.AFTER_COMMIT
+
+    @property
+    def origin(self) -> tuple[Spot, str]:
+        return self.spot, self.line
+
+
+def numbered(steps: Iterable[SqlStep]) -> Iterator[tuple[SqlStep, int]]:
+    """Yield each step with the number of times that its spot has been reached."""
+    counts = Counter[Spot]()
+    for step in steps:
+        counts[step.spot] += 1
+        yield step, counts[step.spot]
+
+
+class StatementWatch:
+    """Passes each step at a database to `on_step`, before a fault can strike there."""
+
+    def __init__(self, bridge: Bridge, schema: Schema, on_step: Callable[[SqlStep], None]) -> None:
+        self._host, self._schema, self._on_step = bridge.process.name, schema, on_step
+        self._writes = WeakKeyDictionary[SqlSession, tuple[str, Footprint]]()  # of each transaction
+        bridge.on_step, bridge.process.wants_lines = self._describe, True
+
+    def _describe(self, step: Step, session: SqlSession) -> None:
+        if step is Step.BEFORE_STATEMENT:
+            shape, footprint = self._follow_statement(session)
+        else:
+            shape, footprint = self._writes.get(session, ("", Footprint()))
+        client, site = session.client, session.client.site
+        spot = Spot(ANY_CLIENT if client.is_client else client.name, step, shape)
+        event = 0 if site.trace.story is None else len(site.trace.story.events)
+        line, name = session.connection.other.line, (self._host, str(session))
+        self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), event))
+
+    def _follow_statement(self, session: SqlSession) -> tuple[str, Footprint]:
+        shape, words = _read("\n".join(dict.fromkeys(call.statement.sql for call in session.calls())))
+        footprint = self._schema.footprint(words)
+        if session.backend.is_idle:
+            self._writes.pop(session, None)
+        if footprint.written:  # Deferred constraints read their tables at the commit.
+            _, earlier = self._writes.get(session, ("", Footprint()))
+            self._writes[session] = shape, joined([earlier, footprint])
+        return shape, footprint
+
+
+@lru_cache(maxsize=1_024)
+def _read(sql: str) -> tuple[str, frozenset[str]]:
+    words = [*words_of(sql)]
+    return " ".join(word for word in words if word not in VALUES).translate(NO_DIGITS), frozenset(words)

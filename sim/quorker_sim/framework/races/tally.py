@@ -1,0 +1,62 @@
+"""Counts what the runs of a search have tried and found. A tally can go to another process."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from quorker_sim.framework.races.comparison import Differences
+from quorker_sim.framework.races.plan import Spot, Topic
+
+
+class Line(NamedTuple):
+    """Holds one line of a report's story. All its texts are safe to print."""
+
+    who: str
+    text: str
+    code: str = ""  # the line of the application
+    is_fault: bool = False
+
+
+class Finding(NamedTuple):
+    topic: Topic
+    cause: tuple[Spot, str]  # the disturbed step with its line
+    how: str
+    answers: list[str]
+    nearest: str
+    differences: Differences
+    errors: list[str]
+    story: list[Line]
+
+
+@dataclass(slots=True)
+class Tally:
+    tried: list[Topic] = field(default_factory=list[Topic])
+    skipped: list[Topic] = field(default_factory=list[Topic])  # without a conflict, or without a commit
+    findings: list[Finding] = field(default_factory=list[Finding])
+    unrepeated: list[str] = field(default_factory=list[str])  # the suspects that a fresh start has cleared
+    trials: int = 0
+    struck: Counter[str] = field(default_factory=Counter[str])  # the disturbances, by kind
+    losers: Counter[str] = field(default_factory=Counter[str])  # by call and status
+    accepted: set[str] = field(default_factory=set[str])  # the entries of `accept` that have matched
+    varying: set[str] = field(default_factory=set[str])  # the columns with ids, times and tokens
+    with_background: set[str] = field(default_factory=set[str])  # the calls that commit after their answer
+    warnings: dict[str, str] = field(default_factory=dict[str, str])  # by their kind
+
+    @property
+    def done(self) -> int:
+        return len(self.tried) + len(self.skipped)
+
+    def add(self, other: Tally) -> None:
+        self.tried += other.tried
+        self.skipped += other.skipped
+        self.findings += other.findings
+        self.unrepeated += other.unrepeated
+        self.trials += other.trials
+        self.struck += other.struck
+        self.losers += other.losers
+        self.accepted |= other.accepted
+        self.varying |= other.varying
+        self.with_background |= other.with_background
+        self.warnings |= other.warnings

@@ -1,0 +1,208 @@
+"""Runs single trials in a simulation whose programs keep running."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection
+from copy import deepcopy
+from dataclasses import dataclass, field
+from typing import Final
+
+import simpy
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Fault, FaultKind
+from quorker_sim.framework.on_programs import ProgramRun
+from quorker_sim.framework.races.background import Background, Script
+from quorker_sim.framework.races.calls import Answer, perform
+from quorker_sim.framework.races.comparison import Change, differences
+from quorker_sim.framework.races.footprints import Schema
+from quorker_sim.framework.races.plan import Disturbance, Plan, Spot, Topic, title_of
+from quorker_sim.framework.races.state import State, bridges_of
+from quorker_sim.framework.races.statements import SqlStep, StatementWatch
+from quorker_sim.framework.races.tally import Tally
+from quorker_sim.world.kernel import MS, SECOND
+
+CALL_MS: Final = 60_000
+DOWN_NS: Final = 10 * MS
+START_NS: Final = 2 * SECOND  # Times of the setup must differ from those of trials, even in whole seconds.
+IDLE_NS: Final = 11 * SECOND  # Many workers send a heartbeat every ten seconds.
+
+
+@dataclass(slots=True, eq=False)
+class MadeCall:
+    name: str
+    began_ns: int
+    ended_ns: int = 0
+    answer: Answer = Answer("no answer")  # noqa: RUF009  # a tuple
+
+
+@dataclass(slots=True)
+class Trial:
+    calls: list[MadeCall] = field(default_factory=list[MadeCall])
+    steps: list[SqlStep] = field(default_factory=list[SqlStep])  # without those of idle programs
+    changes: dict[str, Change] = field(default_factory=dict[str, Change])
+    errors: list[str] = field(default_factory=list[str])  # of the programs, by class and line
+    struck: SqlStep | None = None  # where the disturbance has struck
+    released_ns: int = 0  # when it has ended
+
+
+class Trials:
+    """Runs one trial at a time, after `prepare`. All methods raise `InvalidInput`."""
+
+    state: State
+
+    def __init__(self, run: ProgramRun, plan: Plan, tally: Tally) -> None:
+        self._tally = tally
+        self.quiet_ns = dict.fromkeys(plan.calls, plan.settle_ns)  # the wait after each call
+        self.restless: tuple[str, ...] = ()  # the places that change without any call
+        self.may_be_damaged = False  # whether a program has lost a connection since its start
+        self._run, self._plan, self._cluster, self._env = run, plan, run.timeline.cluster, run.kernel
+        self._background = Background(run, plan.settle_ns)
+        self._arguments: tuple[object, ...] = ()
+        self._idle_steps: set[tuple[Spot, str]] = set()
+        self._trial = Trial()
+        self._react: Callable[[SqlStep], None] | None = None
+
+    # ------------------------------------------------------------------ before the first trial
+
+    def prepare(self) -> Script[None]:
+        deployment = self._run.deployment
+        if deployment.errors.is_strict:
+            raise InvalidInput("Races compares errors with those of serial runs: leave strict_errors out")
+        for bridge in bridges_of(deployment):
+            bridge.has_delays = False
+        yield self._env.timeout(START_NS)
+        if self._plan.setup is not None:
+            yield from self._set_up(self._plan.setup)
+        yield from self._background.wait(max(START_NS, self._plan.settle_ns), "the setup")
+        self.state = State(deployment)
+        for bridge, log in self.state.logs.items():
+            StatementWatch(bridge, Schema(log.ask), self._on_step)
+        yield from self._watch_idle_programs()
+        if self.restless:  # That may have been the end of a slow start.
+            yield from self._watch_idle_programs()
+        self._idle_steps = {step.origin for step in self._trial.steps}
+        self._background.supervise()
+        deployment.errors.expect_all()
+
+    def _set_up(self, setup: Callable[[], object]) -> Script[None]:
+        call = yield self._cluster.clients[0].call(setup, timeout_ms=CALL_MS)
+        if not call.ok:
+            raise InvalidInput(f"the setup of Races fails, because {call.error}") from call.error
+        try:
+            self._arguments = () if call.value is None else (deepcopy(call.value),)
+        except Exception as error:  # noqa: BLE001  # The user's classes may raise anything.
+            raise InvalidInput(
+                f"the result of the setup cannot be copied ({error}): return plain data, such as ids and cookies"
+            ) from None
+
+    def _watch_idle_programs(self) -> Script[None]:
+        self._trial = Trial()
+        yield self._env.timeout(max(IDLE_NS, self._plan.settle_ns))
+        yield from self._background.wait(0, "the setup")
+        self.restless = tuple(differences(self.state.changes(), [{}], lambda _: False))
+        self.state.keep()
+
+    # ------------------------------------------------------------------ the kinds of trials
+
+    def serial(
+        self,
+        order: Topic,
+        late_ns: int = 0,
+        *,
+        slow: Collection[Spot] = (),
+        hold_ns: int = 0,
+        is_hurried: bool = False,
+        restarts: bool = False,
+    ) -> Script[Trial]:
+        """Make the calls in turn. Each waits for the background work of the call before it, unless
+        it is hurried. The `slow` spots are held, although nothing runs meanwhile."""
+
+        def slow_down(step: SqlStep) -> None:
+            if step.spot in slow:
+                self._strike(FaultKind.HOLD, step, hold_ns)
+
+        def script() -> Script[None]:
+            for number, name in enumerate(order, 1):
+                yield self._call(name)
+                if number == len(order) or not is_hurried:
+                    yield from self._wait_after(order[:number])
+            if restarts:
+                yield from self.restart()
+
+        return self._perform(script(), slow_down, late_ns)
+
+    def disturbed(self, disturbance: Disturbance, hold_ns: int) -> Script[Trial]:
+        is_hold, struck, counts = disturbance.kind is FaultKind.HOLD, self._env.event(), Counter[Spot]()
+
+        def strike(step: SqlStep) -> None:
+            counts[step.spot] += 1
+            if (step.spot, counts[step.spot]) == (disturbance.spot, disturbance.nth):
+                for_ns = hold_ns if is_hold else DOWN_NS
+                self._trial.struck, self._trial.released_ns = step, step.at_ns + for_ns
+                self._strike(disturbance.kind, step, for_ns)
+                self._run.post(struck.succeed)
+
+        calls = disturbance.calls
+        return self._perform(self._overlap(calls, struck) if is_hold else self._interrupt(calls[0]), strike)
+
+    def _overlap(self, calls: Topic, struck: simpy.Event) -> Script[None]:
+        first = self._call(calls[0])
+        yield first | struck
+        self._react = None
+        yield first & self._call(calls[1])
+        yield from self._wait_after(calls)
+
+    def _interrupt(self, name: str) -> Script[None]:
+        self.may_be_damaged = True
+        for _ in range(2 if name in self._plan.retried else 1):
+            yield self._call(name)
+            yield from self._background.wait(self._plan.settle_ns, title_of((name,)))
+            if not self._trial.calls[-1].answer.has_failed:
+                return
+
+    def restart(self) -> Script[None]:
+        self.may_be_damaged = False
+        return self._background.restart()
+
+    # ------------------------------------------------------------------ what all trials do
+
+    def _perform(
+        self, script: Script[None], react: Callable[[SqlStep], None], late_ns: int = 0
+    ) -> Script[Trial]:
+        self.state.restore(late_ns)
+        trial, errors = Trial(), self._cluster.evidence.errors.copy()
+        self._trial, self._react = trial, react
+        yield from script
+        self._trial, self._react = Trial(), None
+        self._run.timeline.steps.clear()
+        trial.changes, trial.errors = self.state.changes(), [*(self._cluster.evidence.errors - errors)]
+        self._tally.trials += 1
+        return trial
+
+    def _call(self, name: str) -> simpy.Process:
+        client, made = self._cluster.clients[len(self._trial.calls)], MadeCall(name, self._env.now)
+        self._trial.calls.append(made)
+
+        def script() -> Script[None]:
+            call = yield client.call(perform, self._plan.calls[name], self._arguments, timeout_ms=CALL_MS)
+            made.answer, made.ended_ns = call.value if call.ok else made.answer, self._env.now
+
+        return self._env.process(script())
+
+    def _wait_after(self, calls: Topic) -> Script[None]:
+        return self._background.wait(max(self.quiet_ns[name] for name in calls), " and ".join(calls))
+
+    def _on_step(self, step: SqlStep) -> None:
+        if step.origin in self._idle_steps:
+            return
+        self._trial.steps.append(step)
+        if step.has_committed:
+            self._background.committed_ns = step.at_ns
+        if self._react is not None:
+            self._react(step)
+
+    def _strike(self, kind: FaultKind, step: SqlStep, for_ns: int) -> None:
+        """Add a fault that waits for the very step that is being reached."""
+        self._run.timeline.steps.add(Fault(0, kind, for_ns, host=step.process, step=step.spot.step), None)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import os
 from pathlib import Path
+from types import ModuleType
 from typing import Final
 
 from quorker_core.errors import InvalidInput
@@ -36,15 +37,20 @@ def moved(reference: str, source: Path, target: Path) -> str:
     return reference and reference_to(source / file, name, target)
 
 
-def import_variable(reference: str) -> object:
-    """Import the file that `reference` names, and return the named variable. Raises `InvalidInput`,
-    or any error that importing the file raises."""
-    file, name = split(reference)
+def import_file(reference: str) -> ModuleType:
+    """Import the file that `reference` names. Raises `InvalidInput`, or any error of the import."""
+    file, _ = split(reference)
     if file.suffix != ".py" or not file.is_file():
         raise InvalidInput(f"simulation {reference!r}: no such Python file; write FILE.py or FILE.py:NAME")
     module = importlib.import_module(make_importable(file.resolve()))
     if Path(module.__file__ or "").resolve() != file.resolve():
         raise InvalidInput(f"simulation {reference!r}: {module!r} has the same name; rename your file")
+    return module
+
+
+def import_variable(reference: str) -> object:
+    """Like `import_file`, but return the named variable."""
+    (file, name), module = split(reference), import_file(reference)
     if not hasattr(module, name):
         raise InvalidInput(
             f"{file} has no variable {name!r}: add `{name} = Simulation(...)`, or write {file}:NAME"

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_note, print_result, printable
+from quorker.cli.sim.races import races_at, refuse_options, search_races
 from quorker.cli.sim.runs import (
     Bug,
     Jobs,
@@ -43,6 +44,7 @@ from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.world.warning import printed_warnings, warn
 
+SHRUNK_FILE, RACES_FILE = Path("shrunk.toml"), Path("races.toml")
 COUNT_MAX: Final = 7
 """The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
 exhaustive search could not finish."""
@@ -68,7 +70,9 @@ def run_tests(
     shrink_time: Annotated[
         DurationOption, option("Stop shrinking after this time. Default, unless --runs is given: 1m.")
     ] = None,
-    to: Annotated[Path, option("Scenario file for the shrunk run.")] = Path("shrunk.toml"),
+    to: Annotated[
+        Path | None, option(f"File for the failure. Default: {SHRUNK_FILE}, or {RACES_FILE} for Races.")
+    ] = None,
     output: Output = "table",
 ) -> int:
     """Test your state machine, App or programs under faults. Exit code 1 means a broken guarantee.
@@ -78,12 +82,20 @@ def run_tests(
     story before shrinking. A pass says what was tested. The exit code is also 1 if no run reaches a
     situation of `sometimes`.
 
+    If the file has `races = Races(...)` instead, the command tries its pairs of calls, and prints
+    and saves all reports. --time and --jobs then apply to the pairs.
+
     Ctrl-C stops after the current runs, and reports what was found.
     """
     check_budget(seeds, time, jobs)
     checked_seed(first, "--first")
-    check_writable(to)
+    check_writable(to or SHRUNK_FILE)
     with printed_warnings() as warnings:
+        if (races := races_at(simulation)) is not None:
+            given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
+            refuse_options({name: value is not None for name, value in given.items()})
+            return search_races(races, time, process_count(jobs), to or RACES_FILE, output)
+        to = to or SHRUNK_FILE
         tested = simulation_at(simulation)
         wanted = seed_range(first, seeds, time, SEEDS if tested.case(first).real else CHEAP_SEEDS)
         with interrupts_wait(once=True) as came:

@@ -20,6 +20,7 @@ from typing import Annotated, Final, TypeAlias
 from cyclopts import Parameter
 
 from quorker.cli.output import Format, print_fields, print_json, print_note, print_result, print_table
+from quorker.cli.sim.races import refuse_options, replay_races
 from quorker.cli.values import DurationOption, check_range, option
 from quorker.runtime.cpus import usable_cpus
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
@@ -43,6 +44,7 @@ from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
 from quorker_sim.experiments.narration.summary import narrated, summary
+from quorker_sim.framework.races.saved import is_saved_races
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
@@ -304,8 +306,13 @@ def replay(
     """Repeat one run exactly, and tell its story. Exit code 1 means that it breaks a guarantee.
 
     For a scenario, this command runs only the first seed, or --seed. `quorker sim run` runs all
-    seeds, and compares them with what the scenario expects.
+    seeds, and compares them with what the scenario expects. For a file of `Races`, this command
+    tries the saved calls again.
     """
+    if source is not None and is_saved_races(source):
+        given = {"--mutant": bool(mutant), "--trace": trace, "--counts": counts}
+        refuse_options({**given, "an option that chooses a run": which != WhichRun()})
+        return replay_races(Path(source), output)
     case = which.case(source, mutant)
     is_file = source is not None and not source.startswith(PREFIX)
     scenario = load(source or "") if is_file else Scenario(which.simulation or "a replayed run", case)

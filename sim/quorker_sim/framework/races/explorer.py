@@ -17,7 +17,7 @@ from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
 from quorker_sim.framework.races.serial import SerialRuns
 from quorker_sim.framework.races.statements import numbered
 from quorker_sim.framework.races.tally import Tally
-from quorker_sim.framework.races.trials import Trial, Trials
+from quorker_sim.framework.races.trials import Habits, Trial, Trials
 from quorker_sim.world.kernel import MS
 
 HOLD_MARGIN_NS: Final = 30 * MS
@@ -34,9 +34,9 @@ class Suspect(NamedTuple):
 class Explorer:
     """Adds to `tally` what it tries. Its scripts raise `InvalidInput`."""
 
-    def __init__(self, run: ProgramRun, plan: Plan, tally: Tally) -> None:
+    def __init__(self, run: ProgramRun, plan: Plan, tally: Tally, habits: Habits) -> None:
         self.run, self._plan, self._tally = run, plan, tally
-        self._trials = Trials(run, plan, tally)
+        self._trials = Trials(run, plan, tally, habits)
         self._serial = SerialRuns(self._trials, plan, tally)
         self._has_redis = not all(
             each.has_transactions for each in run.deployment.installation.services.values()
@@ -145,7 +145,7 @@ class Explorer:
         self._tally.warnings[text] = text
 
     def _doubt_restless(self) -> None:
-        for place in self._trials.restless:
+        for place in self._trials.habits.restless:
             self._tally.accepted.update(entries := accepting(self._plan.accept, (), place))
             if not entries:
                 self._warn(

@@ -30,7 +30,6 @@ from quorker_sim.framework.races.serial import LATER_NS, SerialRuns
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.races.trials import MadeCall, Trial, Trials
 
-
 VARIANT_REPETITIONS: Final = 2
 
 
@@ -65,21 +64,25 @@ class SerialOracle:
     _variants: dict[Topic, list[Trial]] = field(default_factory=dict[Topic, list[Trial]])
 
     def judge(self, trial: Trial, kind: FaultKind, repetitions: int = 2) -> Script[Verdict]:
-        for more in self._further_trials(trial, kind, repetitions):
-            if not self._differences(trial, self._nearest(trial), self._is_accepted):
+        match, found = self._nearest(trial)
+        for more in self._further_trials(trial, kind, match.order, repetitions):
+            if not found:
                 break
+            count = self.tally.trials
             yield from more
-        match = self._nearest(trial)
+            if self.tally.trials > count:
+                match, found = self._nearest(trial)
         for place in self._differences(trial, match, lambda _: False) if self.plan.accept else ():
             self.tally.accepted.update(accepting(self.plan.accept, self.topic, place))
         self.tally.varying |= varying_places([_outcome(each, each.calls) for each in match.repetitions])
-        return Verdict(match.order, self._differences(trial, match, self._is_accepted), match.losers)
+        return Verdict(match.order, found, match.losers)
 
     # ------------------------------------------------------------------ further serial trials
 
-    def _further_trials(self, trial: Trial, kind: FaultKind, repetitions: int) -> Iterator[Script[None]]:
-        orders = [*dict.fromkeys(match.order for match in self._matches(trial))]
-        orders.sort(key=self._nearest(trial).order.__ne__)
+    def _further_trials(
+        self, trial: Trial, kind: FaultKind, nearest: Topic, repetitions: int
+    ) -> Iterator[Script[None]]:
+        orders = [*dict.fromkeys([nearest, *(match.order for match in self._matches(trial))])]
         yield from (self.serial.repeat(order, 2) for order in orders)
         if kind is FaultKind.HOLD:
             yield from (self._run_slowly(order) for order in orders if order and order not in self._slow)
@@ -89,7 +92,7 @@ class SerialOracle:
             step.has_committed and step.at_ns >= trial.released_ns for step in trial.steps
         ):
             yield from (self._run_variant(order, restarts=True) for order in orders)
-        yield self.serial.repeat(self._nearest(trial).order, repetitions)
+        yield self.serial.repeat(self._nearest(trial)[0].order, repetitions)
 
     def _run_slowly(self, order: Topic) -> Script[None]:
         """Let stored durations vary, because a hold makes them longer."""
@@ -128,10 +131,11 @@ class SerialOracle:
             if all(call.answer.has_failed for call in losers):
                 yield tuple(call.name for call in winners), winners, losers
 
-    def _nearest(self, trial: Trial) -> _Match:
-        return min(
-            self._matches(trial), key=lambda each: len(self._differences(trial, each, self._is_accepted))
+    def _nearest(self, trial: Trial) -> tuple[_Match, Differences]:
+        compared = (
+            (each, self._differences(trial, each, self._is_accepted)) for each in self._matches(trial)
         )
+        return min(compared, key=lambda each: len(each[1]))
 
     def _differences(self, trial: Trial, match: _Match, is_ignored: Callable[[str], bool]) -> Differences:
         found = Differences()
@@ -145,7 +149,7 @@ class SerialOracle:
         return found | differences(_outcome(trial, match.winners), serial, is_ignored)
 
     def _is_accepted(self, place: str) -> bool:
-        return bool(accepting((*self.plan.accept, *self.trials.restless), self.topic, place))
+        return bool(accepting((*self.plan.accept, *self.trials.habits.restless), self.topic, place))
 
 
 def _outcome(trial: Trial, calls: Sequence[MadeCall]) -> Changes:

@@ -20,16 +20,14 @@ from quorker_sim.framework.races.parallel import search_in_processes
 from quorker_sim.framework.races.plan import Plan, Topic
 from quorker_sim.framework.races.runs import Runs
 from quorker_sim.framework.races.saved import read_saved
-from quorker_sim.framework.races.search import RaceSearch, counted
+from quorker_sim.framework.races.search import RaceSearch
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.search import PROGRESS_SECONDS
 from quorker_sim.framework.seed_runs import Budget
 from quorker_sim.framework.steering import STEERING, RacesFailure, read_seconds
-from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import warn
 
 Function: TypeAlias = Callable[..., object] | str
-SERIAL: Final = "each outcome has a serial order"
 UNLIMITED: Final = Budget(())
 
 
@@ -127,7 +125,7 @@ class Races:
         """
         __tracebackhide__ = True
         search = self.search(time=time, jobs=jobs)
-        if violation := violation_of(search):
+        if violation := search.violation:
             STEERING.raised = RacesFailure(violation, STEERING.searches, str(violation), search.save)
             raise violation
         return search
@@ -142,7 +140,7 @@ class Races:
     def check_regression(self, file: str | Path) -> RaceSearch:
         """Replay a saved report, and raise a `Violation` if its calls get a report again."""
         __tracebackhide__ = True
-        if violation := violation_of(search := self.replay(file)):
+        if violation := (search := self.replay(file)).violation:
             raise violation
         return search
 
@@ -169,15 +167,6 @@ class Races:
             return True
         warn(f"the search runs in one process instead of {jobs}, because {reason}")
         return False
-
-
-def violation_of(search: RaceSearch) -> Violation | None:
-    if not search.reports:
-        return None
-    titles = ", ".join(dict.fromkeys(report.title for report in search.reports))
-    violation = Violation(SERIAL, f"{counted(len(search.reports), 'report')}, about {titles}")
-    violation.add_note(f"\n{search}")
-    return violation
 
 
 class _Progress:

@@ -8,7 +8,7 @@ from itertools import chain
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_sim.cases.case import HOUR_NS, Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs
+from quorker_sim.cases.case import HOUR_NS, Case, DiskKnobs, JobsKnobs, NetworkKnobs, RaftKnobs, Step
 from quorker_sim.framework.handles import SimulatedClient
 from quorker_sim.framework.on_programs import ProgramRun, Programs
 from quorker_sim.framework.parts import Oracle
@@ -17,6 +17,7 @@ from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.explorer import Explorer, Suspect
 from quorker_sim.framework.races.plan import Plan, Topic
 from quorker_sim.framework.races.tally import Finding, Tally
+from quorker_sim.framework.races.trials import Habits
 from quorker_sim.framework.simulation import Simulation
 from quorker_sim.framework.summary import harmless
 from quorker_sim.stories.story import Story
@@ -34,6 +35,7 @@ class Runs:
 
     def __init__(self, programs: Programs, plan: Plan, tally: Tally, on_progress: Callable[[], None]) -> None:
         self._programs, self._plan, self._tally, self._on_progress = programs, plan, tally, on_progress
+        self._habits = Habits()
 
     def search(self, topics: Sequence[Topic], is_over: Callable[[], bool]) -> None:
         """Try at least one topic, and further ones until `is_over`."""
@@ -55,9 +57,10 @@ class Runs:
         self._confirm_all(suspects)
 
     def _confirm_all(self, suspects: Iterable[Suspect]) -> None:
-        """Leave out each suspect that the `accept` lines of earlier findings cover."""
+        """Leave out each suspect that the `accept` lines of earlier findings cover. Holds before
+        statements come first, because they show which call has acted on an old value."""
         covered, failures = set[str](), Counter[frozenset[str]]()
-        for suspect in suspects:
+        for suspect in sorted(suspects, key=lambda each: each.disturbance.spot.step is Step.BEFORE_COMMIT):
             entries = frozenset(entry_for(suspect.topic, place) for place in suspect.places)
             if entries <= covered or failures[entries] >= ATTEMPTS_MAX:
                 continue
@@ -80,13 +83,13 @@ class Runs:
         return next(iter(own.findings), None)
 
     def _run(self, script: Callable[[Explorer], Script[None]], tally: Tally, seed: int, trace: Trace) -> None:
-        plan = self._plan
+        plan, habits = self._plan, self._habits
 
         class Races(Oracle):
             def setup(self, client: SimulatedClient) -> Script[None]:
                 run = self.cluster.stage
                 assert isinstance(run, ProgramRun)
-                yield from script(Explorer(run, plan, tally))
+                yield from script(Explorer(run, plan, tally, habits))
                 run.site.end()
 
         violation = Simulation(self._programs, Races).report(self._case(seed), trace).violation

@@ -13,10 +13,12 @@ from quorker_sim.framework.races.report import RaceReport
 from quorker_sim.framework.races.saved import SavedRaces
 from quorker_sim.framework.races.tally import Finding, Tally
 from quorker_sim.framework.summary import WIDTH, count_lines, harmless
+from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:
     from quorker_sim.framework.races.races import Races
 
+SERIAL: Final = "each outcome has a serial order"
 NAMES_MAX: Final = 8
 UNSEEN: Final = (
     "states that the setup does not create",
@@ -79,6 +81,16 @@ class RaceSearch:
 
     def __repr__(self) -> str:
         return "\n\n".join([*map(repr, self.reports), self.evidence()])
+
+    @property
+    def violation(self) -> Violation | None:
+        """Return the error that `Races.check` raises, with the reports as its note, or None."""
+        if not self.reports:
+            return None
+        titles = ", ".join(dict.fromkeys(report.title for report in self.reports))
+        violation = Violation(SERIAL, f"{counted(len(self.reports), 'report')}, about {titles}")
+        violation.add_note(f"\n{self}")
+        return violation
 
     def evidence(self) -> str:
         """Return a few lines about what the search has tried, and what it cannot see."""

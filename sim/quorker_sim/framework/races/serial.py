@@ -16,7 +16,7 @@ from quorker_sim.framework.races.trials import Trial, Trials
 from quorker_sim.world.kernel import MS
 
 LATER_NS: Final = 1_117 * MS  # for each repetition; both the seconds and their fraction change
-PROMPT_NS, SHORT_QUIET_NS = 10 * MS, 50 * MS
+PROMPT_NS: Final = 10 * MS
 REMEDY: Final = (
     "Races restores only PostgreSQL and Redis. Turn off throttles and caches that live in memory or in files, "
     "raise `settle` if background work comes late, or name a table with random rows in `accept`"
@@ -43,10 +43,12 @@ class SerialRuns:
         return any(step.has_committed and step.at_ns > alone.calls[0].ended_ns for step in alone.steps)
 
     def survey(self, name: str) -> Script[None]:
-        """Run a call alone. If all its work ends promptly, later trials need not wait long."""
+        """Run a call alone. If all its work ends promptly, later trials need not wait long. A worker
+        that polls may be prompt by chance."""
+        yield from self.repeat((name,), 1)
+        if _is_prompt(self.of[name,][0]) and not self._trials.habits.idle_steps:
+            self._trials.habits.prompt.add(name)
         yield from self.repeat((name,), 2)
-        if all(map(_is_prompt, self.of[name,])):
-            self._trials.quiet_ns[name] = min(SHORT_QUIET_NS, self._plan.settle_ns)
 
     def repeat(self, order: Topic, count: int) -> Script[None]:
         """Run an order until it has `count` repetitions."""
@@ -86,7 +88,7 @@ class SerialRuns:
         return ""
 
     def _may_differ(self, table: str, first: Change, later: Change) -> bool:
-        entries = (*self._plan.accept, *self._trials.restless)
+        entries = (*self._plan.accept, *self._trials.habits.restless)
         of_columns = [
             each for each in entries if each.startswith(f"{table}.") and first.growth == later.growth
         ]

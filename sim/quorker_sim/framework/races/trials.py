@@ -24,6 +24,7 @@ from quorker_sim.framework.races.tally import Tally
 from quorker_sim.world.kernel import MS, SECOND
 
 CALL_MS: Final = 60_000
+SHORT_QUIET_NS: Final = 50 * MS
 DOWN_NS: Final = 10 * MS
 START_NS: Final = 2 * SECOND  # Times of the setup must differ from those of trials, even in whole seconds.
 IDLE_NS: Final = 11 * SECOND  # Many workers send a heartbeat every ten seconds.
@@ -47,20 +48,27 @@ class Trial:
     released_ns: int = 0  # when it has ended
 
 
+@dataclass(slots=True)
+class Habits:
+    """Holds what the first start has learned by waiting, so that later starts need not wait."""
+
+    idle_steps: set[tuple[Spot, str]] | None = None  # what programs do without any call, such as polls
+    restless: tuple[str, ...] = ()  # the places that change without any call
+    is_slow_to_start: bool = False  # whether statements still run after the setup
+    prompt: set[str] = field(default_factory=set[str])  # the calls whose work ends with their answer
+
+
 class Trials:
     """Runs one trial at a time, after `prepare`. All methods raise `InvalidInput`."""
 
     state: State
 
-    def __init__(self, run: ProgramRun, plan: Plan, tally: Tally) -> None:
-        self._tally = tally
-        self.quiet_ns = dict.fromkeys(plan.calls, plan.settle_ns)  # the wait after each call
-        self.restless: tuple[str, ...] = ()  # the places that change without any call
+    def __init__(self, run: ProgramRun, plan: Plan, tally: Tally, habits: Habits) -> None:
+        self.habits, self._tally = habits, tally
         self.may_be_damaged = False  # whether a program has lost a connection since its start
         self._run, self._plan, self._cluster, self._env = run, plan, run.timeline.cluster, run.kernel
         self._background = Background(run, plan.settle_ns)
         self._arguments: tuple[object, ...] = ()
-        self._idle_steps: set[tuple[Spot, str]] = set()
         self._trial = Trial()
         self._react: Callable[[SqlStep], None] | None = None
 
@@ -75,14 +83,14 @@ class Trials:
         yield self._env.timeout(START_NS)
         if self._plan.setup is not None:
             yield from self._set_up(self._plan.setup)
-        yield from self._background.wait(max(START_NS, self._plan.settle_ns), "the setup")
+            yield self._env.timeout(START_NS)
+        yield from self._background.wait(0, "the setup")
         self.state = State(deployment)
         for bridge, log in self.state.logs.items():
             StatementWatch(bridge, Schema(log.ask), self._on_step)
-        yield from self._watch_idle_programs()
-        if self.restless:  # That may have been the end of a slow start.
-            yield from self._watch_idle_programs()
-        self._idle_steps = {step.origin for step in self._trial.steps}
+        if self.habits.idle_steps is None or self.habits.is_slow_to_start:
+            yield from self._learn_habits()
+        self.state.keep()
         self._background.supervise()
         deployment.errors.expect_all()
 
@@ -97,11 +105,20 @@ class Trials:
                 f"the result of the setup cannot be copied ({error}): return plain data, such as ids and cookies"
             ) from None
 
+    def _learn_habits(self) -> Script[None]:
+        """Watch a second time if anything happens, because that may be the end of the setup."""
+        self.habits.idle_steps = None
+        yield from self._watch_idle_programs()
+        if self._trial.steps:
+            self.habits.is_slow_to_start = True
+            yield from self._watch_idle_programs()
+        self.habits.idle_steps = {step.origin for step in self._trial.steps}
+
     def _watch_idle_programs(self) -> Script[None]:
         self._trial = Trial()
         yield self._env.timeout(max(IDLE_NS, self._plan.settle_ns))
         yield from self._background.wait(0, "the setup")
-        self.restless = tuple(differences(self.state.changes(), [{}], lambda _: False))
+        self.habits.restless = tuple(differences(self.state.changes(), [{}], lambda _: False))
         self.state.keep()
 
     # ------------------------------------------------------------------ the kinds of trials
@@ -192,10 +209,11 @@ class Trials:
         return self._env.process(script())
 
     def _wait_after(self, calls: Topic) -> Script[None]:
-        return self._background.wait(max(self.quiet_ns[name] for name in calls), " and ".join(calls))
+        quiet_ns = SHORT_QUIET_NS if self.habits.prompt.issuperset(calls) else self._plan.settle_ns
+        return self._background.wait(quiet_ns, " and ".join(calls))
 
     def _on_step(self, step: SqlStep) -> None:
-        if step.origin in self._idle_steps:
+        if step.origin in (self.habits.idle_steps or ()):
             return
         self._trial.steps.append(step)
         if step.has_committed:

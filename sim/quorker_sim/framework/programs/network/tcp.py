@@ -21,7 +21,7 @@ from quorker_sim.cases.case import Fault, FaultKind, Step
 from quorker_sim.framework.programs.network.http_story import HttpStory
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.threading.switching import is_collecting
-from quorker_sim.framework.programs.verdict.lines import users_line
+from quorker_sim.framework.programs.verdict.lines import line_with_caller
 from quorker_sim.real.devices import PARTIAL_WRITES, RETRANSMIT_SECONDS, Sent, Socket
 from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
@@ -178,7 +178,7 @@ class Connection(Socket):
     def note_line(self) -> None:
         """Remember the calling line of the program, if the peer wants to know it."""
         if self.other.process.wants_lines:
-            self.line = str(users_line(walk_stack(sys._getframe())))  # pyright: ignore[reportPrivateUsage]
+            self.line = line_with_caller(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
 
     def send(self, data: bytes) -> int:
         """Send a part of `data` and return its size, or raise `BlockingIOError`."""

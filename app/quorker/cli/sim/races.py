@@ -1,0 +1,79 @@
+"""Implements `quorker sim test` and `quorker sim replay` for `Races`."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from quorker.cli.output import Format, print_result
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.processes import interrupts_wait
+from quorker_sim.cases.simulation_files import DEFAULT_NAME, import_file, split
+from quorker_sim.framework.races.saved import read_saved
+from quorker_sim.framework.seed_runs import Budget
+from quorker_sim.framework.tracebacks import traceback_lines
+from quorker_sim.world.violation import Violation
+
+if TYPE_CHECKING:
+    from quorker_sim import Races, RaceSearch
+
+USUAL_NAME: Final = "races"
+
+
+def races_at(reference: str) -> Races | None:
+    """Return the `Races` that a reference names. A file without `simulation` may have `races`."""
+    (file, name), variables = split(reference), vars(import_file(reference))
+    name = USUAL_NAME if name == DEFAULT_NAME and name not in variables else name
+    if not hasattr(variables.get(name), "search_topics"):  # Importing the class would slow other searches.
+        return None
+    races: Races = variables[name]
+    races.imported_from = file.absolute(), name
+    return races
+
+
+def refuse_options(are_given: Mapping[str, bool]) -> None:
+    for name in (name for name, is_given in are_given.items() if is_given):
+        raise InvalidInput(f"{name} does not apply to Races: leave it out")
+
+
+def search_races(races: Races, seconds: float | None, jobs: int, to: Path, output: Format) -> int:
+    with interrupts_wait(once=True) as came:
+        budget = Budget((), seconds, jobs, lambda: bool(came), is_of_command=True)
+        return _report(partial(races.search_topics, None, budget), to, output, budget.is_stopped)
+
+
+def replay_races(file: Path, output: Format) -> int:
+    reference = read_saved(file).simulation
+    if not reference or (races := races_at(reference)) is None:
+        raise InvalidInput(
+            f"{file}: simulation is {reference!r}: name your Races as FILE.py:NAME, or call `races.replay(FILE)`"
+        )
+    return _report(partial(races.replay, file), None, output, lambda: False)
+
+
+def _report(
+    run: Callable[[], RaceSearch], to: Path | None, output: Format, is_stopped: Callable[[], bool]
+) -> int:
+    try:
+        search = run()
+    except Violation as violation:
+        cause = traceback_lines(violation.__cause__) if violation.__cause__ else ()
+        print_result(
+            output, {"wrong": str(violation), "reports": []}, f"the programs break {violation}", *cause
+        )
+        return EXIT_REFUSED
+    document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}
+    lines = str(search).splitlines()
+    if search.reports and to is not None:
+        try:
+            search.save(to)
+        except OSError as error:  # The reports may have taken minutes, so they are still printed.
+            lines.append(f"cannot write {to}: {error.strerror}; choose another file with --to")
+        else:
+            document["file"] = str(to)
+            lines.append(f"written: {to} (quorker sim replay {shlex.quote(to.as_posix())})")
+    print_result(output, document, *lines)
+    return EXIT_REFUSED if search.reports else EXIT_OK

@@ -1,0 +1,227 @@
+"""A correct program gets no report, and a faulty one does not pass without a word."""
+
+import itertools
+import json
+import random
+import threading
+import time
+import uuid
+from pathlib import Path
+
+import psycopg
+import pytest
+import redis
+
+from quorker_core.errors import InvalidInput
+from quorker_sim import Redis, SimulationWarning
+from tests.sim.framework.races.direct import POSTS, connect, found, like, like_safely, races_of, response, run
+from tests.support.postgres import needs_postgres
+
+pytestmark = [pytest.mark.slow, needs_postgres]
+
+SEATS = f"{POSTS}; CREATE TABLE seat AS SELECT generate_series(1, 50) AS id, false AS is_taken, '{{}}'::jsonb AS tags"
+
+
+def write_note(text):
+    run("SELECT count(*) FROM note", f"INSERT INTO note (text) VALUES ('{text}')")
+
+
+def stopwatch():
+    began = time.monotonic()
+    like_safely()
+    write_note(int(100 * (time.monotonic() - began)))
+
+
+def stamp():
+    write_note(int(time.time()))
+    return {"id": str(uuid.uuid4()), "tags": {"a", "b"}, "object": object()}
+
+
+def take_any_seat():
+    with connect() as db:
+        (seat,) = db.execute(
+            "SELECT id FROM seat WHERE NOT is_taken LIMIT 1 FOR UPDATE SKIP LOCKED"
+        ).fetchone()
+        db.execute("UPDATE seat SET is_taken = true WHERE id = %s", [seat])
+
+
+def add_random_key():
+    run(f"UPDATE seat SET tags = tags || '{json.dumps({str(uuid.uuid4()): 1})}' WHERE id = 1")
+
+
+def like_with_retries():
+    try:
+        run("SET TRANSACTION ISOLATION LEVEL SERIALIZABLE", "TABLE post", "UPDATE post SET likes = likes + 1")
+    except psycopg.errors.SerializationFailure:
+        like_with_retries()
+
+
+def like_under_advisory_lock():
+    with connect() as db:
+        db.execute("SELECT pg_advisory_xact_lock(1)")
+        like()
+
+
+def test_correct_calls_get_no_report():
+    for calls in (
+        (stopwatch, take_any_seat),
+        (stamp, like_with_retries),
+        (add_random_key, like_under_advisory_lock),
+    ):
+        races_of(*calls, sql=SEATS).check()
+
+
+@pytest.mark.filterwarnings("ignore:these differences did not repeat")
+def test_random_choice_gets_no_report():
+    def coin():
+        write_note(random.choice(["ann", "bob"]))
+
+    races_of(coin, crashes=True).check()
+
+
+def test_varying_values_do_not_hide_a_bug():
+    def take_seat():
+        run(
+            f"UPDATE seat SET is_taken = true WHERE id = {run('SELECT id FROM seat WHERE NOT is_taken LIMIT 1')}"
+        )
+
+    def add_key():
+        tags = run("SELECT tags FROM seat WHERE id = 1") | {str(uuid.uuid4()): 1}
+        run(f"UPDATE seat SET tags = '{json.dumps(tags)}' WHERE id = 1")
+
+    def number():
+        like_safely()
+        return {"id": str(uuid.uuid4()), "likes": run("SELECT likes FROM post")}
+
+    assert "take_seat & take_seat: seat.is_taken" in found(take_seat, sql=SEATS)
+    assert found(add_key, number, sql=SEATS) == {
+        "add_key & add_key: seat.tags",
+        "number & number: number().likes",
+    }
+
+
+@pytest.mark.parametrize(("status", "entries"), [(409, set()), (503, {"edit & edit: status 503"})])
+def test_loser_must_be_refused_cleanly(status, entries):
+    def edit():
+        with connect() as db:
+            seen = db.execute("SELECT likes FROM post").fetchone()
+            return response(
+                200
+                if db.execute("UPDATE post SET likes = likes + 1 WHERE likes = %s", seen).rowcount
+                else status
+            )
+
+    assert found(edit) == entries
+
+
+@pytest.mark.parametrize("allowed", [1, 3, 5, 7])
+def test_throttle_in_memory_stops_the_search(allowed):
+    counter = itertools.count()
+
+    def throttled():
+        return response(429) if next(counter) >= allowed else like() or response(200)
+
+    with pytest.raises(
+        InvalidInput, match=r"disagree: throttled ends first with status 200, and later with status 429"
+    ):
+        found(throttled)
+
+
+def test_cache_in_memory_stops_the_search():
+    counter = itertools.count()
+
+    def cached():
+        if not next(counter):
+            like()
+
+    with pytest.raises(InvalidInput, match=r"cached alone disagree: post has first 1 new .* later 0 new"):
+        found(cached)
+
+
+def test_call_that_fails_alone_stops_the_search():
+    def broken():
+        raise ValueError("no\x1b[2J")
+
+    with pytest.raises(
+        InvalidInput, match=r"broken fails even alone, with ValueError .* at test_verdicts.py:\d+"
+    ):
+        found(like, broken)
+
+
+def test_difference_that_does_not_repeat_is_only_counted():
+    starts = []
+
+    def moody():
+        return like() if len(starts) == 1 else like_under_advisory_lock()
+
+    with pytest.warns(SimulationWarning, match="did not repeat after a fresh start"):
+        search = races_of(moody, setup=lambda: starts.append(1)).check()
+    assert search.not_repeated == ["moody & moody: post.likes"]
+
+
+def test_pass_warns_of_what_it_has_not_tested():
+    locks = []
+
+    def locked():
+        with locks[0]:
+            like()
+
+    def upload():
+        Path("/data/photo").write_text("x")
+
+    with pytest.warns(SimulationWarning) as caught:
+        races_of(locked, upload, setup=lambda: locks.append(threading.Lock()), accept=["post.liks"]).check()
+    for words in (
+        "locked & locked never overlapped",
+        "but changes no row",
+        "data/photo",
+        "'post.liks', which matches no",
+    ):
+        assert any(words in str(each.message) for each in caught), words
+
+
+def test_redis_is_restored_and_its_race_shows_in_the_rows():
+    def give_ticket():
+        with redis.Redis("cache") as cache:
+            cache.set("ticket", 1, ex=60)
+            cache.pipeline().hset("h", "a", 1).sadd("s", 1).zadd("z", {"a": 1}).xadd("x", {"a": 1}).execute()
+
+    def use_ticket():
+        with redis.Redis("cache") as cache:
+            if cache.get("ticket"):
+                run("UPDATE post SET likes = likes + 1")
+                cache.delete("ticket")
+
+    assert found(use_ticket, hosts={"cache": Redis()}, setup=give_ticket) == {
+        "use_ticket & use_ticket: post.likes"
+    }
+
+
+def test_retried_call_must_be_done_once():
+    assert not found(like_safely, crashes=True)
+    assert found(like_safely, crashes=True, retried=[like_safely]) == {"like_safely interrupted: post.likes"}
+
+
+@pytest.mark.parametrize("is_atomic", [True, False])
+def test_worker_that_polls_beats_and_logs_its_starts(is_atomic):
+    def worker():
+        run("INSERT INTO boot DEFAULT VALUES")
+        with connect(autocommit=not is_atomic) as db:
+            while True:
+                db.execute("UPDATE worker SET seen = now()")
+                db.commit()
+                if count := db.execute("DELETE FROM note").rowcount:
+                    db.execute("UPDATE post SET likes = likes + %s", [count])
+                db.commit()
+                time.sleep(2)
+
+    def order():
+        write_note("job")
+
+    sql = f"{POSTS}; CREATE TABLE worker AS SELECT 1 AS id, now() AS seen; CREATE TABLE boot (id serial)"
+    with pytest.warns(SimulationWarning, match="worker.seen changes without any call"):
+        search = races_of(order, sql=sql, hosts={"worker": worker}, crashes=True).search()
+    assert [each.accept for each in search.reports] == (
+        [] if is_atomic else [["order interrupted: post.likes"]]
+    )
+    assert "background work compared, but never held (1): order" in search.evidence()

@@ -176,6 +176,7 @@ nav:
           - simulate/measure.md
           - simulate/playground.md
       - Your own code:
+          - simulate/races.md
           - simulate/tutorial-web.md
           - simulate/tutorial-raft.md
           - simulate/workloads.md

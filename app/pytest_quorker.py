@@ -131,6 +131,7 @@ class Searches:
             return
         report, run = outcome.get_result(), steering.raised
         report.quorker_used_options = steering.was_used
+        report.quorker_passes = [*steering.passes]
         is_cause = run is not None and call.excinfo is not None and call.excinfo.value is run.violation
         if run is not None and is_cause and report.failed and run.search_number and not steering.replay:
             report.quorker_saved = self._save(run, item, call.when)
@@ -170,6 +171,9 @@ class Searches:
         if lines := [report.quorker_saved for report in reports if hasattr(report, "quorker_saved")]:
             terminalreporter.section("replay the failures of simulations")
             terminalreporter.write_line("\n".join(lines))
+        for report in terminalreporter.stats.get("passed", ()):
+            for evidence in getattr(report, "quorker_passes", ()):
+                terminalreporter.write_line(f"{report.nodeid}: {evidence}")
         if self._is_unused and (steering := _steering()) is not None:
             reason = "no test has called `check` or `search` without a list of seeds"
             if steering.replay is not None:

@@ -101,7 +101,9 @@ def signup():  # 7: an IntegrityError becomes status 500
             if sql(db, "SELECT id FROM customer WHERE email = 'cy'").scalar():
                 raise HTTPException(400)
             sql(db, "INSERT INTO customer (email) VALUES ('cy')")
-    except IntegrityError if FIXED else ():
+    except IntegrityError:
+        if not FIXED:
+            raise
         raise HTTPException(409) from None
 
 

@@ -3,7 +3,7 @@
     quorker sim test shop_races.py
     quorker sim test shop_races.py:fixed
 
-This needs PostgreSQL's programs, and the packages fastapi, uvicorn, sqlalchemy, psycopg and requests.
+This needs PostgreSQL's programs, fastapi, uvicorn, sqlalchemy, psycopg and requests.
 """
 
 from functools import partial

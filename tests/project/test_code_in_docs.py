@@ -41,8 +41,8 @@ def command_lines() -> list[str]:
 
 
 def test_first_job_of_the_readme_runs_as_printed(tmp_path):
-    (tasks,) = blocks(ROOT / "README.md", "python")
-    session, _ = blocks(ROOT / "README.md", "console")
+    tasks, _ = blocks(ROOT / "README.md", "python")
+    session, *_ = blocks(ROOT / "README.md", "console")
     (tmp_path / "tasks.py").write_text(tasks)
     ran = subprocess.run(
         [sys.executable, "-W", "error", "tasks.py"],

@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 from tests.project.test_command_guide import BLOCK, DOCS, PATIENCE_SECONDS, Session, play
+from tests.support.postgres import needs_postgres
 
-PROGRESS = re.compile(r"^no failure up to seed .*\n", re.MULTILINE)  # Slower machines print more of these.
+# Slower machines print more of these lines.
+PROGRESS = re.compile(r"^(no failure up to seed|\d+ of \d+ pairs and calls) .*\n", re.MULTILINE)
 
 
 class FreshSession(Session):
@@ -68,3 +70,11 @@ def test_redis_example_runs_as_printed(tmp_path):
 @pytest.mark.timeout(600)
 def test_lost_update_of_django_jobs_on_sqlite_is_found_and_its_fix_passes(tmp_path):
     run_guide(Path(__file__).with_name("django_on_sqlite.md"), tmp_path)
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_guide_to_races_and_its_part_of_the_readme_run_as_printed(tmp_path):
+    (tmp_path / "shop.py").write_text(BLOCK.findall((DOCS / "simulate/races.md").read_text())[0][1])
+    run_guide("../README.md", tmp_path, "Find the races of a web application")
+    run_guide("simulate/races.md", tmp_path)

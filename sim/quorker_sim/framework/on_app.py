@@ -106,6 +106,7 @@ class RealRun(RealStack, ABC):
         super().__init__(case, trace, MockClock(autojump_threshold=0), deploy)
         self.kernel = SimKernel()
         self.processes: dict[int, Caller] = {}
+        self.ended_tasks: dict[str, str] = {}  # by the id of each job that has ended
         self.timeline = Timeline(self, _AppHandle(self), parts, resolve)
         self._settled = self.kernel.event()
         self._faults: trio.Nursery
@@ -243,6 +244,10 @@ class _AppWorkload(RealWorkload):
             jobs = self._run.deployment.log.store.jobs
             self._ended |= {each: job.state for each in outcome.finished if (job := jobs.get(each))}
             self._ended |= {each.job_id: each.state for each in outcome.records if each.job_id}
+            self._run.ended_tasks |= {
+                each: job.spec.task for each in outcome.finished if (job := jobs.get(each))
+            }
+            self._run.ended_tasks |= {each.job_id: each.task for each in outcome.records if each.job_id}
 
     def last_states(self) -> list[str]:
         """Return the last state of each job of the run, in lower case."""

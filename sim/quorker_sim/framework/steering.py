@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import blake2b
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
@@ -82,6 +82,7 @@ class Steering:
     searches: int = 0  # how many the current test has begun
     was_used: bool = False  # whether a search of the current test has taken the replay, or else the limits
     raised: SimulationRun | RacesFailure | None = None  # the last failure that the current test has raised
+    passes: list[str] = field(default_factory=list[str])  # what the `Races` of the current test have tried
 
     def set_options(
         self,
@@ -103,6 +104,7 @@ class Steering:
 
     def begin_test(self, test: str) -> None:
         self.test, self.searches, self.was_used, self.raised = test, 0, False, None
+        self.passes.clear()
 
     def begin_search(self, reference: str) -> str:
         """Count a search of this simulation, and return what to replay instead of it, or ""."""

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator
+from collections import Counter
+from collections.abc import Generator, Iterable
 from typing import Any, Final, TypeAlias, TypeVar
 
 import simpy
@@ -33,8 +34,11 @@ class Background:
         hosts = (name for name in self._deployment.hosts if name not in self._deployment.engines)
         self._programs = [name for name in hosts if not self._deployment.processes[name].is_dead]
 
-    def restart(self) -> Script[None]:
-        for name in self._programs:
+    def starts(self) -> Counter[str]:
+        return Counter({name: self._deployment.computers[name].starts for name in self._programs})
+
+    def restart(self, hosts: Iterable[str]) -> Script[None]:
+        for name in hosts:
             self._deployment.processes[name].kill("is restarted")
         yield from self.wait(self._settle_ns, "a restart")
 

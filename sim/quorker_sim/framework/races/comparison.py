@@ -109,8 +109,9 @@ class _Table:
         for row, serial in self._take_pairs(extra, missing):
             yield from self._cell_differences(row, serial)
         if count := got.growth - wanted.growth:
-            rows = f"{abs(count)} row{'s' * (abs(count) > 1)} too {'many' if count > 0 else 'few'}"
-            yield self._name, f"{self._name} has {rows}: {_row_words((extra if count > 0 else missing)[0])}"
+            rows, excess = (extra, "too many") if count > 0 else (missing, "too few")
+            words = f" has {abs(count)} row{'s' * (abs(count) > 1)} {excess}: {_row_words(rows[0])}"
+            yield self._name, self._name + (words if rows[0] else f": {abs(count)} {excess}")
 
     def _compared(self, row: Row) -> Row:
         cells = map(self._mask.masked, row)
@@ -155,7 +156,7 @@ def _value_at(row: Row, column: Column) -> str:
 
 
 def _row_words(row: Row) -> str:
-    cells = (f"{'.'.join(column)} = {_cut(value, VALUE_CHARS_MAX)}" for column, value in row)
+    cells = (f"{'.'.join(column) or 'value'} = {_cut(value, VALUE_CHARS_MAX)}" for column, value in row)
     return _cut(", ".join(cells), ROW_CHARS_MAX)
 
 

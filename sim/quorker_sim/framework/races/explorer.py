@@ -58,7 +58,7 @@ class Explorer:
             if trial.struck is None:
                 continue
             trials.append(trial)
-            verdict = yield from oracle.judge(trial, disturbance.kind)
+            verdict = yield from oracle.judge(trial)
             if verdict.differences:
                 suspects.append(Suspect(topic, disturbance, frozenset(verdict.differences)))
             for loser in () if verdict.differences else verdict.losers:
@@ -77,7 +77,7 @@ class Explorer:
         for number in range(1, CONFIRMING_TRIALS + 1):
             trial = yield from self._disturbed(disturbance, oracle.hold_ns)
             end = len(story.events)
-            verdict = yield from oracle.judge(trial, disturbance.kind, CONFIRMING_REPETITIONS)
+            verdict = yield from oracle.judge(trial, CONFIRMING_REPETITIONS)
             if trial.struck is None or not verdict.differences:
                 return
             if number == CONFIRMING_TRIALS:
@@ -130,7 +130,7 @@ class Explorer:
             and not step.has_committed
             and step.footprint.conflicts_with(footprint)
         ]
-        # The first hold gives a serial order, unless the calls share something outside the database.
+        # The first hold gives a serial order, unless the calls share state outside the database.
         return holds if held == other or self._has_redis else holds[1:] or holds
 
     def _interruptions(self, name: str) -> Iterator[Disturbance]:

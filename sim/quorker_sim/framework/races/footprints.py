@@ -22,7 +22,7 @@ NAME_BYTES_MAX: Final = 63
 TABLES: Final = (
     f"SELECT relname::text FROM pg_class WHERE relkind IN ('r', 'p', 'm') AND relnamespace{OF_USER}"
 )
-# Each row has a name, when its text applies, and the text. An alias is read or written as its name is.
+# Each row has a name, when its text applies, and the text. An alias is used as its name is.
 LINKS: Final = f"""
 SELECT relname::text, kind, text FROM pg_class JOIN (
     SELECT oid, 'alias', pg_get_viewdef(oid) FROM pg_class WHERE relkind IN ('v', 'm') AND relnamespace{OF_USER}

@@ -12,9 +12,8 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import permutations
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
-from quorker_sim.cases.case import FaultKind
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.comparison import (
@@ -30,6 +29,8 @@ from quorker_sim.framework.races.serial import LATER_NS, SerialRuns
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.races.trials import MadeCall, Trial, Trials
 
+Hosts: TypeAlias = tuple[str, ...]
+Variants: TypeAlias = dict[tuple[Topic, Hosts], list[Trial]]
 VARIANT_REPETITIONS: Final = 2
 
 
@@ -61,11 +62,11 @@ class SerialOracle:
     hold_ns: int
     refusals: Collection[int]  # the statuses of a clean loser
     _slow: dict[Topic, list[Trial]] = field(default_factory=dict[Topic, list[Trial]])
-    _variants: dict[Topic, list[Trial]] = field(default_factory=dict[Topic, list[Trial]])
+    _variants: Variants = field(default_factory=Variants)
 
-    def judge(self, trial: Trial, kind: FaultKind, repetitions: int = 2) -> Script[Verdict]:
+    def judge(self, trial: Trial, repetitions: int = 2) -> Script[Verdict]:
         match, found = self._nearest(trial)
-        for more in self._further_trials(trial, kind, match.order, repetitions):
+        for more in self._further_trials(trial, match.order, repetitions):
             if not found:
                 break
             count = self.tally.trials
@@ -79,19 +80,17 @@ class SerialOracle:
 
     # ------------------------------------------------------------------ further serial trials
 
-    def _further_trials(
-        self, trial: Trial, kind: FaultKind, nearest: Topic, repetitions: int
-    ) -> Iterator[Script[None]]:
+    def _further_trials(self, trial: Trial, nearest: Topic, repetitions: int) -> Iterator[Script[None]]:
         orders = [*dict.fromkeys([nearest, *(match.order for match in self._matches(trial))])]
         yield from (self.serial.repeat(order, 2) for order in orders)
-        if kind is FaultKind.HOLD:
+        if len(self.topic) > 1:
             yield from (self._run_slowly(order) for order in orders if order and order not in self._slow)
             if any(self.serial.has_background(name) for name in self.topic):
-                yield from (self._run_variant(order, is_hurried=True) for order in orders if len(order) > 1)
-        elif kind is FaultKind.CRASH and any(
+                yield from (self._run_variant(order, ()) for order in orders if len(order) > 1)
+        elif trial.restarted and any(
             step.has_committed and step.at_ns >= trial.released_ns for step in trial.steps
         ):
-            yield from (self._run_variant(order, restarts=True) for order in orders)
+            yield from (self._run_variant(order, trial.restarted) for order in orders)
         yield self.serial.repeat(self._nearest(trial)[0].order, repetitions)
 
     def _run_slowly(self, order: Topic) -> Script[None]:
@@ -100,23 +99,23 @@ class SerialOracle:
         trial = yield from self.trials.serial(order, LATER_NS // 2, slow=spots, hold_ns=self.hold_ns)
         self._slow[order] = [] if self.serial.disagreement(self.serial.of[order][0], trial) else [trial]
 
-    def _run_variant(self, order: Topic, *, is_hurried: bool = False, restarts: bool = False) -> Script[None]:
+    def _run_variant(self, order: Topic, restarts: Hosts) -> Script[None]:
         """Allow what happens even without a disturbance: the second call may come before the
         background work of the first, and a program may write rows whenever it starts."""
-        trials = self._variants.setdefault(order, [])
-        while len(trials) < VARIANT_REPETITIONS:
-            late_ns = len(trials) * LATER_NS
-            trials.append(
-                (yield from self.trials.serial(order, late_ns, is_hurried=is_hurried, restarts=restarts))
+        trials = self._variants.setdefault((order, restarts), [])
+        while (number := len(trials)) < VARIANT_REPETITIONS:
+            trial = yield from self.trials.serial(
+                order, number * LATER_NS, is_hurried=True, restarts=restarts
             )
+            trials.append(trial)
 
     # ------------------------------------------------------------------ comparing
 
     def _matches(self, trial: Trial) -> Iterator[_Match]:
         for order, winners, losers in self._assignments(trial.calls):
             yield _Match(order, [*self.serial.of[order], *self._slow.get(order, ())], winners, losers)
-            if order in self._variants:
-                yield _Match(order, self._variants[order], winners, losers)
+            if variants := self._variants.get((order, trial.restarted)):
+                yield _Match(order, variants, winners, losers)
 
     def _assignments(
         self, calls: list[MadeCall]

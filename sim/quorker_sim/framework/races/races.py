@@ -38,10 +38,13 @@ class Races:
     conflicts with the other. After each commit, the reply of the database is lost once, and the
     program crashes once. The call must then be done, or else fail and leave no change.
 
-    An outcome consists of the rows in PostgreSQL and the answers. The answer of a response of
-    requests, httpx, urllib or aiohttp is its status, that of an error is its class, and any other
-    result is compared as a whole. A call may lose a race cleanly: it changes nothing, and ends with
-    a status 4xx, or with a status in the `expected_errors` of `Programs`.
+    An outcome consists of the rows in PostgreSQL, the number of an App's jobs for each task that is
+    not periodic, and the answers.
+
+    The answer of a response of requests, httpx, urllib or aiohttp is its status, that of an error
+    is its class, and any other result is compared as a whole. A call may lose a race cleanly: it
+    changes nothing, and ends with a status 4xx, or with a status in the `expected_errors` of
+    `Programs`.
 
     Before each trial, the rows, the keys of Redis and the wall clocks go back to the end of the
     setup. Sequences, files, an App's job store and the memory of the programs do not. Raises
@@ -128,6 +131,7 @@ class Races:
         if violation := search.violation:
             STEERING.raised = RacesFailure(violation, STEERING.searches, str(violation), search.save)
             raise violation
+        STEERING.passes.append(search.evidence())
         return search
 
     def replay(self, file: str | Path) -> RaceSearch:

@@ -11,6 +11,7 @@ from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.comparison import UNCHANGED, Change
 from quorker_sim.framework.races.plan import Plan, Topic
+from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.races.trials import Trial, Trials
 from quorker_sim.world.kernel import MS
@@ -40,11 +41,14 @@ class SerialRuns:
 
     def has_background(self, name: str) -> bool:
         alone = self.alone(name)
-        return any(step.has_committed and step.at_ns > alone.calls[0].ended_ns for step in alone.steps)
+        has_jobs = any(table.startswith(JOBS) for table in alone.changes)
+        return has_jobs or any(
+            step.has_committed and step.at_ns > alone.calls[0].ended_ns for step in alone.steps
+        )
 
     def survey(self, name: str) -> Script[None]:
-        """Run a call alone. If all its work ends promptly, later trials need not wait long. A worker
-        that polls may be prompt by chance."""
+        """Run a call alone. If all its work ends promptly, later trials need not wait long. A
+        worker that polls may be prompt by chance."""
         yield from self.repeat((name,), 1)
         if _is_prompt(self.of[name,][0]) and not self._trials.habits.idle_steps:
             self._trials.habits.prompt.add(name)

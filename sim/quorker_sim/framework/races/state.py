@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections.abc import Callable, Iterator
+from typing import Final
 
+from quorker_sim.framework.on_programs import ProgramRun
 from quorker_sim.framework.programs.processes.hosts import ProgramDeployment
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
 from quorker_sim.framework.races.change_log import ChangeLog
 from quorker_sim.framework.races.comparison import Change
 from quorker_sim.world.kernel import MS
+
+JOBS: Final = "jobs of "
 
 
 def bridges_of(deployment: ProgramDeployment) -> list[Bridge]:
@@ -19,11 +24,13 @@ class State:
     """Follows the changes from now on. Trials begin at the current wall time, and with the data of
     the last `keep`."""
 
-    def __init__(self, deployment: ProgramDeployment) -> None:
+    def __init__(self, run: ProgramRun) -> None:
+        self._run, deployment = run, run.deployment
         self._deployment, bridges = deployment, bridges_of(deployment)
         self.logs = {each: ChangeLog(each, f"{each.process.name}." * (len(bridges) > 1)) for each in bridges}
         self._names = [*deployment.hosts, *deployment.hosts_of_clients]
         self._wall_ms = deployment.computers[self._names[0]].clock.wall_ms(deployment.site.now_ns())
+        self._old_jobs: set[str] = set()
         self._restorers: list[Callable[[], None]] = []
         self._files: dict[tuple[str, str], bytes] = {}
 
@@ -31,7 +38,7 @@ class State:
         for log in self.logs.values():
             log.forget()
         self._restorers = [*filter(None, (each.checkpoint() for each in self._deployment.engines.values()))]
-        self._files = dict(self._read_files())
+        self._files, self._old_jobs = dict(self._read_files()), {*self._jobs()}
 
     def restore(self, late_ns: int = 0) -> None:
         """Go back, so that no token of the setup expires. The clocks are `late_ns` ahead."""
@@ -39,13 +46,26 @@ class State:
             log.undo()
         for restore in self._restorers:
             restore()
-        now_ns = self._deployment.site.now_ns()
+        now_ns, self._old_jobs = self._deployment.site.now_ns(), {*self._jobs()}
         for name in self._names:
             clock = self._deployment.computers[name].clock
             clock.jump_wall(self._wall_ms + late_ns // MS - clock.wall_ms(now_ns))
 
     def changes(self) -> dict[str, Change]:
-        return {table: change for log in self.logs.values() for table, change in log.changes().items()}
+        """Return the changes by table. The new jobs of each task count as one more table."""
+        changes = {table: change for log in self.logs.values() for table, change in log.changes().items()}
+        for task in (task for job, task in self._jobs().items() if job not in self._old_jobs):
+            changes.setdefault(JOBS + task, Change([], [])).added.append(())
+        return changes
+
+    def _jobs(self) -> dict[str, str]:
+        """Return the task of each job of the App, except for periodic tasks."""
+        if not self._deployment.installation.has_cluster:
+            return {}
+        store = self._deployment.log.store
+        periodic = {each.job.task for each in store.recurring.values()}
+        tasks = self._run.ended_tasks | {job.id: job.spec.task for job in store.jobs.values()}
+        return {job: task for job, task in tasks.items() if task not in periodic}
 
     def unrestored(self) -> Iterator[tuple[str, str]]:
         """Yield the kind and the text of a warning for each change that `restore` leaves."""
@@ -58,8 +78,8 @@ class State:
     def _read_files(self) -> Iterator[tuple[tuple[str, str], bytes]]:
         for name in self._names:
             for path, content in self._deployment.processes[name].files.image().items():
-                if content is not None:
-                    yield (name, path), content
+                if content:  # The overlay marks its paths with empty entries.
+                    yield (name, posixpath.join(self._deployment.installation.data_dir, path)), content
             databases = sorted((self._deployment.site.scratch / name / "databases").rglob("*"))
             yield (
                 (name, "an SQLite database"),

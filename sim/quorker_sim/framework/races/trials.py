@@ -44,6 +44,7 @@ class Trial:
     steps: list[SqlStep] = field(default_factory=list[SqlStep])  # without those of idle programs
     changes: dict[str, Change] = field(default_factory=dict[str, Change])
     errors: list[str] = field(default_factory=list[str])  # of the programs, by class and line
+    restarted: tuple[str, ...] = ()  # the hosts
     struck: SqlStep | None = None  # where the disturbance has struck
     released_ns: int = 0  # when it has ended
 
@@ -85,7 +86,7 @@ class Trials:
             yield from self._set_up(self._plan.setup)
             yield self._env.timeout(START_NS)
         yield from self._background.wait(0, "the setup")
-        self.state = State(deployment)
+        self.state = State(self._run)
         for bridge, log in self.state.logs.items():
             StatementWatch(bridge, Schema(log.ask), self._on_step)
         if self.habits.idle_steps is None or self.habits.is_slow_to_start:
@@ -131,7 +132,7 @@ class Trials:
         slow: Collection[Spot] = (),
         hold_ns: int = 0,
         is_hurried: bool = False,
-        restarts: bool = False,
+        restarts: Collection[str] = (),
     ) -> Script[Trial]:
         """Make the calls in turn. Each waits for the background work of the call before it, unless
         it is hurried. The `slow` spots are held, although nothing runs meanwhile."""
@@ -146,7 +147,7 @@ class Trials:
                 if number == len(order) or not is_hurried:
                     yield from self._wait_after(order[:number])
             if restarts:
-                yield from self.restart()
+                yield from self._background.restart(restarts)
 
         return self._perform(script(), slow_down, late_ns)
 
@@ -181,7 +182,7 @@ class Trials:
 
     def restart(self) -> Script[None]:
         self.may_be_damaged = False
-        return self._background.restart()
+        return self._background.restart(self._background.starts())
 
     # ------------------------------------------------------------------ what all trials do
 
@@ -189,12 +190,13 @@ class Trials:
         self, script: Script[None], react: Callable[[SqlStep], None], late_ns: int = 0
     ) -> Script[Trial]:
         self.state.restore(late_ns)
-        trial, errors = Trial(), self._cluster.evidence.errors.copy()
+        trial, errors, starts = Trial(), self._cluster.evidence.errors.copy(), self._background.starts()
         self._trial, self._react = trial, react
         yield from script
         self._trial, self._react = Trial(), None
         self._run.timeline.steps.clear()
         trial.changes, trial.errors = self.state.changes(), [*(self._cluster.evidence.errors - errors)]
+        trial.restarted = tuple(self._background.starts() - starts)
         self._tally.trials += 1
         return trial
 

@@ -174,7 +174,7 @@ def test_pass_warns_of_what_it_has_not_tested():
     for words in (
         "locked & locked never overlapped",
         "but changes no row",
-        "data/photo",
+        "such as /data/photo",
         "'post.liks', which matches no",
     ):
         assert any(words in str(each.message) for each in caught), words

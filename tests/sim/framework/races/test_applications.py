@@ -1,0 +1,106 @@
+"""Races works with the usual servers, drivers and HTTP clients, and with an App."""
+
+import importlib
+import sys
+from urllib.request import urlopen
+
+import httpx2
+import pytest
+import requests
+
+from quorker_sim import Postgres, Programs, Races
+from tests.sim.framework.races.direct import POSTS
+from tests.support.postgres import needs_postgres
+
+pytestmark = [pytest.mark.slow, needs_postgres]
+
+URL = "http://web:8000"
+DRIVERS = """
+from contextlib import closing
+import fastapi, psycopg2
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import create_async_engine
+
+api, engine = fastapi.FastAPI(), create_async_engine("postgresql+asyncpg://postgres@db", pool_pre_ping=True)
+
+@api.post("/note")
+async def note():
+    async with engine.begin() as db:
+        if await db.scalar(text("SELECT count(*) FROM note")):
+            raise fastapi.HTTPException(409)
+        await db.execute(text("INSERT INTO note DEFAULT VALUES"))
+
+@api.post("/like")
+def like():
+    with closing(psycopg2.connect("postgresql://postgres@db")) as db, db, db.cursor() as cursor:
+        cursor.execute("SELECT likes FROM post")
+        if cursor.fetchone()[0]:
+            raise fastapi.HTTPException(410)
+        cursor.execute("UPDATE post SET likes = 1")
+"""
+JOBS = """
+import fastapi
+from sqlalchemy import MetaData, create_engine, text
+from sqlalchemy.orm import Session
+from quorker import App
+from quorker.contrib.sqlalchemy import Outbox, enqueue_on_commit
+
+api, app, metadata = fastapi.FastAPI(), App("shop"), MetaData()
+engine = create_engine("postgresql+psycopg://postgres@db")
+enqueue = Outbox(app, engine, metadata).add if {fixed} else enqueue_on_commit
+
+def migrate():
+    metadata.create_all(engine)
+
+@app.task
+def confirm() -> None:
+    with engine.begin() as db:
+        db.execute(text("UPDATE post SET likes = 2"))
+
+@api.post("/order")
+def order():
+    with Session(engine) as db, db.begin():
+        if not db.scalar(text("SELECT likes FROM post" + " FOR UPDATE" * {fixed})):
+            db.execute(text("UPDATE post SET likes = 1"))
+            enqueue(db, confirm)
+"""
+
+
+@pytest.fixture
+def program(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.syspath_prepend(tmp_path)
+    yield tmp_path / "raced.py"
+    sys.modules.pop("raced", None)
+
+
+def test_async_and_sync_drivers_and_clients(program):
+    async def note(url):
+        async with httpx2.AsyncClient(verify=False) as client:
+            return (await client.post(f"{url}/note")).raise_for_status()
+
+    def like(url):
+        return urlopen(f"{url}/like", b"")
+
+    program.write_text(DRIVERS)
+    programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
+    of_note, of_like = map(str, Races(programs, [note, like], setup=lambda: URL).search().reports)
+    assert "note ends with status 200, not status 409" in of_note
+    assert "note 2 | INSERT INTO note DEFAULT VALUES -> 1 row  (raced.py:14)" in of_note
+    assert "like ends with status 200, not status 410" in of_like
+    assert "like 1 | SELECT likes FROM post -> (0)  (raced.py:19)" in of_like
+
+
+@pytest.mark.parametrize("fixed", [False, True])
+def test_double_and_lost_jobs_are_found_and_an_outbox_passes(program, fixed):
+    program.write_text(JOBS.format(fixed=fixed))
+    hosts = {"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres("raced:migrate", sql=POSTS)}
+    programs = Programs(hosts, app=importlib.import_module("raced").app, workers_on=["web"], real_worker=True)
+    search = Races(programs, {"order": lambda: requests.post(f"{URL}/order")}).search()
+    expected = [
+        ("order & order", ["jobs of raced.confirm: 1 too many"]),
+        ("order interrupted", ["post.likes is 1, not 0 (where id = 1)"]),
+    ]
+    assert [(each.title, [*each.differences.values()]) for each in search.reports] == (
+        [] if fixed else expected
+    )

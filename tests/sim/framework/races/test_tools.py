@@ -1,0 +1,147 @@
+"""Races has clear errors, a stable file, and works with the command line, pytest and pictures."""
+
+import json
+import os
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim import Programs, Races, SimulationWarning, Violation
+from quorker_sim.framework.races.accept import accepting
+from quorker_sim.framework.races.saved import SavedRaces, read_saved
+from tests.sim.framework.races.direct import connect, like, like_safely, races_of, run
+from tests.support.postgres import needs_postgres
+
+FILE = """
+from quorker_sim import Postgres, Programs, Races
+from tests.sim.framework.races.direct import POSTS, like, like_safely
+
+races = Races(Programs({"db": Postgres(sql=POSTS)}), {"a": like, "b": like_safely}, crashes=False)
+
+def test_likes():
+    races.check()
+"""
+FIXED = FILE.replace('"a": like,', '"a": like_safely,')
+
+
+def python(folder, command):
+    variables = os.environ | {"PYTHONPATH": str(Path(__file__).parents[4])}
+    arguments = [sys.executable, "-m", *shlex.split(command)]
+    return subprocess.run(arguments, cwd=folder, env=variables, capture_output=True, text=True, check=False)
+
+
+@pytest.mark.parametrize(
+    ("calls", "options", "words"),
+    [
+        ([], {}, "at least one function"),
+        ([like, like], {}, "two calls have the name 'like'"),
+        ([lambda: None], {}, "pass a dict with a name for each call"),
+        ([7], {}, "a call is 7"),
+        ([like], {"accept": "post"}, "pass a list of texts"),
+        ([like], {"retried": ["lik"]}, "which is no call; one of: like"),
+        ([like], {"retried": [like]}, "no effect with crashes=False"),
+        ([like], {"settle": "3m"}, "settle is .*: it must be from"),
+        ([like], {"crashes": 1}, "True or False"),
+    ],
+)
+def test_bad_arguments_are_refused(calls, options, words):
+    with pytest.raises(InvalidInput, match=words):
+        races_of(*calls, **options)
+
+
+def test_programs_without_postgres_are_refused():
+    with pytest.raises(InvalidInput, match="needs a Postgres host, because"):
+        Races(Programs({"web": like}), [like])
+
+
+def test_entries_of_accept():
+    matching = ("post", "post.likes", "*.likes", "a & b: post", "b & a: post.likes", "a & *: post")
+    others = ("pos", "post.like", "likes", "a & a: post", "a interrupted: post", "a*")
+    assert accepting((*matching, *others), ("b", "a"), "post.likes") == matching
+
+
+def test_format_of_a_saved_report(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (file := Path("saved/races.toml")).parent.mkdir()
+    (saved := SavedRaces((("a", 'b "🙂"'), ("c",)), "sim.py:races")).write(file)
+    text = '[races]\nsimulation = "../sim.py:races"\npairs = [["a", "b \\"🙂\\""]]\ninterrupted = ["c"]\n'
+    assert (file.read_text("utf-8"), read_saved(file)) == (text, saved)
+
+
+@pytest.mark.parametrize(
+    "body", ["", "[", "pair = []", "pairs = 1", 'pairs = ["ab"]', "interrupted = [1]", 'interrupted = ["x"]']
+)
+def test_bad_file_is_refused(body, tmp_path):
+    (file := tmp_path / "bad.toml").write_text(f"[races]\n{body}")
+    with pytest.raises(InvalidInput, match=r"bad\.toml"):
+        races_of(like).replay(file)
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_report_replays_alone_and_its_rows_stay_text(tmp_path):
+    def append():
+        with connect() as db:
+            (text,) = db.execute('TABLE "x\x1b[2J"').fetchone()
+            db.execute('UPDATE "x\x1b[2J" SET t = %s', [text + "\n\x1b$\\x{$<b>"])
+
+    def moved():
+        run("SELECT 2")
+        append()
+
+    races = races_of(append, sql="""CREATE TABLE "x\x1b[2J" AS SELECT '' AS t""")
+    [report] = races.search().reports
+    assert all(line.isprintable() and line.startswith("  ") for line in str(report).split("\n")[1:])
+    assert str(report).splitlines()[-1] == f"  if harmless: accept={report.accept!r}"
+    assert [*map(str, report.replay().reports)] == [str(report)]
+    picture = report.plot()
+    assert picture.png() and {"append 1", "append 2"} <= {
+        each.get_text() for each in picture.figure.axes[0].texts
+    }
+
+    report.save(file := tmp_path / "saved.toml")
+    with pytest.raises(Violation, match="1 report, about append & append"):
+        Races(races.programs, {"append": moved}).check_regression(file)
+    with pytest.warns(SimulationWarning, match="its replay tests nothing"):
+        Races(races.programs, {"append": lambda: run("SELECT 2")}).check_regression(file)
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_search_names_what_its_time_did_not_reach():
+    with pytest.warns(SimulationWarning, match="the search ended before like & like"):
+        search = races_of(like_safely, like, accept=["unused"]).check(time="1ms")
+    assert (search.tried, search.not_reached) == (
+        ["like_safely & like_safely"],
+        ["like & like", "like & like_safely"],
+    )
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_command_line(tmp_path):
+    (tmp_path / "likes.py").write_text(FILE)
+    assert "--seeds does not apply to Races" in python(tmp_path, "quorker sim test likes.py --seeds 3").stderr
+    found = python(tmp_path, "quorker sim test likes.py --jobs 2 --time 10m --output json")
+    document = json.loads(found.stdout)
+    assert (found.returncode, document["tried"]) == (1, ["a & a", "b & b", "a & b"])
+    assert [each["accept"] for each in document["reports"]] == [["a & a: post.likes", "a & b: post.likes"]]
+    (tmp_path / "likes.py").write_text(FIXED)
+    fixed = python(tmp_path, f"quorker sim replay {document['file']}")
+    assert fixed.returncode == 0 and "trials of 2 pairs" in fixed.stdout
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_pytest_saves_the_reports_and_says_what_a_pass_has_tried(tmp_path):
+    (tmp_path / "test_likes.py").write_text(FILE)
+    lines = python(tmp_path, "pytest --quorker-time 1ms").stdout.splitlines()
+    assert any("post.likes is 1, not 2" in line for line in lines)
+    [again] = (line for line in lines if line.startswith("python -m "))
+    (tmp_path / "test_likes.py").write_text(FIXED)
+    fixed = python(tmp_path, again.removeprefix("python -m "))
+    assert fixed.returncode == 0 and "trials of 1 pair " in fixed.stdout and "cannot see: " in fixed.stdout

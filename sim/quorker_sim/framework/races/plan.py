@@ -15,7 +15,7 @@ Topic: TypeAlias = tuple[str, ...]
 
 def title_of(topic: Topic) -> str:
     """Users' `accept` lists contain these titles, so they must not change."""
-    return " & ".join(sorted(topic)) if len(topic) > 1 else f"{topic[0]} interrupted"
+    return " & ".join(sorted(topic)) + (" interrupted" if len(topic) == 1 else "")
 
 
 @dataclass(frozen=True, slots=True)

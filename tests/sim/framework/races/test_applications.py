@@ -98,7 +98,7 @@ def test_double_and_lost_jobs_are_found_and_an_outbox_passes(program, fixed):
     programs = Programs(hosts, app=importlib.import_module("raced").app, workers_on=["web"], real_worker=True)
     search = Races(programs, {"order": lambda: requests.post(f"{URL}/order")}).search()
     expected = [
-        ("order & order", ["jobs of raced.confirm: 1 too many"]),
+        ("order & order", ["jobs of confirm: 1 too many"]),
         ("order interrupted", ["post.likes is 1, not 0 (where id = 1)"]),
     ]
     assert [(each.title, [*each.differences.values()]) for each in search.reports] == (

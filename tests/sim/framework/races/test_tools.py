@@ -99,9 +99,8 @@ def test_report_replays_alone_and_its_rows_stay_text(tmp_path):
     assert str(report).splitlines()[-1] == f"  if harmless: accept={report.accept!r}"
     assert [*map(str, report.replay().reports)] == [str(report)]
     picture = report.plot()
-    assert picture.png() and {"append 1", "append 2"} <= {
-        each.get_text() for each in picture.figure.axes[0].texts
-    }
+    assert picture.png()
+    assert {"append 1", "append 2"} <= {each.get_text() for each in picture.figure.axes[0].texts}
 
     report.save(file := tmp_path / "saved.toml")
     with pytest.raises(Violation, match="1 report, about append & append"):
@@ -132,7 +131,8 @@ def test_command_line(tmp_path):
     assert [each["accept"] for each in document["reports"]] == [["a & a: post.likes", "a & b: post.likes"]]
     (tmp_path / "likes.py").write_text(FIXED)
     fixed = python(tmp_path, f"quorker sim replay {document['file']}")
-    assert fixed.returncode == 0 and "trials of 2 pairs" in fixed.stdout
+    assert fixed.returncode == 0
+    assert "trials of 2 pairs" in fixed.stdout
 
 
 @pytest.mark.slow
@@ -144,4 +144,6 @@ def test_pytest_saves_the_reports_and_says_what_a_pass_has_tried(tmp_path):
     [again] = (line for line in lines if line.startswith("python -m "))
     (tmp_path / "test_likes.py").write_text(FIXED)
     fixed = python(tmp_path, again.removeprefix("python -m "))
-    assert fixed.returncode == 0 and "trials of 1 pair " in fixed.stdout and "cannot see: " in fixed.stdout
+    assert fixed.returncode == 0
+    assert "trials of 1 pair " in fixed.stdout
+    assert "cannot see: " in fixed.stdout

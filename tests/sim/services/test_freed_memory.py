@@ -4,6 +4,7 @@ import gc
 import weakref
 
 import pytest
+from django.dispatch import Signal
 
 from quorker_sim import Postgres, Redis
 from quorker_sim.framework.programs.disk.garbage import THRESHOLDS
@@ -31,11 +32,13 @@ class Cycle:
     def __init__(self, *parts):
         self.parts = self, *parts
 
+    def receive(self, **_): ...
+
 
 @needs_postgres
 @pytest.mark.parametrize("collects", [False, True])
 def test_setup_frees_plain_cycles_and_calls_finalizers_only_on_request(collects, tmp_path):
-    called, seen = [], []
+    called, seen, signal = [], [], Signal()
 
     class Saver:
         def __del__(self):
@@ -48,6 +51,7 @@ def test_setup_frees_plain_cycles_and_calls_finalizers_only_on_request(collects,
         plain, watched = weakref.ref(Cycle()), weakref.ref(Cycle(), called.append)
         weakref.finalize(Cycle(), called.append, "finalize")
         Cycle(Saver()), SavingCycle()
+        signal.connect(plain().receive)
         living = Saver()
         for _ in range(THRESHOLDS[0]):
             Cycle()

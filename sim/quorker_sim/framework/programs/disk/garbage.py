@@ -10,6 +10,7 @@ any collection.
 from __future__ import annotations
 
 import gc
+import inspect
 import sys
 import threading
 import weakref
@@ -34,6 +35,7 @@ OF_WEAK_CONTAINERS: Final = frozenset(
     }
 )
 """Names the callbacks of weak references that only forget their object."""
+OF_WEAK_METHOD: Final = "WeakMethod.__new__.<locals>."  # It calls the given callback, if any.
 HAS_GENERATIONS: Final = sys.version_info < (3, 14)  # Later collectors can be incremental.
 
 spared: Final[list[object]] = []
@@ -119,6 +121,8 @@ def _has_finalizer(kind: type) -> bool:
 
 def _calls_back(reference: Any) -> bool:
     callback = reference.__callback__
-    if type(callback) is weakref.finalize and (call := reference.__callback__.peek()):
+    if type(reference.__callback__) is weakref.finalize and (call := callback.peek()):
         callback = call[1]
+    elif getattr(callback, "__qualname__", "").startswith(OF_WEAK_METHOD):
+        callback = inspect.getclosurevars(callback).nonlocals.get("callback", callback)
     return callback is not None and getattr(callback, "__qualname__", "") not in OF_WEAK_CONTAINERS

@@ -276,8 +276,9 @@ class MemorySwitch(trio.abc.Instrument):
 
     def _restore_click(self) -> None:
         """Each copy of Celery wraps an inherited method of click, and so keeps the copy before."""
-        error: Any = getattr(sys.modules.get("click.exceptions"), "NoSuchOption", object)
-        if self.owns(getattr(vars(error).get("show"), "__globals__", {})):
+        error: Any = getattr(sys.modules.get("click.exceptions"), "NoSuchOption", None)
+        members: dict[str, object] = getattr(error, "__dict__", {})
+        if self.owns(getattr(members.get("show"), "__globals__", {})):
             del error.show
 
     def close(self) -> None:

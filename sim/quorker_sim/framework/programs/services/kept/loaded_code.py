@@ -27,7 +27,7 @@ START_FIELD: Final = 19  # in /proc/PID/stat, after the name
 
 def shared_modules() -> Iterator[tuple[str, str]]:
     """Yield the name and the file of each imported module that a setup may not import anew."""
-    for name, module in sys.modules.copy().items():
+    for name, module in dict[str, object](sys.modules).items():
         if issubclass(type(module), ModuleType) and name not in ("__main__", "__mp_main__"):
             file = object.__getattribute__(module, "__dict__").get("__file__")  # It may be lazy.
             if isinstance(file, str) and (is_always_shared(name.partition(".")[0]) or not is_users(file)):

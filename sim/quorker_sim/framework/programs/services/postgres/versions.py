@@ -31,6 +31,7 @@ def files_of(programs: Path, server: Server, database: str) -> Iterator[Input]:
         extensions = backend.run("SELECT extname::text FROM pg_catalog.pg_extension")
     scripts, libraries = Path(folders["SHAREDIR"], "extension"), Path(folders["PKGLIBDIR"])
     files = [programs / "postgres", programs / "initdb", Path("/etc/localtime")]
+    files.append(Path(folders["BINDIR"], "postgres"))  # The other one may be a script.
     for (name,) in extensions:
         files += [*scripts.glob(f"{name}[.-]*"), *libraries.glob(f"{name}[.-]*")]
     yield Input("folder", str(scripts))

@@ -17,6 +17,7 @@ from quorker_sim.framework.summary import harmless
 from quorker_sim.stories.story import StoryEvent
 
 STEPS_MAX: Final = 14
+INSERT_END_CHARS: Final = 60
 AFTERWARDS: Final = "afterwards"
 
 
@@ -28,15 +29,7 @@ def finding_of(
     owners, texts = dict(_owners(trial, names)), _texts(trial, events)
     relevant = _relevant(trial, owners, texts, is_pair=len(topic) > 1)
     shown = _most_telling(relevant, struck, verdict, texts)
-    rows = [
-        (
-            event.number,
-            0,
-            Line(owners[step], event.text.removeprefix(f"{step.session[1]} "), harmless(step.line)),
-        )
-        for step in shown
-        for event in texts[step]
-    ]
+    rows = [(event.number, 0, _line(owners[step], step, event)) for step in shown for event in texts[step]]
     act, how = _disturbance_words(disturbance.kind, struck, names)
     rows.append((struck.event, 1, Line(owners[struck], act, is_fault=True)))
     story = [line for _, _, line in sorted(rows)]
@@ -45,6 +38,14 @@ def finding_of(
     answers = [f"{name}: {call.answer}" for name, call in zip(names, trial.calls, strict=True)]
     nearest = order_words(verdict.order)
     return Finding(topic, struck.origin, how, answers, nearest, verdict.differences, trial.errors, story)
+
+
+def _line(who: str, step: SqlStep, event: StoryEvent) -> Line:
+    """An UPDATE keeps its length, because any of its values may be the stale one."""
+    sql, arrow, result = event.text.removeprefix(f"{step.session[1]} ").rpartition(" -> ")
+    if sql.upper().startswith("INSERT") and len(sql) > 2 * INSERT_END_CHARS:
+        sql = f"{sql[:INSERT_END_CHARS]}…{sql[-INSERT_END_CHARS:]}"
+    return Line(who, sql + arrow + result, harmless(step.line))
 
 
 def _names_of(trial: Trial) -> list[str]:
@@ -68,8 +69,8 @@ def _owners(trial: Trial, names: Sequence[str]) -> Iterator[tuple[SqlStep, str]]
     by_session: dict[tuple[str, str], str] = {}
     for step in trial.steps:
         calls = zip(names, trial.calls, strict=True)
-        running = [name for name, call in calls if call.began_ns < step.at_ns <= call.ended_ns]
-        if len(running) < 2 or step.at_ns < trial.released_ns:
+        running = [name for name, call in calls if call.covers(step)]
+        if len(running) < 2 or trial.calls[1].began_ns < step.began_ns <= step.at_ns < trial.released_ns:
             by_session[step.session] = running[-1] if running else AFTERWARDS
         yield step, by_session.get(step.session, step.session[1])
 

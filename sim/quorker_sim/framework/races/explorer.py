@@ -111,6 +111,7 @@ class Explorer:
                 disturbances += self._holds(*order)
         calls = (call for order in orders for trial in self._serial.of[order] for call in trial.calls)
         hold_ns = HOLD_MARGIN_NS + 2 * max((call.ended_ns - call.began_ns for call in calls), default=0)
+        hold_ns += max(self._trials.habits.tail_ns[name] for name in topic)
         refusals = {*range(400, 500), *self.run.deployment.errors.expected_statuses}
         shared = self._plan, self._trials, self._serial, self._tally
         return SerialOracle(topic, *shared, disturbances, hold_ns, refusals)
@@ -126,7 +127,7 @@ class Explorer:
         holds = [
             Disturbance((held, other), FaultKind.HOLD, step.spot, nth)
             for step, nth in numbered(alone.steps)
-            if step.at_ns <= alone.calls[0].ended_ns
+            if alone.calls[0].covers(step)
             and not step.has_committed
             and step.footprint.conflicts_with(footprint)
         ]

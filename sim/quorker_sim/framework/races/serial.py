@@ -42,14 +42,13 @@ class SerialRuns:
     def has_background(self, name: str) -> bool:
         alone = self.alone(name)
         has_jobs = any(table.startswith(JOBS) for table in alone.changes)
-        return has_jobs or any(
-            step.has_committed and step.at_ns > alone.calls[0].ended_ns for step in alone.steps
-        )
+        return has_jobs or any(step.has_committed and not alone.calls[0].covers(step) for step in alone.steps)
 
     def survey(self, name: str) -> Script[None]:
         """Run a call alone. If all its work ends promptly, later trials need not wait long. A
         worker that polls may be prompt by chance."""
         yield from self.repeat((name,), 1)
+        self._trials.habits.tail_ns[name] = _tail_ns(self.of[name,][0])
         if _is_prompt(self.of[name,][0]) and not self._trials.habits.idle_steps:
             self._trials.habits.prompt.add(name)
         yield from self.repeat((name,), 2)
@@ -102,6 +101,12 @@ class SerialRuns:
 
 def _size_words(change: Change) -> str:
     return f"{len(change.added)} new and {len(change.removed)} replaced or deleted rows"
+
+
+def _tail_ns(trial: Trial) -> int:
+    [call] = trial.calls
+    late = [step.at_ns - call.ended_ns for step in trial.steps if step.has_committed and call.covers(step)]
+    return max((PROMPT_NS + 2 * each for each in late if each >= 0), default=0)
 
 
 def _is_prompt(trial: Trial) -> bool:

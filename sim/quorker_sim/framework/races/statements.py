@@ -28,6 +28,7 @@ class SqlStep(NamedTuple):
     process: str
     session: tuple[str, str]  # the database's host, and a name such as "web#3"
     at_ns: int
+    began_ns: int  # of its transaction
     event: int  # the number of the story's last event before the step
 
     @property
@@ -53,6 +54,7 @@ class StatementWatch:
     def __init__(self, bridge: Bridge, schema: Schema, on_step: Callable[[SqlStep], None]) -> None:
         self._host, self._schema, self._on_step = bridge.process.name, schema, on_step
         self._writes = WeakKeyDictionary[SqlSession, tuple[str, Footprint]]()  # of each transaction
+        self._began_ns = WeakKeyDictionary[SqlSession, int]()
         bridge.on_step, bridge.process.wants_lines = self._describe, True
 
     def _describe(self, step: Step, session: SqlSession) -> None:
@@ -64,13 +66,15 @@ class StatementWatch:
         spot = Spot(ANY_CLIENT if client.is_client else client.name, step, shape)
         event = 0 if site.trace.story is None else len(site.trace.story.events)
         line, name = session.connection.other.line, (self._host, str(session))
-        self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), event))
+        began_ns = self._began_ns.setdefault(session, site.now_ns())
+        self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), began_ns, event))
 
     def _follow_statement(self, session: SqlSession) -> tuple[str, Footprint]:
         shape, words = _read("\n".join(dict.fromkeys(call.statement.sql for call in session.calls())))
         footprint = self._schema.footprint(words)
         if session.backend.is_idle:
             self._writes.pop(session, None)
+            self._began_ns.pop(session, None)
         if footprint.written:  # Deferred constraints read their tables at the commit.
             _, earlier = self._writes.get(session, ("", Footprint()))
             self._writes[session] = shape, joined([earlier, footprint])

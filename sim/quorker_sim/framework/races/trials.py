@@ -37,6 +37,11 @@ class MadeCall:
     ended_ns: int = 0
     answer: Answer = Answer("no answer")  # noqa: RUF009  # a tuple
 
+    def covers(self, step: SqlStep) -> bool:
+        """Return whether a step may be this call's own. A transaction can outlast the answer, as
+        when a dependency of FastAPI commits it."""
+        return any(self.began_ns < at_ns <= self.ended_ns for at_ns in (step.at_ns, step.began_ns))
+
 
 @dataclass(slots=True)
 class Trial:
@@ -56,6 +61,7 @@ class Habits:
     idle_steps: set[tuple[Spot, str]] | None = None  # what programs do without any call, such as polls
     restless: tuple[str, ...] = ()  # the places that change without any call
     is_slow_to_start: bool = False  # whether statements still run after the setup
+    tail_ns: Counter[str] = field(default_factory=Counter[str])  # how long a call may outlast its answer
     prompt: set[str] = field(default_factory=set[str])  # the calls whose work ends with their answer
 
 
@@ -207,6 +213,7 @@ class Trials:
         def script() -> Script[None]:
             call = yield client.call(perform, self._plan.calls[name], self._arguments, timeout_ms=CALL_MS)
             made.answer, made.ended_ns = call.value if call.ok else made.answer, self._env.now
+            yield self._env.timeout(self.habits.tail_ns[name])
 
         return self._env.process(script())
 

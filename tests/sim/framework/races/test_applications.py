@@ -1,6 +1,7 @@
 """Races works with the usual servers, drivers and HTTP clients, and with an App."""
 
 import importlib
+import re
 import sys
 from urllib.request import urlopen
 
@@ -37,6 +38,27 @@ def like():
         if cursor.fetchone()[0]:
             raise fastapi.HTTPException(410)
         cursor.execute("UPDATE post SET likes = 1")
+"""
+LATE_COMMIT = """
+import time
+import fastapi, psycopg
+
+api = fastapi.FastAPI()
+
+def get_post():
+    with psycopg.connect("postgresql://postgres@db") as db:
+        yield (post := [*db.execute("SELECT likes FROM post").fetchone()])
+        time.sleep(0.2)
+        db.execute("UPDATE post SET likes = %s", post)
+
+def write_note():
+    with psycopg.connect("postgresql://postgres@db") as db:
+        db.execute("INSERT INTO note DEFAULT VALUES")
+
+@api.post("/like")
+def like(tasks: fastapi.BackgroundTasks, post=fastapi.Depends(get_post)):
+    post[0] += 1
+    tasks.add_task(write_note)
 """
 JOBS = """
 import fastapi
@@ -89,6 +111,14 @@ def test_async_and_sync_drivers_and_clients(program):
     assert "note 2 | INSERT INTO note DEFAULT VALUES -> 1 row  (raced.py:14)" in of_note
     assert "like ends with status 200, not status 410" in of_like
     assert "like 1 | SELECT likes FROM post -> (0)  (raced.py:19)" in of_like
+
+
+def test_transaction_that_commits_after_the_answer_belongs_to_its_call(program):
+    program.write_text(LATE_COMMIT)
+    programs = Programs({"web": "uvicorn raced:api --host 0.0.0.0", "db": Postgres(sql=POSTS)})
+    [report] = Races(programs, {"like": lambda: requests.post(f"{URL}/like")}, crashes=False).search().reports
+    assert report.accept == ["like & like: post.likes"]
+    assert re.search(r"like 2 +\| UPDATE post SET likes = 1 ", str(report)), report
 
 
 @pytest.mark.parametrize("fixed", [False, True])

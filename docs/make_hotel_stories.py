@@ -12,7 +12,9 @@ from pathlib import Path
 from quorker_sim.framework.simulation import simulation_at
 
 PAGE = Path(__file__).resolve().parent / "simulate/tutorial-web.md"
-LEFT_OUT = re.compile(r"ms  \w+ +(->|<-|prints:|logs:|is leader|gets its clock)|SAVEPOINT")
+LEFT_OUT = re.compile(
+    r"ms  \w+ +(->|<-|prints:|logs:|is leader|gets its clock|has a clock)|SAVEPOINT|To see all"
+)
 
 
 def write_story(name: str) -> None:
@@ -25,6 +27,6 @@ def write_story(name: str) -> None:
 
 
 if __name__ == "__main__":
-    os.chdir(PAGE.parents[1] / "examples/hotel")
+    os.chdir(PAGE.parents[2] / "examples/hotel")
     for each in sys.argv[1:] or ("double_booking", "lost_job"):
         write_story(each)

@@ -20,11 +20,13 @@ COMMITS_MAX: Final = (1, 4, 8)  # A commit counts for its client, and then for t
 STRUCK_MAX: Final = 24  # the most requests that get faults of their own
 
 
-def in_bursts(case: Case, gaps: Sequence[int] = GAPS) -> Case:
-    """Move three in four requests close behind the request before."""
+def in_bursts(case: Case, gaps: Sequence[int] = GAPS, longest: int | None = None) -> Case:
+    """Move three in four requests close behind the request before, in bursts of up to `longest`."""
     draw, requests = Stream(case.seed, "bursts of requests"), [*case.custom]
+    length = 1
     for number in range(1, len(requests)):
-        if draw.below(4):
+        length = length + 1 if draw.below(4) and length != longest else 1
+        if length > 1:
             at_ns = requests[number - 1].at_ns + draw.between(0, draw.choice(gaps) * case.network.median_ns)
             requests[number] = replace(requests[number], at_ns=min(requests[number].at_ns, at_ns))
     return replace(case, custom=tuple(requests))

@@ -52,8 +52,9 @@ def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
     simulation = Simulation(Programs({"web": echo}, app=app), Calls(chat), duration=duration)
     cases = [simulation.case(first + number) for number in range(100)]
     assert [len(case.plan) for case in cases[:4]] == [0, 1, 1, 1]
+    assert [len(case.custom) for case in cases[:4]] == [10, 20, 20, 20]
     for case in cases[:4]:
-        assert (case.clocks, case.traps, len(case.custom)) == ((), (), 20)
+        assert (case.clocks, case.traps) == ((), ())
         assert any(later.at_ns - each.at_ns < MS for each, later in pairwise(case.custom))
     assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 25
 

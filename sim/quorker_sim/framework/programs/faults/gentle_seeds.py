@@ -38,6 +38,9 @@ from quorker_sim.world.randomness import Stream
 LONG_HOLD_NS: Final = 6 * SECOND  # Many libraries give up after 5 seconds.
 FAST_NS: Final = (50 * US, 200 * US)  # With these latencies, 400 SQL statements fit into a second.
 GAPS: Final = (0, 8, 32, 128)  # The requests of a burst are up to this many packets' times apart.
+FIRST_REQUESTS: Final = 6  # For a quick story, the first seed halves a workload, but not below this.
+BURSTS: Final = (2, 3, 2, 3, 2, 3, None, 1, 2, 4)
+"""Limits the requests of a burst, by seed. A call costs more CPU time the more calls overlap."""
 
 
 class Mix(Enum):
@@ -72,7 +75,7 @@ def without_faults(case: Case) -> Case:
     median_ns = Stream(case.seed, "fast network").between(*FAST_NS)
     network = replace(case.network, median_ns=median_ns)
     case = replace(case, network=network, clocks=(), plan=(), traps=())
-    return case if mix_of(case.seed) is M.HARSH and case.seed % 2 else in_bursts(case, GAPS)
+    return in_bursts(case, GAPS, BURSTS[case.seed % len(BURSTS)])
 
 
 def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:

@@ -146,6 +146,8 @@ class Relay(ProgramSocket):
         return bool(hang_ups.poll(0))
 
     def _deliver(self, peer: Peer) -> None:
+        if not (peer.inbox or peer.is_gone):
+            return
         with suppress(OSError):  # The socket is full, or libpq has closed it.
             if peer.inbox:
                 del peer.inbox[: write(self._near.fileno(), peer.inbox)]
@@ -153,11 +155,14 @@ class Relay(ProgramSocket):
                 self._near.shutdown(socket.SHUT_WR)
 
     def _collect(self, peer: Peer) -> None:
-        with suppress(BlockingIOError):
-            with suppress(ConnectionResetError):
-                while data := read(self._near.fileno(), WINDOW_BYTES // 4):
-                    peer.outbox += data
-            peer.is_closing = True
+        try:
+            while data := read(self._near.fileno(), WINDOW_BYTES // 4):
+                peer.outbox += data
+        except BlockingIOError:
+            return
+        except ConnectionResetError:
+            pass
+        peer.is_closing = True
 
     def _end(self) -> None:
         if self.process.descriptors.get(self._far_number) is self:  # libpq may have reused the number.

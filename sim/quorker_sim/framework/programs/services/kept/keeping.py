@@ -35,12 +35,16 @@ def reused_or_prepared(host: str, now: Circumstances, prepare: Callable[[Recordi
         with _turn_to_prepare(host, now):
             if isinstance(found := _find(now), str):
                 say(host, f"is prepared anew, because {found}")
-                prepared = prepare(recording := Recording(now))
-                if obstacle := next(recording.obstacles(), "") or _store(now, recording, prepared):
-                    say(host, f"is not kept, because {obstacle}")
-                return prepared
+                return _prepare_and_keep(host, now, prepare)
     say(host, f"is reused from {now.cache_dir}")
     return found
+
+
+def _prepare_and_keep(host: str, now: Circumstances, prepare: Callable[[Recording], Prepared]) -> Prepared:
+    prepared = prepare(recording := Recording(now))
+    if obstacle := next(recording.obstacles(), "") or _store(now, recording, prepared):
+        say(host, f"is not kept, because {obstacle}")
+    return prepared
 
 
 def _store(now: Circumstances, recording: Recording, prepared: Prepared) -> str:

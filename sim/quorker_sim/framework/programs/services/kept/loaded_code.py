@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import marshal
 import os
 import struct
 import sys
@@ -11,6 +10,7 @@ import warnings
 from collections.abc import Container, Iterator
 from contextlib import suppress
 from functools import cache
+from importlib.machinery import SourcelessFileLoader
 from importlib.util import MAGIC_NUMBER, cache_from_source, source_from_cache
 from pathlib import Path
 from types import ModuleType
@@ -72,15 +72,15 @@ def outdated_bytecode(source: str, shared: Container[str]) -> str:
         status, cached = os.stat(source), Path(cache_from_source(source))
         if _changed_at(status) < cached.stat().st_mtime and (source in shared or not is_users(source)):
             return ""  # Compiling all libraries would take seconds.
-        magic, flags, *stamp = HEADER.unpack_from(data := cached.read_bytes())
+        magic, flags, *stamp = HEADER.unpack_from(cached.read_bytes())
         is_accepted = flags == UNCHECKED or stamp == [int(status.st_mtime), status.st_size]
-        if magic == MAGIC_NUMBER and is_accepted and not _compiles_to(source, data[HEADER.size :]):
+        if magic == MAGIC_NUMBER and is_accepted and not _compiles_to(source, str(cached)):
             return str(cached)
     return ""
 
 
-def _compiles_to(source: str, bytecode: bytes) -> bool:
-    with suppress(SyntaxError, ValueError, EOFError), warnings.catch_warnings(action="ignore"):
+def _compiles_to(source: str, cached: str) -> bool:
+    with suppress(SyntaxError, ValueError, EOFError, ImportError), warnings.catch_warnings(action="ignore"):
         code = compile(Path(source).read_bytes(), source, "exec", dont_inherit=True)
-        return bool(code == marshal.loads(bytecode))
+        return code == SourcelessFileLoader("cached", cached).get_code("cached")
     return False

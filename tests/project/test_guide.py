@@ -47,6 +47,7 @@ RUN_ELSEWHERE = {
     "simulate/measure.md",
     "simulate/programs.md",
     "simulate/protocols.md",
+    "simulate/races.md",
     "simulate/search.md",
     "simulate/state-machines.md",
     "simulate/tutorial-raft.md",

@@ -23,7 +23,7 @@ DIFFERENCES_MAX: Final = 8
 
 class RaceReport:
     """Describes an outcome that no serial order gives. `print` shows the whole report. Other pairs
-    that go wrong at the same statement belong to the same report."""
+    that go wrong at the same statement, and in the same tables or statuses, belong to it too."""
 
     title: str
     """The calls, such as "redeem & redeem" or "buy interrupted"."""

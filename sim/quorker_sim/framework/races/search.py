@@ -53,7 +53,8 @@ class RaceSearch:
         self._findings = sorted(tally.findings, key=lambda each: topics.index(each.topic))
         causes: dict[object, list[Finding]] = {}
         for finding in self._findings:
-            causes.setdefault(finding.cause, []).append(finding)
+            tables = frozenset(place.partition(".")[0] for place in finding.differences)
+            causes.setdefault((finding.cause, tables), []).append(finding)
         self.reports = [RaceReport(races, findings) for findings in causes.values()]
         self.trials, self.not_repeated = tally.trials, tally.unrepeated
         self.tried, self.skipped = (

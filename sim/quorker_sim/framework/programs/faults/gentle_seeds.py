@@ -16,7 +16,7 @@ from dataclasses import replace
 from enum import Enum, auto
 from typing import Final
 
-from quorker_sim.cases.case import Case, Step, by_time
+from quorker_sim.cases.case import Case, FaultKind, Step, by_time
 from quorker_sim.cases.fault_rules import AT_STEPS, without_idle_faults
 from quorker_sim.framework.programs.faults.fault_drawing import (
     LIKELY,
@@ -48,6 +48,7 @@ class Mix(Enum):
     ONE_HOLD = auto()
     ONE_CRASH = auto()
     ONE_FAULT = auto()
+    SILENCE = auto()  # one silent crash, which leaves half-open connections
     HOLDS = auto()
     CANCELS = auto()
     CRASHES = auto()
@@ -60,7 +61,7 @@ ORDER: Final = (
     M.NO_FAULT,     M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT,
     M.LOST_REPLIES, M.HOLDS,    M.CANCELS,   M.HARSH,
     M.CRASHES,      M.HOLDS,    M.HARSH,     M.HARSH,
-    M.CANCELS,      M.NO_FAULT, M.HARSH,     M.CANCELS,
+    M.CANCELS,      M.SILENCE,  M.HARSH,     M.CANCELS,
     M.HARSH,        M.HARSH,    M.HARSH,     M.HARSH,
 )  # fmt: skip
 """A harsh seed draws its faults by its column: the last two also disturb the clients."""
@@ -91,12 +92,13 @@ def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) 
             case = with_lost_replies(case, AT_STEPS)
         case M.CRASHES | M.LOST_REPLIES:
             case = with_cuts(with_crashes(case, steps), AT_STEPS)
-        case M.ONE_FAULT:
-            case = without_idle_faults(replace(case, plan=by_time(faults.drawn(case, LIKELY))))
+        case M.ONE_FAULT | M.SILENCE:
+            kinds = LIKELY if mix is M.ONE_FAULT else [FaultKind.SILENT_CRASH]
+            case = without_idle_faults(replace(case, plan=by_time(faults.drawn(case, kinds))))
         case M.CANCELS:
             case = with_followers(replace(case, plan=by_time(draw_cancels(case))))
         case _:
             pass
-    if mix in (M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT):
+    if mix in (M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT, M.SILENCE):
         return replace(case, plan=tuple(Stream(case.seed, "one fault").sample(case.plan, 1)))
     return case

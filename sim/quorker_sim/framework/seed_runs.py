@@ -62,6 +62,12 @@ def seed_range(first: int, count: int | None, seconds: float | None, default: in
     return range(first, first + (default if count is None else count))
 
 
+def stop_after(seconds: float | None) -> Callable[[], bool]:
+    """Return a function that says whether this much real time has passed. None is no limit."""
+    begun = time.monotonic()
+    return lambda: seconds is not None and time.monotonic() - begun >= seconds
+
+
 class SeedRuns:
     """Adds the runs of one budget to a search. `load` imports a simulation by its reference."""
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import time
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cached_property
@@ -50,12 +49,6 @@ def unreliable_words(seed: int, difference: str) -> str:
         f"seed {seed} is not deterministic, so replays, stories and shrinking are unreliable; {difference}. "
         "To make this an error, pass require_determinism=True to the Simulation"
     )
-
-
-def stop_after(seconds: float | None) -> Callable[[], bool]:
-    """Return a function that says whether this much real time has passed. None is no limit."""
-    begun = time.monotonic()
-    return lambda: seconds is not None and time.monotonic() - begun >= seconds
 
 
 class SimulationRun(Pictures):

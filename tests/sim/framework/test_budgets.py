@@ -16,7 +16,7 @@ from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, InvalidInput, QuorkerError
 from quorker_sim import Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.scenario import load
-from quorker_sim.framework import seed_runs, simulation_run
+from quorker_sim.framework import seed_runs
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.framework.steering import STEERING
 from tests.sim.framework.targets import TARGETS
@@ -277,7 +277,7 @@ def test_failure_is_saved_before_shrinking_begins(checking, monkeypatch):
 @pytest.fixture
 def slow_runs(monkeypatch):
     """Let two minutes pass between any two looks of the shrinker at its clock."""
-    monkeypatch.setattr(simulation_run, "time", SimpleNamespace(monotonic=itertools.count(0, 120).__next__))
+    monkeypatch.setattr(seed_runs, "time", SimpleNamespace(monotonic=itertools.count(0, 120).__next__))
 
 
 @pytest.mark.usefixtures("slow_runs")

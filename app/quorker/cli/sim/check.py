@@ -29,14 +29,13 @@ from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
-from quorker_sim.framework.seed_runs import Budget, seed_range
+from quorker_sim.framework.seed_runs import Budget, seed_range, stop_after
 from quorker_sim.framework.simulation import search_within, simulation_at
 from quorker_sim.framework.simulation_run import (
     BEFORE_REQUESTS,
     SHRINK_RUNS,
     SHRINK_SECONDS,
     SimulationRun,
-    stop_after,
 )
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.oracles.checks import Violation

@@ -329,6 +329,9 @@ def _unusual_knobs(case: Case) -> list[tuple[str, str, Any]]:
             for each in (fields(knobs) if is_dataclass(knobs) else ())
             if each.name not in COUNTED and getattr(knobs, each.name) != each.default
         ]
+    if _has_slow_runs(case) and case.network.median_ns < NetworkKnobs().median_ns:
+        # On the slower default network, a timeout could take the place of the bug.
+        found = [knob for knob in found if knob[:2] != ("network", "median_ns")]
     return found + [("", name, plain) for name, plain in FLAGS.items() if getattr(case, name) != plain]
 
 

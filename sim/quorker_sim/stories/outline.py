@@ -20,12 +20,13 @@ from typing import Final
 from quorker_sim.stories.arrivals import sending_of, with_delay
 from quorker_sim.stories.explain import OUTLINE_MAX, is_fault, outlined
 from quorker_sim.stories.folding import folded, is_of_protocol, steps_of
-from quorker_sim.stories.polls import PAUSE_NS, calls_opened, is_printed, repeats
+from quorker_sim.stories.polls import PAUSE_NS, TIMESTAMP, calls_opened, is_printed, repeats
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.world.phrases import counted
 
 K = EventKind
 TRAFFIC: Final = frozenset({K.SEND, K.DELIVER, K.READ, K.PERSIST, K.DURABLE})
+START_MAX: Final = 30  # statements
 PRINTS_MAX: Final = 6  # in a row
 ALIKE_PER_CALL: Final = 20  # A statement that recurs more often between the calls belongs to none of them.
 VALUE: Final = re.compile(r"'[^']*'|\b[0-9a-f]{4,}\b|\d+")
@@ -89,16 +90,24 @@ def _middle(lines: Sequence[StoryEvent], kept: int) -> Sequence[StoryEvent]:
 def _news(story: Story, events: Sequence[StoryEvent]) -> list[StoryEvent]:
     """Leave out the start-up and the repeated polls. A poll says how often it recurs."""
     first = _first_event(story)
-    found, times = repeats(events, first), defaultdict[int, list[int]](list)
+    early = _racing_start([each for each in events if each.number < first])
+    found, times = repeats(events, first), defaultdict[int, list[StoryEvent]](list)
     for number, shown in found.items():
-        times[shown].append(story[number].at_ns)
+        times[shown].append(story[number])
     return [
         _with_count(each, times[each.number]) if each.number in times else each
         for each in events
-        if (each.number >= first or not _is_routine(each))
+        if (each.number >= first or each.number in early or not _is_routine(each))
         and each.number not in found
         and sending_of(each) not in found
     ]
+
+
+def _racing_start(events: Sequence[StoryEvent]) -> set[int]:
+    """Return the statements of a short start-up in which several sessions commit."""
+    statements = [each for each in events if "session" in each.details]
+    writers = {each.details["session"] for each in statements if each.text.endswith(("COMMIT", "commits"))}
+    return {each.number for each in statements if len(writers) > 1 and len(statements) <= START_MAX}
 
 
 def _first_event(story: Story) -> int:
@@ -115,8 +124,12 @@ def _first_event(story: Story) -> int:
     return 0
 
 
-def _with_count(poll: StoryEvent, times: Sequence[int]) -> StoryEvent:
-    again = f"  (and {counted(len(times), 'more time')} until {max(times) / 1e6:.1f} ms)"
+def _with_count(poll: StoryEvent, others: Sequence[StoryEvent]) -> StoryEvent:
+    stamps = {tuple(found[0] for found in TIMESTAMP.finditer(each.text)) for each in (poll, *others)}
+    until = f"until {max(each.at_ns for each in others) / 1e6:.1f} ms"
+    again = (
+        f"  (and {counted(len(others), 'more time')} {until}{', with other timestamps' * (len(stamps) > 1)})"
+    )
     return replace(poll, details={**poll.details, "again": again})
 
 

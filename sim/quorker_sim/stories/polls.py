@@ -8,7 +8,8 @@ poll in all stretches.
 
 A poll is folded into its last appearance, unless its answer has changed or its session has done
 something else since then. A transaction is folded as a whole or not at all, except for the
-repetitions within it. Lines that differ only in their timestamps count as equal.
+repetitions within it. Lines that differ only in the current time count as equal if a timer repeats
+them.
 """
 
 from __future__ import annotations
@@ -26,7 +27,10 @@ K = EventKind
 POLLS_MIN: Final = 3
 PER_CALL: Final = 2  # A call with a retry explains this many equal lines.
 PAUSE_NS: Final = 5 * MS  # Equal lines that are closer together are a burst, and not the work of a timer.
-TIMESTAMP: Final = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.,]+|\b\d\d:\d\d:\d\d[.,\d]*|\b1[67]\d{8,17}(\.\d+)?")
+TIMESTAMP: Final = re.compile(
+    r"2023-11-1[45][T ][\d:.,]+|(?<!-\d\d )\b\d\d:\d\d:\d\d[.,\d]*|\b1700\d{6,15}(\.\d+)?"
+)
+"""Matches the times of the day on which all runs take place."""
 BEGIN: Final = re.compile(r"(SQL: )?(BEGIN|START TRANSACTION)\b[^;]*", re.IGNORECASE)
 END: Final = re.compile(r"(SQL: )?(COMMIT|ROLLBACK|END)( -> .*)?", re.IGNORECASE)
 ACTS: Final = frozenset({K.NOTE, K.SEND, K.READ, K.PERSIST, K.DURABLE})
@@ -36,7 +40,7 @@ class _Line(NamedTuple):
     event: StoryEvent
     host: Hashable
     session: Hashable  # the same as `host`, for a line that has no session
-    text: str
+    text: str  # without timestamps
     stretch: int
     open_calls: int
 
@@ -90,7 +94,7 @@ class _Polls:
     """Counts how often each session and each host has each line in each stretch."""
 
     def __init__(self, lines: Sequence[_Line], calls: int) -> None:
-        self._all = Counter((line.session, line.stretch, line.text) for line in lines)
+        self._all = Counter((line.session, line.stretch, line.event.text) for line in lines)
         self._timed, self._while_idle = Counter[Hashable](), set[Hashable]()
         totals = Counter((line.session, line.text) for line in lines)
         due_ns: dict[Hashable, int] = {}
@@ -107,7 +111,7 @@ class _Polls:
         """Return among which lines this line can be folded, or None if it is no poll."""
         if (line.session, line.text) in self._while_idle:
             return line.session
-        if line.session != line.host and self._all[line.session, line.stretch, line.text] >= POLLS_MIN:
+        if line.session != line.host and self._all[line.session, line.stretch, line.event.text] >= POLLS_MIN:
             return line.session, line.stretch
         if self._timed[line.host, line.stretch, line.text] >= POLLS_MIN + PER_CALL * line.open_calls:
             return line.host, line.stretch

@@ -20,7 +20,7 @@ from tests.sim.framework.programs.running import run_script
 from tests.support.postgres import needs_postgres
 
 SETUP = """
-import contextlib, os, pathlib, pkgutil, sqlite3, psycopg, kept_library, kept_steps
+import contextlib, importlib.metadata, os, pathlib, pkgutil, sqlite3, psycopg, kept_library, kept_steps
 
 for name in ("kept_local", "kept_steps.optional"):
     with contextlib.suppress(ImportError):
@@ -30,6 +30,7 @@ with contextlib.suppress(OSError):
 with contextlib.closing(sqlite3.connect("old.db")) as old:
     old.execute("SELECT * FROM sqlite_master")
 list(pkgutil.iter_modules(["migrations"])), list(pathlib.Path("scripts").glob("*.sql"))
+list(importlib.metadata.distributions(path=["plugins"])), list(pkgutil.iter_modules(kept_steps.__path__))
 os.path.exists("flag"), os.path.getsize("sized"), os.getenv("TERM_PROGRAM")
 with psycopg.connect("host=db user=postgres") as db, open("rows.txt") as rows:
     db.execute(f"CREATE TABLE t AS SELECT {rows.read()}, now(), gen_random_uuid(), 'now' AS b")
@@ -80,6 +81,7 @@ def original(tmp_path_factory):
             write(name)
         write("migrate.py", SETUP)
         write("old.db", "")
+        write("kept_steps/__pycache__/first.pyc")
         patch.syspath_prepend(folder / "site-packages")
         import_module("kept_library")
         first = outcome()
@@ -118,6 +120,7 @@ class TestWithServer:
         monkeypatch.setenv("SHLVL", "17")
         write("shrunk.toml")
         write("test_other.py")
+        write("kept_steps/__pycache__/other.pyc")
         os.utime("rows.txt")
         assert outcome() == first
         assert capsys.readouterr() == (
@@ -126,6 +129,10 @@ class TestWithServer:
         )
         assert first[2]
         assert outcome(cache_dir=None) == first
+
+    def test_new_package_counts_in_any_folder_that_the_setup_searches(self, reason):
+        Path("plugins/new-1.dist-info").mkdir(parents=True)
+        assert "the packages in plugins" in reason()
 
     @pytest.mark.parametrize("name", [*EDITED, "migrate.py", "old.db"])
     def test_edit_counts_whatever_its_size_and_time(self, name, reason):

@@ -20,11 +20,13 @@ def leave():
     return [*map(weakref.ref, (celery.bin.celery.report, celery.local.Proxy, kombu.Connection))]
 """
 WITH_SQLALCHEMY = """
-import weakref, sqlalchemy
+import functools, weakref, sqlalchemy
 
 @sqlalchemy.event.listens_for(sqlalchemy.Engine, "connect")
 def leave(*_):
     return [weakref.ref(leave)]
+
+sqlalchemy.event.listen(sqlalchemy.Engine, "begin", functools.partial(leave))
 """
 
 

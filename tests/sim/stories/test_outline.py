@@ -51,6 +51,12 @@ def test_start_up_is_left_out_except_for_its_errors_and_what_follows_a_fault():
         pytest.param([CALL, RETURN, POLL, POLL] * 5, id="jobs that run twice"),
         pytest.param([CALL, *(f"web#1 GET {n} -> 0" for n in range(300))], id="a long call"),
         pytest.param([CALL, RETURN, *["w#1 GET n -> 0", "w#1 GET n -> 1"] * 6], id="changing answers"),
+        pytest.param([CALL, *(f"w#1 ADD '2024-05-01 1{n}:00:00'" for n in range(9))], id="dates as data"),
+        pytest.param([CALL, *(f"w#1 ADD 1617555010{n}" for n in range(9))], id="phone numbers"),
+        pytest.param([CALL, *(f"w#1 ADD '1{n}:00:00'" for n in range(4))], id="times in one call"),
+        pytest.param(
+            ["a#1 INSERT 1, and commits", "b#2 INSERT 1, and commits", CALL], id="a race at the start"
+        ),
     ],
 )
 def test_statements_that_are_no_polls_are_all_kept(texts):
@@ -82,6 +88,7 @@ def test_poll_is_folded_across_calls_until_its_session_does_something_else():
 def test_heartbeat_is_folded_although_its_session_and_its_timestamp_change():
     beats = [f"w#{n} SET 170000000{n}.5 2023-11-14T22:13:2{n} -> OK" for n in range(9)]
     assert told(CALL, RETURN, *beats) == [CALL, RETURN, f"{beats[0]} +8"]
+    assert [*outline(story_of([CALL, RETURN, *beats]))][-1].endswith("with other timestamps)")
 
 
 def test_transaction_is_folded_as_a_whole_or_not_at_all():

@@ -44,6 +44,7 @@ from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.world.warning import printed_warnings, warn
 
 SHRUNK_FILE, RACES_FILE = Path("shrunk.toml"), Path("races.toml")
+EARLY_LINES_MAX: Final = 300  # of the story that a terminal shows before shrinking
 COUNT_MAX: Final = 7
 """The most members, elections, proposals or crashes that `quorker sim check` accepts. A larger
 exhaustive search could not finish."""
@@ -125,12 +126,19 @@ def _shrunk(
         with writing(to):
             failure.save_scenario(to)
     if sys.stderr.isatty():
-        print(*map(printable, failure.outline(saved_as=to).splitlines()), sep="\n", file=sys.stderr)
+        story = failure.outline(saved_as=to).splitlines()
+        if len(story) > EARLY_LINES_MAX:
+            story[:-EARLY_LINES_MAX] = [f"… {len(story) - EARLY_LINES_MAX} earlier lines: {_replay_of(to)}"]
+        print(*map(printable, story), sep="\n", file=sys.stderr)
         limit = f"{runs} runs" + ("" if seconds is None else f" and {seconds:g} seconds")
         saved = f"seed {failure.case.seed} fails, and is saved in {to}"
         print_note(f"{saved}; shrinking it with up to {limit}, or until Ctrl-C")
     is_late = stop_after(seconds)
     return failure.shrink(runs, is_stopped=lambda: budget.is_stopped() or is_late())
+
+
+def _replay_of(file: Path) -> str:
+    return f"quorker sim replay {shlex.quote(file.as_posix())}"
 
 
 def _document(found: Search, warnings: list[str]) -> dict[str, object]:
@@ -175,7 +183,7 @@ def _report_failure(
     with writing(to):
         smallest.save_scenario(to)
     file = shlex.quote(to.as_posix())
-    again = smallest.replay if smallest.needs_two_runs else f"quorker sim replay {file}"
+    again = smallest.replay if smallest.needs_two_runs else _replay_of(to)
     further = f"quorker sim shrink {file} --to {file}" if smallest.is_shrunk_in_part else ""
     document |= {"shrink_further": further}
     story = smallest.outline(saved_as=to).splitlines()

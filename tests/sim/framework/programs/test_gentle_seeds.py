@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from quorker import App
-from quorker_sim import Postgres, Programs, Simulation, SimulationWarning, Workload
+from quorker_sim import Postgres, Programs, Redis, Simulation, SimulationWarning, Workload
 from quorker_sim.world.kernel import MS
 from tests.support.postgres import needs_postgres
 
@@ -67,7 +67,7 @@ def test_each_seed_draws_the_faults_that_the_user_names():
 @pytest.mark.parametrize(
     ("hosts", "call"),
     [
-        ({"web": echo}, chat),
+        ({"web": echo, "cache": Redis()}, chat),
         pytest.param(
             {"db": Postgres(sql="CREATE TABLE post ()")}, query, marks=[needs_postgres, pytest.mark.slow]
         ),
@@ -78,6 +78,22 @@ def test_chatty_call_ends_in_time_on_the_slowest_network_without_faults(hosts, c
     cases = map(simulation.case, range(200))
     slowest = max(cases, key=lambda case: (case.network.latency == "heavy", case.network.median_ns))
     assert {each.ok for each in simulation.run(slowest).history} == {True}
+
+
+def test_programs_without_a_service_also_get_slow_networks_without_faults():
+    simulation = Simulation(Programs({"web": echo}), Calls(chat), faults=[])
+    is_slow = [simulation.case(seed).network.median_ns > MS for seed in range(100)]
+    assert any(is_slow)
+    assert not any(is_slow[:7])
+
+
+def test_shrinking_never_slows_the_network():
+    class Failing(Calls):
+        def check(self, client):
+            assert not self.cluster.history
+
+    failure = Simulation(Programs({"web": echo}), Failing(int)).run(0)
+    assert failure.shrink().case.network.median_ns == failure.case.network.median_ns
 
 
 def refuse():

@@ -3,7 +3,7 @@
 Most bugs of applications need two requests that overlap, and at most one fault. In a run that is
 crowded with faults, half of the calls fail, each crash repeats the program's slow start, and the
 story is long. So a gentle seed has all requests of its workloads, in bursts, on the network of a
-data centre and with true clocks. It has no fault, one fault, or faults of one kind.
+data centre. It has no fault, one fault, or faults of one kind and perhaps wrong clocks.
 
 A seed alone must decide its case, whichever search runs it. The order therefore repeats, and a
 search from any multiple of 20 begins gently.
@@ -39,7 +39,7 @@ LONG_HOLD_NS: Final = 6 * SECOND  # Many libraries give up after 5 seconds.
 FAST_NS: Final = (50 * US, 200 * US)  # With these latencies, 400 SQL statements fit into a second.
 GAPS: Final = (0, 8, 32, 128)  # The requests of a burst are up to this many packets' times apart.
 FIRST_REQUESTS: Final = 6  # For a quick story, the first seed halves a workload, but not below this.
-BURSTS: Final = (2, 3, 2, 3, 2, 3, None, 1, 2, 4)
+BURSTS: Final = (2, 3, 2, 3, 2, 3, None, 1, 2, None)
 """Limits the requests of a burst, by seed. A call costs more CPU time the more calls overlap."""
 
 
@@ -81,6 +81,7 @@ def without_faults(case: Case) -> Case:
 
 def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:
     """Return the case of a seed that is not harsh. `steps` are those that its programs can take."""
+    clocks = case.clocks
     case, has_database = without_faults(case), Step.BEFORE_STATEMENT in steps
     match mix := mix_of(case.seed):
         case M.ONE_HOLD | M.HOLDS:
@@ -101,4 +102,4 @@ def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) 
             pass
     if mix in (M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT, M.SILENCE):
         return replace(case, plan=tuple(Stream(case.seed, "one fault").sample(case.plan, 1)))
-    return case
+    return case if mix is M.NO_FAULT else replace(case, clocks=clocks)

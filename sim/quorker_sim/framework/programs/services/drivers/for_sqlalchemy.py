@@ -20,7 +20,7 @@ def patch_events(events: Any, patches: Patches, _: object) -> None:
     def listen(real: Any, /, target: object, identifier: str, fn: object, *args: Any, **named: Any) -> None:
         real(target, identifier, fn, *args, **named)
         if (process := current()) and (memory := process.memory) and isinstance(target, type):
-            is_own = memory.is_own(getattr(fn, "__module__", None) or "")
+            is_own = memory.is_own(getattr(getattr(fn, "func", fn), "__module__", None) or "")
             if is_own and not memory.is_own(target.__module__):
                 process.memories.undo.callback(remove, target, identifier, fn)
 

@@ -51,8 +51,7 @@ class Circumstances:
 
     def packages(self) -> list[str]:
         """Return the folders that describe the installed packages."""
-        paths = (f"{folder}/{name}" for folder in self.search_path for name in _names_in(folder))
-        return [each for each in paths if each.endswith((".dist-info", ".egg-info"))]
+        return [f"{folder}/{name}" for folder in self.search_path for name in _packages_in(folder)]
 
     def values(self, salt: str, variables_read: Iterable[str]) -> dict[Input, str]:
         """Return the settings, variables and packages. Secrets may be among them, so each value is
@@ -88,6 +87,7 @@ class Survey:
             "path": _kind,
             "status of": _status,
             "folder": self._listing,
+            "packages in": lambda folder: " ".join(_packages_in(folder)),
             "module": self._candidates,
         }
         try:
@@ -122,6 +122,10 @@ def _names_in(folder: str) -> list[str]:
         return sorted(os.listdir(folder))
     except OSError:
         return []
+
+
+def _packages_in(folder: str) -> list[str]:
+    return [name for name in _names_in(folder) if name.endswith((".dist-info", ".egg-info"))]
 
 
 def _modules_in(folder: str) -> Mapping[str, list[str]]:

@@ -44,10 +44,8 @@ OF_SIMULATOR: Final = (
     "quorker_sim.real.devices.",
     *(f"{PROGRAMS}.{each}." for each in ("processes.memory", "verdict.lines", "services.postgres")),
 )
-FINDING_CODE: Final = (
-    *("importlib._bootstrap_external.", "_frozen_importlib_external."),
-    *("importlib.metadata.", "importlib_metadata."),
-)
+FINDING_PACKAGES: Final = ("importlib.metadata.", "importlib_metadata.")
+FINDING_CODE: Final = ("importlib._bootstrap_external.", "_frozen_importlib_external.", *FINDING_PACKAGES)
 """These list whole folders, of which only the modules that they look for and the packages count."""
 ASKING_FOR_KIND: Final = frozenset(
     {"exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink"}
@@ -143,7 +141,10 @@ class Recording:
         elif event in ("sqlite3.connect", "ctypes.dlopen"):
             self.note("file", path)
             self.note("file", f"{path}-wal")
-        elif not reader.startswith(FINDING_CODE):
+        elif reader.startswith(FINDING_CODE):
+            if reader.startswith(FINDING_PACKAGES) and event in ("os.listdir", "os.stat"):
+                self.note("packages in", path)
+        elif os.path.basename(path) != "__pycache__":  # The setup's own imports fill that folder.
             self.note("folder" if event in ("os.listdir", "os.scandir") else "path", path)
             if event in ("os.stat", "os.lstat") and functions.isdisjoint(ASKING_FOR_KIND):
                 self.note("status of", path)

@@ -63,7 +63,9 @@ def _performed(commands: Sequence[Sequence[bytes]], results: Sequence[Reply]) ->
 
 
 def _matters(command: Sequence[bytes], replies: Sequence[Reply]) -> bool:
-    return not is_of_library(command) or any(isinstance(each, Status) and each.is_error for each in replies)
+    errors = (each.text for each in replies if isinstance(each, Status) and each.is_error)
+    # After NOSCRIPT, a driver loads its script and tries again.
+    return not is_of_library(command) or any(not each.startswith(b"NOSCRIPT") for each in errors)
 
 
 def is_of_library(message: Sequence[object]) -> bool:

@@ -74,7 +74,7 @@ def test_lost_update_of_django_jobs_on_sqlite_is_found_and_its_fix_passes(tmp_pa
 
 @pytest.mark.slow
 @needs_postgres
-def test_guide_to_races_and_its_part_of_the_readme_run_as_printed(tmp_path):
+def test_guide_to_races_and_its_part_of_the_readme_run_as_printed(tmp_path, tmp_path_factory):
     (tmp_path / "shop.py").write_text(BLOCK.findall((DOCS / "simulate/races.md").read_text())[0][1])
     run_guide("../README.md", tmp_path, "Find the races of a web application")
-    run_guide("simulate/races.md", tmp_path)
+    run_guide("simulate/races.md", tmp_path_factory.mktemp("guide"))

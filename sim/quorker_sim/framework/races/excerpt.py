@@ -18,7 +18,7 @@ from quorker_sim.stories.story import StoryEvent
 
 STEPS_MAX: Final = 14
 INSERT_END_CHARS: Final = 60
-AFTERWARDS: Final = "afterwards"
+BACKGROUND: Final = "background"
 
 
 def finding_of(
@@ -70,8 +70,10 @@ def _owners(trial: Trial, names: Sequence[str]) -> Iterator[tuple[SqlStep, str]]
     for step in trial.steps:
         calls = zip(names, trial.calls, strict=True)
         running = [name for name, call in calls if call.covers(step)]
-        if len(running) < 2 or trial.calls[1].began_ns < step.began_ns <= step.at_ns < trial.released_ns:
-            by_session[step.session] = running[-1] if running else AFTERWARDS
+        if len(names) > 1 and trial.calls[1].began_ns < step.at_ns < trial.released_ns:  # The first is held.
+            running = [name for name in running if name != names[0]]
+        if len(running) < 2:
+            by_session[step.session] = running[-1] if running else BACKGROUND
         yield step, by_session.get(step.session, step.session[1])
 
 

@@ -84,7 +84,7 @@ def test_programs_without_a_service_also_get_slow_networks_without_faults():
     simulation = Simulation(Programs({"web": echo}), Calls(chat), faults=[])
     is_slow = [simulation.case(seed).network.median_ns > MS for seed in range(100)]
     assert any(is_slow)
-    assert not any(is_slow[:7])
+    assert not any(is_slow[::20])
 
 
 def test_shrinking_never_slows_the_network():

@@ -255,7 +255,8 @@ class _Shrinker:
         for start in reversed(range(0, len(items), part)):
             rest = items[:start] + items[start + part :]
             what = f"{len(items) - len(rest)} of {len(items)} in {name} left out"
-            if self._try(_changed(self.case, name, rest), what, self.reseeds):
+            is_idle = name == "custom" and not rest and _has_slow_runs(self.case)  # That seldom fails.
+            if self._try(_changed(self.case, name, rest), what, 0 if is_idle else self.reseeds):
                 return True
         return False
 

@@ -10,7 +10,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
 
-from quorker.cli.output import print_json, print_note, print_result, printable
+from quorker.cli.output import print_json, print_note, print_result
 from quorker.cli.sim.races import races_at, refuse_options, search_races
 from quorker.cli.sim.runs import (
     Bug,
@@ -24,6 +24,7 @@ from quorker.cli.sim.runs import (
     writing,
 )
 from quorker.cli.values import DurationOption, option
+from quorker.values.printable import printable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe

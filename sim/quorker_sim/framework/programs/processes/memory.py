@@ -255,7 +255,7 @@ class MemorySwitch(trio.abc.Instrument):
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
         process = task.context.run(this_machine).devices
-        if process is None or hasattr(process, "memory"):  # Members need no module of the user.
+        if process is None or getattr(process, "needs_modules", False):  # Members need none.
             self.use(getattr(process, "memory", None))
 
     def use(self, memory: Memory | None) -> None:

@@ -77,6 +77,7 @@ class ProgramProcess(Process):
         self.temporary = ""  # the real temporary folder, in which it may make new files
         self.main: object = None  # what the host runs
         self.is_service = False
+        self.needs_modules = True  # False if it runs only the simulator's code
         self.wants_lines = False  # whether its peers note the line of their code that sends to it
         self.host = self  # the first process of this computer, which faults strike
         self.children: list[ProgramProcess] = []

@@ -71,6 +71,7 @@ class Bridge(Engine[SqlSession]):
 
     def accept(self, connection: Connection, number: int) -> SqlSession:
         connection.options[KEEPALIVE] = 1
+        self.process.needs_modules = False  # Each statement would swap all modules of its client twice.
         self.process.errors.evidence.suspicions.update(self._doubts)
         return SqlSession(connection, number)
 

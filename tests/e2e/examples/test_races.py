@@ -21,15 +21,15 @@ def test_all_ten_bugs_of_the_shop_are_found():
     reports = import_variable("shop_races.py:races").search().reports
     assert [report.accept for report in reports] == [
         ["like & like: item.likes"],
-        ["redeem & redeem: status 200", "redeem & redeem: credit"],
-        ["tag & tag: tag"],
-        ["seat & seat: status 200", "seat & seat: seat"],
+        ["redeem & redeem: status 200", "redeem & redeem: credit.<too many>"],
+        ["tag & tag: tag.<too many>"],
+        ["seat & seat: status 200", "seat & seat: seat.<too many>"],
         ["signup & signup: status 500"],
         ["like & rename: item.likes", "buy & rename: item.stock"],
         ["resign/1 & resign/2: status 200", "resign/1 & resign/2: customer.is_admin"],
         ["give/1/2 & give/2/1: status 500"],
-        ["buy interrupted: purchase"],
-        ["pay/k1 interrupted: payment"],
+        ["buy interrupted: purchase.<too few>"],
+        ["pay/k1 interrupted: payment.<too many>"],
     ]
     lines = [each["line"] for report in reports for each in report.as_dict()["story"] if each["line"]]
     assert {line.partition(":")[0] for line in lines} == {"racy_shop.py"}

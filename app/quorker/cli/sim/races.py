@@ -61,9 +61,7 @@ def _report(
         search = run()
     except Violation as violation:
         cause = traceback_lines(violation.__cause__) if violation.__cause__ else ()
-        print_result(
-            output, {"wrong": str(violation), "reports": []}, f"the programs break {violation}", *cause
-        )
+        print_result(output, {"wrong": str(violation), "reports": []}, f"the run breaks {violation}", *cause)
         return EXIT_REFUSED
     document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}
     lines = str(search).splitlines()

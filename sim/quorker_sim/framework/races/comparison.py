@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
+from functools import cache
 from itertools import chain
 from os.path import commonprefix
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -21,7 +22,7 @@ Column: TypeAlias = tuple[str, ...]
 Cell: TypeAlias = tuple[Column, str]
 Row: TypeAlias = tuple[Cell, ...]
 Differences: TypeAlias = dict[str, str]
-"""Holds a sentence for each place that differs, such as "item" or "item.likes"."""
+"""Holds a sentence for each place that differs, such as "item.likes" or "item.<too many>"."""
 NULL, ANY = "NULL", "<any>"
 VALUE_CHARS_MAX, ROW_CHARS_MAX = 40, 110
 PAIRED_ROWS_MAX: Final = 200  # Looking for the nearest row takes quadratic time.
@@ -84,6 +85,12 @@ def varying_places(repetitions: Sequence[Changes]) -> set[str]:
     }
 
 
+def changed_places(changes: Changes) -> tuple[str, ...]:
+    """Return the columns that were updated, and the tables whose number of rows has changed."""
+    places = differences(changes, [{}], lambda _: False)
+    return tuple(each.removesuffix(".<too many>").removesuffix(".<too few>") for each in places)
+
+
 def differences(
     got: Changes, repetitions: Sequence[Changes], is_ignored: Callable[[str], bool]
 ) -> Differences:
@@ -92,14 +99,16 @@ def differences(
     for name in sorted(name for name in {*got, *chain(*repetitions)} if not is_ignored(name)):
         serial = [each.get(name, UNCHANGED) for each in repetitions]
         table = _Table(name, _Mask(serial), is_ignored)
-        for places, wanted in zip(found, serial, strict=True):
-            places.update(table.differences(got.get(name, UNCHANGED), wanted))
+        firsts = [*map(serial.index, serial)]  # Equal repetitions need only one comparison.
+        compared = {at: [*table.differences(got.get(name, UNCHANGED), serial[at])] for at in {*firsts}}
+        for places, at in zip(found, firsts, strict=True):
+            places.update(each for each in compared[at] if not is_ignored(each[0]))
     return min(found, key=len)
 
 
 class _Table:
     def __init__(self, name: str, mask: _Mask, is_ignored: Callable[[str], bool]) -> None:
-        self._name, self._mask, self._is_ignored = name, mask, is_ignored
+        self._name, self._mask, self._is_ignored = name, mask, cache(is_ignored)
 
     def differences(self, got: Change, wanted: Change) -> Iterator[tuple[str, str]]:
         """A row that only one side has removed still exists on the other side."""
@@ -111,7 +120,8 @@ class _Table:
         if count := got.growth - wanted.growth:
             rows, excess = (extra, "too many") if count > 0 else (missing, "too few")
             words = f" has {abs(count)} row{'s' * (abs(count) > 1)} {excess}: {_row_words(rows[0])}"
-            yield self._name, self._name + (words if rows[0] else f": {abs(count)} {excess}")
+            place = f"{self._name}.<{excess}>"  # In `accept`, the table itself would hide its columns too.
+            yield place, self._name + (words if rows[0] else f": {abs(count)} {excess}")
 
     def _compared(self, row: Row) -> Row:
         cells = map(self._mask.masked, row)

@@ -19,6 +19,7 @@ from quorker_sim.stories.story import StoryEvent
 STEPS_MAX: Final = 14
 INSERT_END_CHARS: Final = 60
 BACKGROUND: Final = "background"
+WAITS: Final = "waits for a lock of "
 
 
 def finding_of(
@@ -29,7 +30,7 @@ def finding_of(
     owners, texts = dict(_owners(trial, names)), _texts(trial, events)
     relevant = _relevant(trial, owners, texts, is_pair=len(topic) > 1)
     shown = _most_telling(relevant, struck, verdict, texts)
-    rows = [(event.number, 0, _line(owners[step], step, event)) for step in shown for event in texts[step]]
+    rows = [(event.number, 0, _line(owners, step, event)) for step in shown for event in texts[step]]
     act, how = _disturbance_words(disturbance.kind, struck, names)
     rows.append((struck.event, 1, Line(owners[struck], act, is_fault=True)))
     story = [line for _, _, line in sorted(rows)]
@@ -37,15 +38,21 @@ def finding_of(
         story.append(Line("", f"({omitted} more not shown)"))
     answers = [f"{name}: {call.answer}" for name, call in zip(names, trial.calls, strict=True)]
     nearest = order_words(verdict.order)
-    return Finding(topic, struck.origin, how, answers, nearest, verdict.differences, trial.errors, story)
+    cause = (struck.origin, *dict.fromkeys(step.origin for step in texts if _has_failed(texts[step])))
+    return Finding(topic, cause, how, answers, nearest, verdict.differences, trial.errors, story)
 
 
-def _line(who: str, step: SqlStep, event: StoryEvent) -> Line:
+def _line(owners: dict[SqlStep, str], step: SqlStep, event: StoryEvent) -> Line:
     """An UPDATE keeps its length, because any of its values may be the stale one."""
     sql, arrow, result = event.text.removeprefix(f"{step.session[1]} ").rpartition(" -> ")
     if sql.upper().startswith("INSERT") and len(sql) > 2 * INSERT_END_CHARS:
         sql = f"{sql[:INSERT_END_CHARS]}…{sql[-INSERT_END_CHARS:]}"
-    return Line(who, sql + arrow + result, harmless(step.line))
+    text = sql + arrow + result
+    if text.startswith(WAITS):
+        holder, colon, rest = text.removeprefix(WAITS).partition(": ")
+        callers = {each.session: who for each, who in owners.items() if each.event < event.number}
+        text = WAITS + callers.get((event.lane, holder), holder) + colon + rest
+    return Line(owners[step], text, harmless(step.line))
 
 
 def _names_of(trial: Trial) -> list[str]:
@@ -92,8 +99,8 @@ def _texts(trial: Trial, events: Sequence[StoryEvent]) -> dict[SqlStep, list[Sto
     return texts
 
 
-def _has_trouble(events: Sequence[StoryEvent]) -> bool:
-    return len(events) > 1 or any(" -> error " in event.text for event in events)
+def _has_failed(events: Sequence[StoryEvent]) -> bool:
+    return any(" -> error " in event.text for event in events)
 
 
 def _relevant(
@@ -121,7 +128,8 @@ def _most_telling(
     } | struck.footprint.written
 
     def rank(step: SqlStep) -> tuple[bool, bool, bool, int]:
-        is_key, (used, written) = step is struck or _has_trouble(texts[step]), step.footprint
+        is_key = step is struck or len(texts[step]) > 1 or _has_failed(texts[step])
+        used, written = step.footprint
         is_early_read = step.event <= struck.event and not written
         return (
             not is_key,

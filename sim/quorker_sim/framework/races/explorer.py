@@ -23,6 +23,11 @@ from quorker_sim.world.kernel import MS
 HOLD_MARGIN_NS: Final = 30 * MS
 # A program that chooses at random must not get a report by chance.
 CONFIRMING_TRIALS, CONFIRMING_REPETITIONS = 2, 5
+IN_MEMORY: Final = (
+    "if the cause is a lock in memory or a server with one thread, "
+    "they can still race between processes, so send the calls to two hosts"
+)
+IN_REDIS: Final = ". If it is a lock in Redis, test that with a Workload, because Races holds only SQL"
 
 
 class Suspect(NamedTuple):
@@ -67,6 +72,7 @@ class Explorer:
         if len(topic) > 1 and trials:
             self._doubt_overlap(topic, trials)
         (self._tally.tried if oracle.disturbances else self._tally.skipped).append(topic)
+        self._tally.suspected += bool(suspects)
         return suspects
 
     def confirm(self, suspect: Suspect) -> Script[None]:
@@ -159,7 +165,7 @@ class Explorer:
         if self._serial.has_background(name):
             self._tally.with_background.add(name)
         if not alone.changes and (answer := alone.calls[0].answer).value is None:
-            self._warn(
+            self._tally.warnings[f"idle {name}"] = (
                 f"{name} ends with {answer}, but changes no row: check its login and its data. "
                 "If it only reads, return what should be compared, such as `response.json()`"
             )
@@ -172,10 +178,10 @@ class Explorer:
             meanwhile = (step for step in trial.steps if other.began_ns < step.at_ns < trial.released_ns)
             if any(step.footprint.conflicts_with(held) for step in meanwhile):
                 return
+        cause = IN_MEMORY + IN_REDIS * self._has_redis
         self._tally.warnings.setdefault(
             "no overlap",
-            f"the statements of {title_of(topic)} never overlapped: if the cause is a lock in memory or a server "
-            "with one thread, they can still race between processes, so send the calls to two hosts",
+            f"the statements of {title_of(topic)} never overlapped: {cause}",
         )
 
     def finish(self) -> None:

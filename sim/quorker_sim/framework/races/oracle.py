@@ -26,6 +26,7 @@ from quorker_sim.framework.races.comparison import (
 )
 from quorker_sim.framework.races.plan import Disturbance, Plan, Topic
 from quorker_sim.framework.races.serial import LATER_NS, SerialRuns
+from quorker_sim.framework.races.statements import SqlStep
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.races.trials import MadeCall, Trial, Trials
 
@@ -87,9 +88,7 @@ class SerialOracle:
             yield from (self._run_slowly(order) for order in orders if order and order not in self._slow)
             if any(self.serial.has_background(name) for name in self.topic):
                 yield from (self._run_variant(order, ()) for order in orders if len(order) > 1)
-        elif trial.restarted and any(
-            step.has_committed and step.at_ns >= trial.released_ns for step in trial.steps
-        ):
+        elif trial.restarted and trial.struck is not _last_commit(trial):
             yield from (self._run_variant(order, trial.restarted) for order in orders)
         yield self.serial.repeat(self._nearest(trial)[0].order, repetitions)
 
@@ -149,6 +148,10 @@ class SerialOracle:
 
     def _is_accepted(self, place: str) -> bool:
         return bool(accepting((*self.plan.accept, *self.trials.habits.restless), self.topic, place))
+
+
+def _last_commit(trial: Trial) -> SqlStep | None:
+    return next((step for step in reversed(trial.steps) if step.has_committed), None)
 
 
 def _outcome(trial: Trial, calls: Sequence[MadeCall]) -> Changes:

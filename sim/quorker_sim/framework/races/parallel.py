@@ -35,7 +35,7 @@ def search_in_processes(
         min(len(topics), budget.jobs * SHARES_PER_JOB),
     )
     numbers = takewhile(
-        lambda at: not (at and (budget.is_stopped() or time.time() >= deadline)), range(count)
+        lambda at: not (at and (tally.error or budget.is_stopped() or time.time() >= deadline)), range(count)
     )
     work, prepare = (
         partial(_search, races.reference, deadline),
@@ -48,8 +48,6 @@ def search_in_processes(
         for _, answer in pool.answers(lambda _: on_progress()):
             if isinstance(answer, Died):
                 raise QuorkerError(f"another process ended with exit code {answer.exit_code}: {USE_ONE_JOB}")
-            if isinstance(answer, Exception):
-                raise answer
             tally.add(answer)
             on_progress()
 
@@ -62,10 +60,10 @@ def _import(reference: str, fingerprint: str) -> str | None:
     return None if is_same else "the import gives other Races, so assign the variable only once"
 
 
-def _search(reference: str, deadline: float, topics: Sequence[Topic]) -> Tally | Exception:
+def _search(reference: str, deadline: float, topics: Sequence[Topic]) -> Tally:
     races, tally = cast("Races", import_variable(reference)), Tally()
     try:
         Runs(races.programs, races.plan, tally, lambda: None).search(topics, lambda: time.time() >= deadline)
-    except (InvalidInput, Violation) as error:
-        return error
+    except (InvalidInput, Violation) as error:  # The programs cannot even be prepared.
+        tally.error = error
     return tally

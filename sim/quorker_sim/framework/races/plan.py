@@ -43,6 +43,10 @@ class Spot(NamedTuple):
     shape: str  # the SQL without its values; for a commit, that of the last write
 
 
+Origin: TypeAlias = tuple[Spot, str]
+"""Holds a step, and the line of the application that takes it."""
+
+
 class Disturbance(NamedTuple):
     """Strikes the first of `calls` when it reaches `spot` for the `nth` time."""
 

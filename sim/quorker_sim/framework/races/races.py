@@ -56,9 +56,10 @@ class Races:
             text such as "module:function" is imported in the client. Each must succeed alone.
         setup: A function that runs in a client after each start of the simulation. If it returns
             something, such as ids and cookies, each call gets a copy as its argument.
-        accept: The differences that are harmless: a table, a column as in "item.likes", an answer
-            as in "status 500", or a result as in "like()". A report's title limits an entry, as in
-            "like & rename: item.likes". `*` matches any text.
+        accept: The differences that are harmless: a table, a column as in "item.likes", a number of
+            rows as in "item.<too many>", an answer as in "status 500", or a result as in "like()".
+            A report's title limits an entry, as in "like & rename: item.likes". `*` matches any
+            text.
         retried: The calls, or their names, that a client repeats after a failure. After an
             interruption and the retry, such a call must be done exactly once.
         settle: The simulated time without a commit after which background work has ended: seconds,
@@ -105,8 +106,8 @@ class Races:
     def search(self, *, time: Duration | None = None, jobs: int = 1) -> RaceSearch:
         """Try all pairs and interruptions, and return the reports. A long search prints its
         progress to stderr. If it has shown less than it should, it warns with `SimulationWarning`.
-        Raises `InvalidInput` if a call fails even alone or serial runs disagree, and `Violation` if
-        a program cannot run.
+        Raises `InvalidInput` if a call fails even alone, serial runs disagree or no call writes,
+        and `Violation` if a program cannot run. After a report, such an error is only a warning.
 
         Args:
             time: The real time after which no further pair begins: seconds, a `timedelta`, or a
@@ -157,9 +158,16 @@ class Races:
         else:
             runs = Runs(self.programs, self.plan, tally, progress.show)
             runs.search(topics, lambda: budget.is_stopped() or monotonic() >= deadline)
+        if tally.error is not None and not tally.findings:
+            raise tally.error
         search = RaceSearch(self, topics, tally, is_whole=chosen is None)
         for warning in search.warnings:
             warn(warning)
+        if chosen is None and not (tally.struck or search.not_reached):
+            raise InvalidInput(
+                f"Races has tested nothing, because no call writes to the database before its answer ({', '.join(self.plan.calls):.200}): "
+                "check their login and their data, and that the application uses the Postgres host"
+            )
         return search
 
     def _can_be_parallel(self, jobs: int) -> bool:
@@ -180,7 +188,8 @@ class _Progress:
     def show(self) -> None:
         if monotonic() - self._shown_at >= PROGRESS_SECONDS:
             self._shown_at, tally = monotonic(), self._tally
-            found = f", {len(tally.findings)} with a report so far" * bool(tally.findings)
+            confirmed = len({each.topic for each in tally.findings})
+            found = f", {tally.suspected} suspected, {confirmed} confirmed so far" * bool(tally.suspected)
             self._stream.write(
                 f"{tally.done} of {self._total} pairs and calls in {tally.trials} trials{found}\n"
             )

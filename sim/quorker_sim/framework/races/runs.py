@@ -17,7 +17,7 @@ from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.explorer import Explorer, Suspect
 from quorker_sim.framework.races.plan import Plan, Topic
 from quorker_sim.framework.races.tally import Finding, Tally
-from quorker_sim.framework.races.trials import Habits
+from quorker_sim.framework.races.trials import FailsAlone, Habits
 from quorker_sim.framework.simulation import Simulation
 from quorker_sim.framework.summary import harmless
 from quorker_sim.stories.story import Story
@@ -26,12 +26,13 @@ from quorker_sim.world.kernel import US
 
 SEARCH_SEED, CONFIRMATION_SEED = 0, 1
 STARTS_MAX: Final = 12  # of one host in a run, because a crashed process keeps its memory until the end
+STORY_LINES_MAX: Final = 25
 ATTEMPTS_MAX: Final = 2  # to confirm suspects that differ in the same places
 
 
 class Runs:
-    """Adds the trials of some topics to `tally`. Raises `InvalidInput`, or the `Violation` of a
-    program that cannot run."""
+    """Adds the trials of some topics to `tally`. An error ends the search, and goes there too, so
+    that the earlier suspects still get their reports."""
 
     def __init__(self, programs: Programs, plan: Plan, tally: Tally, on_progress: Callable[[], None]) -> None:
         self._programs, self._plan, self._tally, self._on_progress = programs, plan, tally, on_progress
@@ -52,7 +53,7 @@ class Runs:
                     break
             explorer.finish()
 
-        while left:
+        while left and self._tally.error is None:
             self._run(explore, self._tally, SEARCH_SEED, Trace())
         self._confirm_all(suspects)
 
@@ -83,6 +84,28 @@ class Runs:
         return next(iter(own.findings), None)
 
     def _run(self, script: Callable[[Explorer], Script[None]], tally: Tally, seed: int, trace: Trace) -> None:
+        error: Exception | None = self._simulation(script, tally).report(self._case(seed), trace).violation
+        if error is None or self._tally.error is not None:
+            return
+        if isinstance(cause := error.__cause__, InvalidInput):
+            error = InvalidInput(harmless(str(cause)))
+            error.__cause__ = cause.__cause__
+        if isinstance(cause, FailsAlone):
+            error.add_note(self._story_of(cause.calls, seed))
+        self._tally.error = error
+
+    def _story_of(self, calls: Topic, seed: int) -> str:
+        """Run the setup and these calls again, because a search records no story."""
+        simulation = self._simulation(lambda explorer: explorer.prepare(calls), Tally())
+        simulation.report(self._case(seed), Trace(story := Story()))
+        lines = (
+            self._programs.outline(story)
+            .partition(f"breaks exception: {FailsAlone.__name__}")[0]
+            .splitlines()
+        )
+        return "\n".join(["the story ends with:", *map(harmless, lines[-STORY_LINES_MAX:-1])])
+
+    def _simulation(self, script: Callable[[Explorer], Script[None]], tally: Tally) -> Simulation:
         plan, habits = self._plan, self._habits
 
         class Races(Oracle):
@@ -92,11 +115,7 @@ class Runs:
                 yield from script(Explorer(run, plan, tally, habits))
                 run.site.end()
 
-        violation = Simulation(self._programs, Races).report(self._case(seed), trace).violation
-        if violation is not None and isinstance(cause := violation.__cause__, InvalidInput):
-            raise InvalidInput(harmless(str(cause))) from cause.__cause__
-        if violation is not None:
-            raise violation
+        return Simulation(self._programs, Races)
 
     def _case(self, seed: int) -> Case:
         """Return a fast and healthy world. An App gets one member, which is mostly silent."""

@@ -13,6 +13,8 @@ from quorker_sim.framework.races.report import RaceReport
 from quorker_sim.framework.races.saved import SavedRaces
 from quorker_sim.framework.races.tally import Finding, Tally
 from quorker_sim.framework.summary import WIDTH, count_lines, harmless
+from quorker_sim.stories.words import shortened
+from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import Violation
 
 if TYPE_CHECKING:
@@ -66,17 +68,22 @@ class RaceSearch:
     def _doubts(self, *, is_whole: bool) -> Iterator[str]:
         if self.not_repeated:
             yield (
-                f"these differences did not repeat after a fresh start: {_listed(self.not_repeated)}. "
+                f"these differences did not repeat after a fresh start: {shortened(self.not_repeated, NAMES_MAX)}. "
                 "Look for random choices, state in memory, or work that outlasts `settle`"
             )
-        if self.not_reached:
-            yield f"the search ended before {_listed(self.not_reached)}: allow more time, or more jobs"
+        if self._tally.error is not None:
+            yield f"the search stopped early, because {self._tally.error}"
+        elif self.not_reached:
+            yield f"the search ended before {shortened(self.not_reached, NAMES_MAX)}: allow more time, or more jobs"
         elif not is_whole:
             for title in self.skipped:
                 yield f"{title} has no conflicting statement or commit any more, so its replay tests nothing"
         else:
             if not any(len(each) > 1 for each in self._tally.tried):
                 yield "no two calls have conflicting statements before their answers: pass calls that write"
+            for name in self._races.plan.calls:
+                if not (f"idle {name}" in self._tally.warnings or any(name in t for t in self._tally.tried)):
+                    yield f"{name} conflicts with no call, so it was not tested: check its login and its data"
             for entry in (each for each in self._races.plan.accept if each not in self._tally.accepted):
                 yield f"accept has {entry!r}, which matches no difference: correct or remove it"
 
@@ -107,7 +114,7 @@ class RaceSearch:
             ("new values not compared, because they vary", sorted(tally.varying)),
             ("background work compared, but never held", sorted(tally.with_background)),
         ):
-            lines += _wrapped(f"{title} ({len(names)}): {_listed(names)}") if names else ()
+            lines += _wrapped(f"{title} ({len(names)}): {shortened(names, NAMES_MAX)}") if names else ()
         return "\n".join([*lines, *_wrapped(f"cannot see: {'; '.join(UNSEEN)}")])
 
     def as_dict(self) -> dict[str, object]:
@@ -134,14 +141,6 @@ class RaceSearch:
             raise InvalidInput("this search has no report to save: look at its `reports` first")
         topics = tuple(dict.fromkeys(each.topic for each in self._findings))
         SavedRaces(topics, self._races.reference, name).write(Path(path))
-
-
-def counted(count: int, noun: str) -> str:
-    return f"{count} {noun}{'s' * (count != 1)}"
-
-
-def _listed(names: Sequence[str]) -> str:
-    return ", ".join(names[:NAMES_MAX]) + (f" and {len(names) - NAMES_MAX} more" if names[NAMES_MAX:] else "")
 
 
 def _wrapped(text: str) -> Iterable[str]:

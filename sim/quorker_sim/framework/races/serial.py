@@ -10,10 +10,10 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.comparison import UNCHANGED, Change
-from quorker_sim.framework.races.plan import Plan, Topic
+from quorker_sim.framework.races.plan import Origin, Plan, Topic
 from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.tally import Tally
-from quorker_sim.framework.races.trials import Trial, Trials
+from quorker_sim.framework.races.trials import FailsAlone, Trial, Trials
 from quorker_sim.world.kernel import MS
 
 LATER_NS: Final = 1_117 * MS  # for each repetition; both the seconds and their fraction change
@@ -52,6 +52,10 @@ class SerialRuns:
         if _is_prompt(self.of[name,][0]) and not self._trials.habits.idle_steps:
             self._trials.habits.prompt.add(name)
         yield from self.repeat((name,), 2)
+        first, second = map(_polls_of, self.of[name,])
+        if shared := first & second:  # The call runs the same code as a poll.
+            self._trials.habits.shared_steps.update((name, each) for each in shared)
+            self.of[name,][1] = yield from self.checked((name,), LATER_NS)
 
     def repeat(self, order: Topic, count: int) -> Script[None]:
         """Run an order until it has `count` repetitions."""
@@ -65,7 +69,7 @@ class SerialRuns:
             yield from self._trials.restart()
             trial = yield from self._trials.serial(order, late_ns)
         if problem := self._problem(order, trial):
-            raise InvalidInput(problem)
+            raise InvalidInput(problem) if self.of[order[:1]] else FailsAlone(problem, order)
         return trial
 
     def _problem(self, order: Topic, trial: Trial) -> str:
@@ -101,6 +105,12 @@ class SerialRuns:
 
 def _size_words(change: Change) -> str:
     return f"{len(change.added)} new and {len(change.removed)} replaced or deleted rows"
+
+
+def _polls_of(trial: Trial) -> set[Origin]:
+    """Leave out the polls of other processes, such as a worker that the call wakes."""
+    first = next((step for step in trial.steps if trial.calls[0].covers(step)), None)
+    return {step.origin for step in trial.polls if first is None or step.process == first.process}
 
 
 def _tail_ns(trial: Trial) -> int:

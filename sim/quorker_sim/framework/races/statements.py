@@ -12,7 +12,7 @@ from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.services.postgres.bridge import Bridge
 from quorker_sim.framework.programs.services.postgres.session import SqlSession
 from quorker_sim.framework.races.footprints import Footprint, Schema, joined, words_of
-from quorker_sim.framework.races.plan import Spot
+from quorker_sim.framework.races.plan import Origin, Spot
 
 ANY_CLIENT: Final = "the client"
 NO_DIGITS: Final = str.maketrans("", "", "0123456789")  # Drivers number their cursors and savepoints.
@@ -36,7 +36,7 @@ class SqlStep(NamedTuple):
         return self.spot.step is Step.AFTER_COMMIT
 
     @property
-    def origin(self) -> tuple[Spot, str]:
+    def origin(self) -> Origin:
         return self.spot, self.line
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from quorker_sim.framework.races.comparison import Differences
-from quorker_sim.framework.races.plan import Spot, Topic
+from quorker_sim.framework.races.plan import Origin, Topic
 
 
 class Line(NamedTuple):
@@ -21,7 +21,7 @@ class Line(NamedTuple):
 
 class Finding(NamedTuple):
     topic: Topic
-    cause: tuple[Spot, str]  # the disturbed step with its line
+    cause: tuple[Origin, ...]  # the disturbed step, and the statements that have failed
     how: str
     answers: list[str]
     nearest: str
@@ -36,6 +36,8 @@ class Tally:
     skipped: list[Topic] = field(default_factory=list[Topic])  # without a conflict, or without a commit
     findings: list[Finding] = field(default_factory=list[Finding])
     unrepeated: list[str] = field(default_factory=list[str])  # the suspects that a fresh start has cleared
+    suspected: int = 0  # the topics with a suspect
+    error: Exception | None = None  # the first that has stopped a run
     trials: int = 0
     struck: Counter[str] = field(default_factory=Counter[str])  # the disturbances, by kind
     losers: Counter[str] = field(default_factory=Counter[str])  # by call and status
@@ -53,6 +55,8 @@ class Tally:
         self.skipped += other.skipped
         self.findings += other.findings
         self.unrepeated += other.unrepeated
+        self.suspected += other.suspected
+        self.error = self.error or other.error
         self.trials += other.trials
         self.struck += other.struck
         self.losers += other.losers

@@ -15,9 +15,9 @@ from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.framework.on_programs import ProgramRun
 from quorker_sim.framework.races.background import Background, Script
 from quorker_sim.framework.races.calls import Answer, perform
-from quorker_sim.framework.races.comparison import Change, differences
+from quorker_sim.framework.races.comparison import Change, changed_places
 from quorker_sim.framework.races.footprints import Schema
-from quorker_sim.framework.races.plan import Disturbance, Plan, Spot, Topic, title_of
+from quorker_sim.framework.races.plan import Disturbance, Origin, Plan, Spot, Topic, title_of
 from quorker_sim.framework.races.state import State, bridges_of
 from quorker_sim.framework.races.statements import SqlStep, StatementWatch
 from quorker_sim.framework.races.tally import Tally
@@ -28,6 +28,14 @@ SHORT_QUIET_NS: Final = 50 * MS
 DOWN_NS: Final = 10 * MS
 START_NS: Final = 2 * SECOND  # Times of the setup must differ from those of trials, even in whole seconds.
 IDLE_NS: Final = 11 * SECOND  # Many workers send a heartbeat every ten seconds.
+
+
+class FailsAlone(InvalidInput):
+    """Says that the setup or a call fails without any disturbance. Only a story shows why."""
+
+    def __init__(self, message: str, calls: Topic = ()) -> None:
+        super().__init__(message)
+        self.calls = calls
 
 
 @dataclass(slots=True, eq=False)
@@ -47,6 +55,7 @@ class MadeCall:
 class Trial:
     calls: list[MadeCall] = field(default_factory=list[MadeCall])
     steps: list[SqlStep] = field(default_factory=list[SqlStep])  # without those of idle programs
+    polls: list[SqlStep] = field(default_factory=list[SqlStep])  # those of idle programs during a call
     changes: dict[str, Change] = field(default_factory=dict[str, Change])
     errors: list[str] = field(default_factory=list[str])  # of the programs, by class and line
     restarted: tuple[str, ...] = ()  # the hosts
@@ -58,7 +67,8 @@ class Trial:
 class Habits:
     """Holds what the first start has learned by waiting, so that later starts need not wait."""
 
-    idle_steps: set[tuple[Spot, str]] | None = None  # what programs do without any call, such as polls
+    idle_steps: set[Origin] | None = None  # what programs do without any call, such as polls
+    shared_steps: set[tuple[str, Origin]] = field(default_factory=set[tuple[str, Origin]])  # also of a call
     restless: tuple[str, ...] = ()  # the places that change without any call
     is_slow_to_start: bool = False  # whether statements still run after the setup
     tail_ns: Counter[str] = field(default_factory=Counter[str])  # how long a call may outlast its answer
@@ -84,7 +94,7 @@ class Trials:
     def prepare(self) -> Script[None]:
         deployment = self._run.deployment
         if deployment.errors.is_strict:
-            raise InvalidInput("Races compares errors with those of serial runs: leave strict_errors out")
+            raise InvalidInput("Races judges answers and rows, and not errors: leave strict_errors out")
         for bridge in bridges_of(deployment):
             bridge.has_delays = False
         yield self._env.timeout(START_NS)
@@ -104,7 +114,7 @@ class Trials:
     def _set_up(self, setup: Callable[[], object]) -> Script[None]:
         call = yield self._cluster.clients[0].call(setup, timeout_ms=CALL_MS)
         if not call.ok:
-            raise InvalidInput(f"the setup of Races fails, because {call.error}") from call.error
+            raise FailsAlone(f"the setup of Races fails, because {call.error}") from call.error
         try:
             self._arguments = () if call.value is None else (deepcopy(call.value),)
         except Exception as error:  # noqa: BLE001  # The user's classes may raise anything.
@@ -125,7 +135,7 @@ class Trials:
         self._trial = Trial()
         yield self._env.timeout(max(IDLE_NS, self._plan.settle_ns))
         yield from self._background.wait(0, "the setup")
-        self.habits.restless = tuple(differences(self.state.changes(), [{}], lambda _: False))
+        self.habits.restless = changed_places(self.state.changes())
         self.state.keep()
 
     # ------------------------------------------------------------------ the kinds of trials
@@ -223,7 +233,10 @@ class Trials:
 
     def _on_step(self, step: SqlStep) -> None:
         if step.origin in (self.habits.idle_steps or ()):
-            return
+            running = [(call.name, step.origin) for call in self._trial.calls if not call.ended_ns]
+            if self.habits.shared_steps.isdisjoint(running):
+                self._trial.polls += [step] if running else []
+                return
         self._trial.steps.append(step)
         if step.has_committed:
             self._background.committed_ns = step.at_ns

@@ -3,6 +3,7 @@
 import importlib
 import re
 import sys
+from functools import partial
 from urllib.request import urlopen
 
 import httpx2
@@ -60,6 +61,64 @@ def like(tasks: fastapi.BackgroundTasks, post=fastapi.Depends(get_post)):
     post[0] += 1
     tasks.add_task(write_note)
 """
+WITH_THREAD = """
+import threading, time
+import flask
+from tests.sim.framework.races.direct import run
+
+app = flask.Flask("raced")
+
+def likes():
+    return run("SELECT likes FROM post")
+
+def poll():
+    run("INSERT INTO note DEFAULT VALUES")
+    while True:
+        likes()
+        time.sleep(4)
+
+@app.post("/like")
+def like():
+    return str(run("UPDATE post SET likes = likes + 1"))
+
+@app.post("/total")
+def total():
+    return str(likes() + likes())
+
+threading.Thread(target=poll, daemon=True).start()
+"""
+DJANGO = """
+import sys
+import django
+from django.conf import settings
+from django.core.management import execute_from_command_line
+from django.http import HttpResponse
+from django.urls import path
+
+database = {"ENGINE": "django.db.backends.postgresql", "HOST": "db", "USER": "postgres", "NAME": "postgres"}
+settings.configure(SECRET_KEY="x", ALLOWED_HOSTS=["web"], ROOT_URLCONF=__name__, DATABASES={"default": database})
+django.setup()
+from django.db import models
+
+class Note(models.Model):
+    text = models.TextField(unique=True)
+
+    class Meta:
+        app_label, db_table = "raced", "note"
+
+def note(request, text):
+    Note.objects.get_or_create(text=text)
+    return HttpResponse()
+
+from django.views.generic import CreateView
+create = CreateView.as_view(model=Note, fields=["text"], success_url="/")
+urlpatterns = [path("create", create), path("<text>", note)]
+
+def main():
+    execute_from_command_line(sys.argv)
+
+main()
+"""
 JOBS = """
 import fastapi
 from sqlalchemy import MetaData, create_engine, text
@@ -96,7 +155,11 @@ def program(tmp_path, monkeypatch):
     sys.modules.pop("raced", None)
 
 
-def test_async_and_sync_drivers_and_clients(program):
+def test_async_and_sync_drivers_and_clients(program, monkeypatch):
+    """The application is installed, and many of its messages are sent in parts."""
+    monkeypatch.setattr("quorker_sim.framework.programs.network.tcp.PARTIAL_WRITES", 0.8)
+    (program.parent / "raced-1.dist-info").mkdir()
+
     async def note(url):
         async with httpx2.AsyncClient(verify=False) as client:
             return (await client.post(f"{url}/note")).raise_for_status()
@@ -119,6 +182,29 @@ def test_transaction_that_commits_after_the_answer_belongs_to_its_call(program):
     [report] = Races(programs, {"like": lambda: requests.post(f"{URL}/like")}, crashes=False).search().reports
     assert report.accept == ["like & like: post.likes"]
     assert re.search(r"like 2 +\| UPDATE post SET likes = 1 ", str(report)), report
+
+
+def test_code_that_a_poll_shares_is_held_and_rows_of_a_restart_get_no_report(program):
+    program.write_text(WITH_THREAD)
+    web = "flask --app raced run --host 0.0.0.0 --port 8000"
+    calls = {
+        "like": partial(requests.post, f"{URL}/like"),
+        "total": lambda: requests.post(f"{URL}/total").text,
+    }
+    search = Races(Programs({"web": web, "db": Postgres(sql=POSTS)}), calls).search()
+    assert [each.accept for each in search.reports] == [["like & total: total()"]]
+
+
+def test_get_or_create_of_django_needs_a_unique_index(program):
+    program.write_text(DJANGO)
+    db = Postgres(sql=f"{POSTS}; CREATE UNIQUE INDEX ON note (text) WHERE text = 'safe'")
+    programs = Programs({"web": "raced.py runserver 0.0.0.0:8000 --noreload", "db": db})
+    calls = {text: partial(requests.post, f"{URL}/{text}") for text in ("safe", "racy")}
+    calls["create"] = partial(requests.post, f"{URL}/create", {"text": "new"}, allow_redirects=False)
+    report, generic = Races(programs, calls, crashes=False).search().reports
+    assert report.accept == ["racy & racy: note.<too many>"]
+    assert "held before its statement at django/" in str(generic)
+    assert {each["line"] for each in report.as_dict()["story"]} == {"raced.py:21", ""}
 
 
 @pytest.mark.parametrize("fixed", [False, True])

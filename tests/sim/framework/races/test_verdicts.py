@@ -140,12 +140,80 @@ def test_cache_in_memory_stops_the_search():
 
 def test_call_that_fails_alone_stops_the_search():
     def broken():
+        run("SELECT 'the disk is full\x1b[2J'")
         raise ValueError("no\x1b[2J")
 
     with pytest.raises(
         InvalidInput, match=r"broken fails even alone, with ValueError .* at test_verdicts.py:\d+"
-    ):
+    ) as caught:
         found(like, broken)
+    [story] = caught.value.__notes__
+    assert "the disk is full" in story
+    assert "\x1b" not in story
+    assert "fails even alone" not in story
+
+
+def test_later_disagreement_keeps_the_earlier_reports():
+    counter = itertools.count()
+
+    def throttled():
+        return response(429) if next(counter) >= 2 else like_safely()
+
+    with pytest.warns(SimulationWarning, match="stopped early, because the serial runs of throttled"):
+        search = races_of(like, throttled).search()
+    assert [each.title for each in search.reports] == ["like & like"]
+    assert search.not_reached == ["throttled & throttled", "like & throttled"]
+
+
+def test_search_that_tests_nothing_does_not_pass():
+    def logged_out():
+        return {"detail": "log in first"}
+
+    with (
+        pytest.warns(SimulationWarning) as caught,
+        pytest.raises(InvalidInput, match="has tested nothing"),
+    ):
+        races_of(logged_out, crashes=True).check()
+    assert any("logged_out conflicts with no call" in str(each.message) for each in caught)
+
+
+def test_accepted_extra_row_does_not_hide_a_lost_update_in_its_table():
+    def add():
+        if not run("SELECT count(*) FROM post WHERE id = 2"):
+            run("INSERT INTO post VALUES (2, 0)")
+
+    def add_and_like():
+        add()
+        run(f"UPDATE post SET likes = {run('SELECT max(likes) + 1 FROM post')} WHERE id = 1")
+
+    [entry] = found(add)
+    accept = [entry.removeprefix("add & add: ")]
+    assert found(add_and_like, accept=accept) == {"add_and_like & add_and_like: post.likes"}
+
+
+def test_errors_of_different_statements_are_not_grouped():
+    def insert_once(table):
+        with connect(autocommit=True) as db:
+            if not db.execute(f"TABLE {table}").rowcount:
+                like_safely()
+                db.execute(f"INSERT INTO {table} VALUES (1)")
+
+    def ann():
+        insert_once("a")
+
+    def bob():
+        insert_once("b")
+
+    sql = f"{POSTS}; CREATE TABLE a (id int UNIQUE); CREATE TABLE b (id int UNIQUE)"
+    assert [each.title for each in races_of(ann, bob, sql=sql).search().reports] == ["ann & ann", "bob & bob"]
+
+
+def test_wait_names_the_call_that_has_the_lock():
+    def add():
+        run("INSERT INTO a SELECT 1 WHERE NOT EXISTS (TABLE a)")
+
+    [report] = races_of(add, sql="CREATE TABLE a (id int UNIQUE)").search().reports
+    assert "add 2 | waits for a lock of add 1: INSERT" in str(report)
 
 
 def test_difference_that_does_not_repeat_is_only_counted():

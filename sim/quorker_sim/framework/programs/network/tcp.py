@@ -176,8 +176,9 @@ class Connection(Socket):
         return error
 
     def note_line(self) -> None:
-        """Remember the calling line of the program, if the peer wants to know it."""
-        if self.other.process.wants_lines:
+        """Remember the calling line of the program, if the peer wants to know it. The rest of a
+        message is sent by an event loop."""
+        if self.other.process.wants_lines and not self._is_within_message:
             self.line = line_with_caller(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
 
     def send(self, data: bytes) -> int:

@@ -69,5 +69,6 @@ def _refuse(act: str, remedy: str, /, *_: object, **__: object) -> NoReturn:
 def refuse_old_connection(*_: object, **__: object) -> NoReturn:
     refuse(
         "uses a PostgreSQL connection that was opened before the run, or by another process,",
-        "connect in the program, and name the program by its file if a module keeps the connection or a pool",
+        "connect in the program, and name the program by its file if a module keeps the connection or a pool; "
+        "if that module is installed, name its package in `own_packages`",
     )

@@ -28,7 +28,7 @@ def test_all_ten_bugs_of_the_shop_are_found():
         ["like & rename: item.likes", "buy & rename: item.stock"],
         ["resign/1 & resign/2: status 200", "resign/1 & resign/2: customer.is_admin"],
         ["give/1/2 & give/2/1: status 500"],
-        ["buy interrupted: purchase.<too few>"],
+        ["buy interrupted: purchase.<too many>"],
         ["pay/k1 interrupted: payment.<too many>"],
     ]
     lines = [each["line"] for report in reports for each in report.as_dict()["story"] if each["line"]]

@@ -27,6 +27,8 @@ for name in ("kept_local", "kept_steps.optional"):
         __import__(name)
 with contextlib.suppress(OSError):
     open("missing.json")
+with contextlib.suppress(OSError):
+    pathlib.Path("/proc/stat").read_bytes()
 with contextlib.closing(sqlite3.connect("old.db")) as old:
     old.execute("SELECT * FROM sqlite_master")
 list(pkgutil.iter_modules(["migrations"])), list(pathlib.Path("scripts").glob("*.sql"))

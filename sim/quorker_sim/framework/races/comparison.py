@@ -3,8 +3,9 @@
 Ids, times and tokens differ in each trial, because sequences and random numbers go on, and each
 repetition of a serial order begins later. One rule covers them all. A column *varies* if the
 repetitions do not all have the same values in it. In such a column, all values count as equal,
-except NULL and those that every repetition has. No rule looks at a name or a type, and rows have no
-order. Each key or element of a JSON value or an array is a column of its own.
+except NULL, those that every repetition has, and those that a call always writes when it runs
+alone. No rule looks at a name or a type, and rows have no order. Each key or element of a JSON
+value or an array is a column of its own.
 """
 
 from __future__ import annotations
@@ -60,13 +61,14 @@ def place_of(table: str, column: Column) -> str:
 class _Mask:
     """Knows what varies in one table between the repetitions of a serial order."""
 
-    def __init__(self, repetitions: Sequence[Change]) -> None:
+    def __init__(self, repetitions: Sequence[Change], constants: Iterable[Cell] = ()) -> None:
         cells = [{*chain(*each.removed, *each.added)} for each in repetitions]
         columns = [{column for column, _ in each} for each in cells]
         self._stable = cells[0].intersection(*cells)
         self._stable_columns = columns[0].intersection(*columns)
         self.varying = {column for column, _ in cells[0].union(*cells) - self._stable}
         self._with_varying_keys = {column[:1] for column in self.varying - self._stable_columns}
+        self._stable |= {*constants}.difference(*cells)  # One that comes and goes is a random choice.
 
     def masked(self, cell: Cell) -> Cell:
         column, value = cell
@@ -85,6 +87,12 @@ def varying_places(repetitions: Sequence[Changes]) -> set[str]:
     }
 
 
+def _constants(table: str, alone: Iterable[Sequence[Changes]]) -> Iterator[Cell]:
+    for repetitions in alone:
+        first, *others = ({*chain(*each.get(table, UNCHANGED).added)} for each in repetitions)
+        yield from first.intersection(*others)
+
+
 def changed_places(changes: Changes) -> tuple[str, ...]:
     """Return the columns that were updated, and the tables whose number of rows has changed."""
     places = differences(changes, [{}], lambda _: False)
@@ -92,13 +100,17 @@ def changed_places(changes: Changes) -> tuple[str, ...]:
 
 
 def differences(
-    got: Changes, repetitions: Sequence[Changes], is_ignored: Callable[[str], bool]
+    got: Changes,
+    repetitions: Sequence[Changes],
+    is_ignored: Callable[[str], bool],
+    alone: Sequence[Sequence[Changes]] = (),
 ) -> Differences:
-    """Compare a trial with the nearest of these repetitions of one serial order."""
+    """Compare a trial with the nearest of these repetitions of one serial order. `alone` has the
+    repetitions of each call alone."""
     found = [Differences() for _ in repetitions]
     for name in sorted(name for name in {*got, *chain(*repetitions)} if not is_ignored(name)):
         serial = [each.get(name, UNCHANGED) for each in repetitions]
-        table = _Table(name, _Mask(serial), is_ignored)
+        table = _Table(name, _Mask(serial, _constants(name, alone)), is_ignored)
         firsts = [*map(serial.index, serial)]  # Equal repetitions need only one comparison.
         compared = {at: [*table.differences(got.get(name, UNCHANGED), serial[at])] for at in {*firsts}}
         for places, at in zip(found, firsts, strict=True):

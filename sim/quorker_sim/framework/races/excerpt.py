@@ -122,17 +122,20 @@ def _most_telling(
     steps: list[SqlStep], struck: SqlStep, verdict: Verdict, texts: dict[SqlStep, list[StoryEvent]]
 ) -> list[SqlStep]:
     """Prefer errors and waits, then the tables that differ, then writes, then what is near the
-    disturbance."""
+    disturbance. A read that repeats an earlier one with the same result comes last."""
+    firsts = {(step.session, *(each.text for each in texts[step])): step for step in reversed(steps)}
+    news = {*firsts.values()}
     tables = {
         word for place in verdict.differences for word in place.lower().split(".")
     } | struck.footprint.written
 
-    def rank(step: SqlStep) -> tuple[bool, bool, bool, int]:
+    def rank(step: SqlStep) -> tuple[bool, bool, bool, bool, int]:
         is_key = step is struck or len(texts[step]) > 1 or _has_failed(texts[step])
         used, written = step.footprint
         is_early_read = step.event <= struck.event and not written
         return (
             not is_key,
+            not (written or step in news),
             tables.isdisjoint(written or used),
             not (written or is_early_read),
             abs(step.event - struck.event),

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import permutations
 from typing import Final, NamedTuple
 
-from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.case import FaultKind, Step
 from quorker_sim.framework.on_programs import ProgramRun
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
@@ -15,7 +16,7 @@ from quorker_sim.framework.races.footprints import Footprint, joined
 from quorker_sim.framework.races.oracle import SerialOracle
 from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
 from quorker_sim.framework.races.serial import SerialRuns
-from quorker_sim.framework.races.statements import numbered
+from quorker_sim.framework.races.statements import SqlStep, numbered
 from quorker_sim.framework.races.tally import Tally
 from quorker_sim.framework.races.trials import Habits, Trial, Trials
 from quorker_sim.world.kernel import MS
@@ -130,15 +131,24 @@ class Explorer:
         alone, both = self._serial.alone(held), self._serial.of[held, other][0]
         as_second = (step.footprint for step in both.steps if step.at_ns >= both.calls[1].began_ns)
         footprint = joined([self._footprint(other), *as_second])
-        holds = [
-            Disturbance((held, other), FaultKind.HOLD, step.spot, nth)
+        steps = [
+            (step, nth)
             for step, nth in numbered(alone.steps)
             if alone.calls[0].covers(step)
             and not step.has_committed
             and step.footprint.conflicts_with(footprint)
         ]
-        # The first hold gives a serial order, unless the calls share state outside the database.
-        return holds if held == other or self._has_redis else holds[1:] or holds
+        if len(steps) > 1 and held != other and not self._needs_first_hold(steps[0][0], other):
+            del steps[0]
+        return [Disturbance((held, other), FaultKind.HOLD, step.spot, nth) for step, nth in steps]
+
+    def _needs_first_hold(self, first: SqlStep, other: str) -> bool:
+        """A hold before the first conflict gives a serial order, unless the call has read Redis or
+        taken a snapshot. A hold before the other call's COMMIT tries an old snapshot too, but a
+        write in autocommit mode has no COMMIT."""
+        steps = Counter(step.spot.step for step in self._serial.alone(other).steps if step.footprint.written)
+        has_autocommit = steps[Step.AFTER_COMMIT] > steps[Step.BEFORE_COMMIT]
+        return self._has_redis or (first.began_ns < first.at_ns and has_autocommit)
 
     def _interruptions(self, name: str) -> Iterator[Disturbance]:
         for step, nth in numbered(self._serial.alone(name).steps):

@@ -144,7 +144,8 @@ class SerialOracle:
                 found[str(call.answer)] = f"{call.name} ends with {call.answer}, not {wanted.answer}"
         serial = [_outcome(each, each.calls[: len(match.winners)]) for each in match.repetitions]
         found = {place: words for place, words in found.items() if not is_ignored(place)}
-        return found | differences(_outcome(trial, match.winners), serial, is_ignored)
+        alone = [[each.changes for each in self.serial.of[name,]] for name in {*self.topic}]
+        return found | differences(_outcome(trial, match.winners), serial, is_ignored, alone)
 
     def _is_accepted(self, place: str) -> bool:
         return bool(accepting((*self.plan.accept, *self.trials.habits.restless), self.topic, place))

@@ -53,7 +53,8 @@ class Races:
     Args:
         programs: The application, with at least one `Postgres`.
         calls: Sync or async functions that each make one request, or a dict of them by name. A
-            text such as "module:function" is imported in the client. Each must succeed alone.
+            text such as "module:function" is imported in the client. Each must succeed alone, and
+            open its own connection, because all run in one client.
         setup: A function that runs in a client after each start of the simulation. If it returns
             something, such as ids and cookies, each call gets a copy as its argument.
         accept: The differences that are harmless: a table, a column as in "item.likes", a number of

@@ -217,7 +217,8 @@ class Trials:
         return trial
 
     def _call(self, name: str) -> simpy.Process:
-        client, made = self._cluster.clients[len(self._trial.calls)], MadeCall(name, self._env.now)
+        """All calls come from one client, because many applications store its address."""
+        client, made = self._cluster.clients[0], MadeCall(name, self._env.now)
         self._trial.calls.append(made)
 
         def script() -> Script[None]:

@@ -43,7 +43,7 @@ def write(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path / "site-packages")
     monkeypatch.chdir(tmp_path)
     yield write
-    for name in ("till", "till.cli", "single_till"):
+    for name in ("till", "till.cli", "till.__main__", "single_till"):
         sys.modules.pop(name, None)
 
 
@@ -74,3 +74,9 @@ def test_python_runs_no_script():
 def test_an_unknown_name_is_refused():
     with pytest.raises(InvalidInput, match=r"no module tilt in .* and no such console script"):
         Programs({"web": "tilt"})
+
+
+def test_script_runs_if_the_main_module_only_defines_its_function(write):
+    write("site-packages/till/__main__.py", SCRIPT)
+    write("site-packages/till-1.dist-info/entry_points.txt", "[console_scripts]\ntill = till.__main__:main")
+    assert "script till ['migrate']" in end_of("till migrate")

@@ -3,6 +3,7 @@
 import itertools
 import json
 import random
+import socket
 import threading
 import time
 import uuid
@@ -293,3 +294,43 @@ def test_worker_that_polls_beats_and_logs_its_starts(is_atomic):
         [] if is_atomic else [["order interrupted: post.likes"]]
     )
     assert "background work compared, but never held (1): order" in search.evidence()
+
+
+def test_stored_address_of_the_client_gets_no_report():
+    def visit():
+        run("TABLE post", f"UPDATE post SET address = '{socket.gethostbyname(socket.gethostname())}'")
+
+    assert not found(visit, sql=f"{POSTS}; ALTER TABLE post ADD address text")
+
+
+def test_stale_constant_is_found_in_a_column_that_varies_in_both_orders():
+    def start():
+        run("UPDATE timer SET began = now(), due = now() + grace")
+
+    def extend():
+        began = run("SELECT began FROM timer")
+        run(f"UPDATE timer SET grace = '2h', due = timestamptz '{began}' + '2h'")
+
+    sql = "CREATE TABLE timer AS SELECT now() AS began, interval '1h' AS grace, now() AS due"
+    assert found(start, extend, sql=sql) == {"extend & start: timer.due"}
+
+
+def test_repeated_reads_do_not_push_the_writes_out_of_a_report():
+    def chatty():
+        with connect() as db:
+            likes = [db.execute("SELECT likes FROM post").fetchone()[0] for _ in range(16)][-1]
+            db.execute("UPDATE post SET likes = %s", [likes + 1])
+
+    [report] = races_of(chatty).search().reports
+    assert str(report).count("| UPDATE post SET likes = 1") == 2
+
+
+def test_snapshot_that_is_older_than_the_first_conflict_is_tried():
+    def edit():
+        run("SET TRANSACTION ISOLATION LEVEL REPEATABLE READ", "TABLE note", "UPDATE post SET id = 2")
+
+    def bump():
+        with connect(autocommit=True) as db:
+            db.execute("UPDATE post SET likes = likes + 1")
+
+    assert found(edit, bump, accept=["edit & edit: *"]) == {"bump & edit: SerializationFailure"}

@@ -189,10 +189,9 @@ def _entry_point_of(name: str) -> str:
     `python -m` can run comes first."""
     spec = _spec_of(name) if name.isidentifier() else None
     folders = None if spec is None else spec.submodule_search_locations
-    if folders is not None and PathFinder.find_spec("__main__", [*folders]):
-        return ""
+    runnable = spec if folders is None else PathFinder.find_spec(f"{name}.__main__", [*folders])
     for script in entry_points(group="console_scripts", name=name):
-        if spec is None or folders is not None or _only_defines(spec, script.module):
+        if runnable is None or _only_defines(runnable, script.module):
             return f"{script.module}:{script.attr}"
     return ""
 
@@ -206,7 +205,7 @@ def _spec_of(name: str) -> ModuleSpec | None:
 
 
 def _only_defines(spec: ModuleSpec, module: str) -> bool:
-    """Return whether this is the single file of a console script, and never calls its function."""
+    """Return whether this is the file of a console script, and never calls its function."""
     source = Path(spec.origin or "")
     return spec.name == module and source.is_file() and b"__main__" not in source.read_bytes()
 

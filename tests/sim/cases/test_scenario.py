@@ -331,6 +331,7 @@ def test_every_oracle_is_described_and_every_description_has_an_oracle() -> None
     }
     of_programs = (
         "framework/on_hosts.py",
+        "framework/races/search.py",  # docs/simulate/races.md describes its rule.
         "framework/search.py",
         "framework/seed_runs.py",
         "framework/simulation_run.py",

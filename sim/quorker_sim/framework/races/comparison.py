@@ -15,7 +15,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import cache
 from itertools import chain
-from os.path import commonprefix
 from typing import Any, Final, NamedTuple, TypeAlias
 
 Column: TypeAlias = tuple[str, ...]
@@ -166,10 +165,15 @@ class _Table:
         mine, theirs = Counter(self._compared(row)), Counter(self._compared(serial))
         for column in sorted({column for column, _ in (mine - theirs) + (theirs - mine)}):
             place, values = place_of(self._name, column), [_value_at(each, column) for each in (row, serial)]
-            skipped = max(len(commonprefix(values)) - VALUE_CHARS_MAX * 3 // 4, 0)  # noqa: RUF071  # no paths
+            skipped = max(_common_length(*values) - VALUE_CHARS_MAX * 3 // 4, 0)
             value, wanted = ("…" * bool(skipped) + _cut(each[skipped:], VALUE_CHARS_MAX) for each in values)
             where = f" (where {_row_words(row[:1])})" if row[0][0] != column else ""
             yield place, f"{place} is {value}, not {wanted}{where}"
+
+
+def _common_length(one: str, other: str) -> int:
+    shortest = min(len(one), len(other))
+    return next((at for at in range(shortest) if one[at] != other[at]), shortest)
 
 
 def _value_at(row: Row, column: Column) -> str:

@@ -86,17 +86,18 @@ def _owners(trial: Trial, names: Sequence[str]) -> Iterator[tuple[SqlStep, str]]
 
 def _texts(trial: Trial, events: Sequence[StoryEvent]) -> dict[SqlStep, list[StoryEvent]]:
     """Return the events of each statement: its waits, and its result."""
-    texts = {step: list[StoryEvent]() for step in trial.steps if not step.has_committed}
-    for step, found in texts.items():
-        for event in (events[at] for at in range(step.event, len(events))):
-            if (event.lane, event.details.get("session")) != step.session:
-                continue
-            text = event.text.removeprefix(f"{step.session[1]} ")
-            if not text.upper().startswith(("BEGIN", "START ", "IS NOTIFIED")) or " -> " in text:
-                found.append(event)
-                if not text.startswith("waits for"):
-                    break
-    return texts
+    return {step: [*_events_of(step, events)] for step in trial.steps if not step.has_committed}
+
+
+def _events_of(step: SqlStep, events: Sequence[StoryEvent]) -> Iterator[StoryEvent]:
+    for event in (events[at] for at in range(step.event, len(events))):
+        if (event.lane, event.details.get("session")) != step.session:
+            continue
+        text = event.text.removeprefix(f"{step.session[1]} ")
+        if not text.upper().startswith(("BEGIN", "START ", "IS NOTIFIED")) or " -> " in text:
+            yield event
+            if not text.startswith("waits for"):
+                return
 
 
 def _has_failed(events: Sequence[StoryEvent]) -> bool:

@@ -93,11 +93,12 @@ class Schema:
         reached, pending = set[tuple[str, bool]](), [*_uses(words, writes=False)]
         while pending:
             name, writes = use = pending.pop()
-            if use not in reached:
-                reached.add(use)
-                for kind, more in self._links.get(name, ()):
-                    if writes or kind != "write":
-                        pending += _uses(more, writes=writes and kind == "alias")
+            if use in reached:
+                continue
+            reached.add(use)
+            for kind, more in self._links.get(name, ()):
+                if writes or kind != "write":
+                    pending += _uses(more, writes=writes and kind == "alias")
         return reached
 
 

@@ -90,9 +90,9 @@ def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) 
         case M.ONE_CRASH:
             case = with_crashes(case, steps)
         case M.LOST_REPLIES if has_database:
-            case = with_lost_replies(case, AT_STEPS)
+            case = with_lost_replies(case, [*AT_STEPS])
         case M.CRASHES | M.LOST_REPLIES:
-            case = with_cuts(with_crashes(case, steps), AT_STEPS)
+            case = with_cuts(with_crashes(case, steps), [*AT_STEPS])
         case M.ONE_FAULT | M.SILENCE:
             kinds = LIKELY if mix is M.ONE_FAULT else [FaultKind.SILENT_CRASH]
             case = without_idle_faults(replace(case, plan=by_time(faults.drawn(case, kinds))))

@@ -106,7 +106,9 @@ def _news(story: Story, events: Sequence[StoryEvent]) -> list[StoryEvent]:
 def _racing_start(events: Sequence[StoryEvent]) -> set[int]:
     """Return the statements of a short start-up in which several sessions commit."""
     statements = [each for each in events if "session" in each.details]
-    writers = {each.details["session"] for each in statements if each.text.endswith(("COMMIT", "commits"))}
+    writers = {
+        str(each.details["session"]) for each in statements if each.text.endswith(("COMMIT", "commits"))
+    }
     return {each.number for each in statements if len(writers) > 1 and len(statements) <= START_MAX}
 
 

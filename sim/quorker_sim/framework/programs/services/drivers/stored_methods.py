@@ -42,16 +42,17 @@ def refuse_stored_methods() -> None:
             )
 
 
-def _instances_of(one: object, other: object) -> list[Any]:
+def _instances_of(one: Any, other: Any) -> list[Any]:
     return [each for each in gc.get_objects() if type(each) is one or type(each) is other]
 
 
 def _may_be_bound(pq: Any) -> bool:
     """Return whether anything but the compiled class refers to one of its functions."""
-    if pq.__impl__ not in ("binary", "c") or not vars(pq.PGconn).keys() >= OF_PSYCOPG:
+    members: Mapping[str, Any] = pq.PGconn.__dict__
+    if pq.__impl__ not in ("binary", "c") or not members.keys() >= OF_PSYCOPG:
         return True
     alone = _references({"": lambda: None}, "")
-    return any(_references(vars(pq.PGconn), name) != alone for name in OF_PSYCOPG)
+    return any(_references(members, name) != alone for name in OF_PSYCOPG)
 
 
 def _references(members: Mapping[str, Any], name: str) -> int:

@@ -212,14 +212,16 @@ UNSAFE = re.compile(
 def test_payloads_are_never_unpickled_or_executed() -> None:
     """No source file can turn bytes into code. The one exception only compares the bytecode that
     Python has already imported with its source."""
+    allowed = "sim/quorker_sim/framework/programs/services/kept/loaded_code.py", "SourcelessFileLoader"
     sources = (path for root in SOURCE_ROOTS for path in (ROOT / root).rglob("*.py"))
     found = [
         f"{relative(path)}:{number}"
         for path in sources
         for number, line in enumerate(path.read_text().splitlines(), 1)
-        if UNSAFE.search(line.split("#")[0]) and not line.lstrip().startswith(('"', "'", "`"))
+        for unsafe in UNSAFE.finditer(line.split("#")[0])
+        if not line.lstrip().startswith(('"', "'", "`")) and (relative(path), unsafe[0]) != allowed
     ]
-    assert not [each for each in found if "services/kept/loaded_code.py:" not in each]
+    assert not found
 
 
 def test_signatures_of_users_functions_are_read_in_one_place() -> None:

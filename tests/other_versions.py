@@ -11,11 +11,11 @@ from __future__ import annotations
 
 import os
 import re
+import runpy
 import subprocess
 import sys
 import tomllib
 from collections.abc import Iterator
-from glob import glob
 from pathlib import Path
 from typing import Final
 
@@ -47,12 +47,11 @@ def lowest_versions(*, only_with_marker: bool) -> list[str]:
 
 def find_python(version: str) -> str | None:
     """Return the interpreter of this version, from the PATH or from pyenv."""
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv"))
-    installed = sorted(str(pyenv / each) for each in glob(f"versions/{version}.*/bin/python", root_dir=pyenv))
-    for python in (version if "/" in version else f"python{version}", *installed):
+    candidates = runpy.run_path(str(ROOT / "sim/quorker_sim/campaign/pythons.py"))["python_candidates"]
+    for python in [version] if "/" in version else candidates(version):
         try:
             subprocess.run([python, "-c", ""], check=True, capture_output=True)
-        except (OSError, subprocess.CalledProcessError):  # a pyenv shim may point to a missing Python
+        except (OSError, subprocess.CalledProcessError):
             continue
         return python
     return None

@@ -8,13 +8,10 @@ from __future__ import annotations
 
 import json
 import os
-import shutil
 import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from glob import glob
-from pathlib import Path
 from typing import Final
 
 from quorker_core.packing import Decoded
@@ -23,6 +20,7 @@ from quorker_sim.campaign.interpreter import (
     ask,
     environment,
 )
+from quorker_sim.campaign.pythons import python_candidates
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import expand
 from quorker_sim.cases.replay import case_of, token_of
@@ -104,7 +102,7 @@ def interpreters() -> list[str]:
     simulator."""
     found = {".".join(map(str, sys.version_info[:2])): sys.executable}
     for version in VERSIONS:
-        for candidate in _candidates(version):
+        for candidate in python_candidates(version):
             if version not in found and _can_run(candidate):
                 found[version] = candidate
     return list(found.values())
@@ -118,16 +116,6 @@ def everywhere() -> list[Interpreter]:
         *(Interpreter(mine, seed) for seed in HASH_SEEDS),
         *(Interpreter(other, HASH_SEEDS[-1]) for other in others),
     ]
-
-
-def _candidates(version: str) -> Iterator[str]:
-    on_path = shutil.which(f"python{version}")
-    if on_path is not None:
-        yield on_path
-    pyenv = Path(os.environ.get("PYENV_ROOT", Path.home() / ".pyenv")) / "versions"
-    # Unlike `Path.glob`, this skips a folder that belongs to another user.
-    for folder in sorted(glob(f"{version}.*", root_dir=pyenv), reverse=True):
-        yield str(pyenv / folder / "bin" / "python")
 
 
 def _can_run(python: str, code: str = PROBE) -> bool:

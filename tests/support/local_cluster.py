@@ -18,6 +18,7 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import Command, decode
 from quorker_core.member.log_time import batch_in
+from quorker_core.member.upgrade import finish
 from quorker_core.raft.messages import NOBODY
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.member.config import NodeConfig
@@ -42,6 +43,7 @@ class LocalCluster:
         self.configs = {config.node_id: config for config in configs}
         self._nursery = nursery
         self._runs: dict[int, _Run] = {}
+        self._is_new = True  # No member has started on an existing directory.
 
     # ------------------------------------------------------------------ life
 
@@ -76,6 +78,7 @@ class LocalCluster:
 
     async def _run(self, number: int, *, task_status: trio.TaskStatus[None]) -> None:
         run: _Run | None = None
+        self._is_new &= not self.configs[number].data_dir.exists()
         try:
             async with open_node(self.configs[number]) as node:
                 run = self._runs[number] = _Run(node)
@@ -118,7 +121,8 @@ class LocalCluster:
         return self[number] if known and self[number].is_leader else None
 
     async def elect(self, number: int) -> Node:
-        """Makes this member the leader at once. All members have sessions then."""
+        """Makes this member the leader at once. All members have sessions then, and a new cluster
+        whose members all run has reached its level."""
         node = self[number]
 
         def leads() -> bool:
@@ -135,7 +139,17 @@ class LocalCluster:
 
         await wait_until(leads, f"node {number} leads")
         await wait_until(lambda: all(node.session_id for node in self.nodes), "all have sessions")
+        if self._is_new and self.running == sorted(node.replica.raft.configuration.members()):
+            await self._reach_level(node)
         return await self.wait_leader()
+
+    async def _reach_level(self, leader: Node) -> None:
+        level = min(node.member.upgrade.supports for node in self.nodes)
+        if leader.replica.store.level < level and leader.member.upgrade.waits_ms():
+            await leader.submit(finish(level))  # Only the very first leader raises it without waiting.
+        await wait_until(
+            lambda: all(node.replica.store.level >= level for node in self.nodes), f"all are at level {level}"
+        )
 
     async def wait_followers(self) -> tuple[Node, list[Node]]:
         """Return the leader and the other members."""

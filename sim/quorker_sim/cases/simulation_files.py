@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import importlib
 import os
+from collections.abc import Mapping
 from pathlib import Path
 from types import ModuleType
 from typing import Final
@@ -28,6 +29,12 @@ def reference_to(file: Path, name: str, folder: Path = Path()) -> str:
     except ValueError:  # On Windows, no relative path leads to another drive.
         path = file.absolute().as_posix()
     return path if name == DEFAULT_NAME else f"{path}:{name}"
+
+
+def variable_of(value: object, variables: Mapping[str, object]) -> tuple[Path, str] | None:
+    """Return the file of a module with these variables, and the name that `value` has there."""
+    names, file = [name for name, each in variables.items() if each is value], variables.get("__file__")
+    return (Path(str(file)), names[0]) if names and file else None
 
 
 def moved(reference: str, source: Path, target: Path) -> str:

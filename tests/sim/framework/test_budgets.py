@@ -396,3 +396,10 @@ def test_imports_that_take_most_of_the_time_give_a_warning(checking, monkeypatch
 @pytest.mark.filterwarnings("error::quorker_sim.SimulationWarning")
 def test_message_of_a_failure_may_differ_between_processes(checking):
     assert checking("assert seed != 2, os.getpid()").search(4, jobs=2).failure.case.seed == 2
+
+
+def test_time_limit_keeps_the_real_clock_while_a_run_replaces_it(monkeypatch):
+    monkeypatch.setattr(seed_runs, "time", module := SimpleNamespace(monotonic=itertools.count().__next__))
+    is_late = seed_runs.stop_after(2)
+    module.monotonic = lambda: 1000
+    assert [is_late(), is_late()] == [False, True]

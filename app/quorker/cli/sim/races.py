@@ -15,7 +15,7 @@ from quorker_sim.cases.simulation_files import DEFAULT_NAME, import_file, split
 from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.framework.seed_runs import Budget
 from quorker_sim.framework.tracebacks import traceback_lines
-from quorker_sim.world.violation import Violation
+from quorker_sim.world.violation import Violation, plain_name
 
 if TYPE_CHECKING:
     from quorker_sim import Races, RaceSearch
@@ -61,7 +61,8 @@ def _report(
         search = run()
     except Violation as violation:
         cause = traceback_lines(violation.__cause__) if violation.__cause__ else ()
-        print_result(output, {"wrong": str(violation), "reports": []}, f"the run breaks {violation}", *cause)
+        verdict = f'the run breaks the rule "{plain_name(violation.oracle)}": {violation.detail}'
+        print_result(output, {"wrong": str(violation), "reports": []}, verdict, *cause)
         return EXIT_REFUSED
     document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}
     lines = str(search).splitlines()

@@ -64,7 +64,8 @@ class State:
             return {}
         store = self._deployment.log.store
         periodic = {each.job.task for each in store.recurring.values()}
-        tasks = self._run.ended_tasks | {job.id: job.spec.task for job in store.jobs.values()}
+        tasks = {job: task for job, (task, _) in self._run.ended_jobs.items()}
+        tasks |= {job.id: job.spec.task for job in store.jobs.values()}
         return {job: task for job, task in tasks.items() if task not in periodic}
 
     def unrestored(self) -> Iterator[tuple[str, str]]:

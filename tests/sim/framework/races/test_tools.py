@@ -137,6 +137,15 @@ def test_command_line(tmp_path):
 
 @pytest.mark.slow
 @needs_postgres
+def test_command_names_the_rule_that_a_program_breaks(tmp_path):
+    (tmp_path / "web.py").write_text("import subprocess\nsubprocess.run(['true'])")
+    (tmp_path / "likes.py").write_text(FILE.replace('{"db"', '{"web": "web.py", "db"'))
+    printed = python(tmp_path, "quorker sim test likes.py").stdout
+    assert printed.startswith('the run breaks the rule "programs stay in the simulation": ')
+
+
+@pytest.mark.slow
+@needs_postgres
 def test_pytest_saves_the_reports_and_says_what_a_pass_has_tried(tmp_path):
     (tmp_path / "test_likes.py").write_text(FILE)
     lines = python(tmp_path, "pytest --quorker-time 1ms").stdout.splitlines()

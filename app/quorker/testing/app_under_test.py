@@ -87,7 +87,7 @@ class AppUnderTest:
             outbox.tables_of_test.clear()
         self._was_under_test, self._app.is_under_test = self._app.is_under_test, True
         connection = self._memory.connect("testing")
-        self._gateway = MemoryGateway(self._memory, connection, self)
+        self._gateway = MemoryGateway(self._memory, connection, self, self._served_queues)
         self._app.add_gateway(self._gateway)
         self._app.on_declared = self._declare_at_once
         declare(self._app, connection, self._declared)
@@ -188,7 +188,7 @@ class AppUnderTest:
             raise InvalidInput(f"limit is {limit}: allow at least one attempt")
         declare(self._app, gateway.connection, self._declared)
         result_bytes_max = result_limit(self._app)
-        queues = self._app.task_queues if self._queues is None else self._queues
+        queues = self._served_queues()
         until_lt = None if ms is None else self._memory.lt + ms
         self._is_draining = True
         try:
@@ -197,6 +197,9 @@ class AppUnderTest:
             raise sole_member(group) from None
         finally:
             self._is_draining = False
+
+    def _served_queues(self) -> tuple[str, ...]:
+        return self._app.task_queues if self._queues is None else self._queues
 
     def _relay(self) -> None:
         if not self._is_draining:  # A running job may be inside a transaction.

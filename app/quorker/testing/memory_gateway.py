@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextvars import ContextVar
 from functools import partial
 from typing import Protocol
 
 import trio
 
+from quorker.client.blockers import PendingInTest
 from quorker.client.gateway import (
     HoldLock,
     QueryRequest,
@@ -67,15 +69,22 @@ class Drains(Protocol):
 
 class MemoryGateway:
     """Sends the requests of a test to the in-memory store. Async jobs share a thread, and can wait
-    for each other."""
+    for each other. `served` returns the queues whose jobs the test runs."""
 
     lending_helpers = ("task",)  # No other job runs while sync code waits.
 
-    def __init__(self, memory: MemoryStore, connection: MemoryConnection, drains: Drains) -> None:
+    def __init__(
+        self,
+        memory: MemoryStore,
+        connection: MemoryConnection,
+        drains: Drains,
+        served: Callable[[], tuple[str, ...]] = tuple,
+    ) -> None:
         self.cluster = f"test store at {id(memory):#x}"
         self._memory = memory
         self.connection = connection
         self._drains = drains
+        self._served = served
 
     async def request(self, request: Request) -> Decoded:
         request = as_received(request)
@@ -156,8 +165,9 @@ class MemoryGateway:
                 f"job {request.job_id} has not finished, and in a test nothing else runs while a sync task does: "
                 f"it cannot wait for another job there"
             )
-        raise JobPending(
-            f"job {request.job_id} has not finished, and nothing more runs unless time passes: advance(...) and drain()"
+        raise PendingInTest(
+            f"job {request.job_id} has not finished, and nothing more runs unless time passes: advance(...) and drain()",
+            self._served(),
         )
 
     def _take_lock(self, lock: LockRequest) -> GrantedLock:

@@ -162,6 +162,22 @@ def test_result_that_cannot_be_encoded_is_a_failure(app: App, quorker: AppUnderT
         give_an_object.enqueue(1)  # type: ignore[call-arg]  # pyright: ignore[reportCallIssue]  # wrong on purpose
 
 
+@pytest.mark.parametrize("queues", [None, ["mail"]])
+def test_pending_job_lacks_a_worker_only_if_the_test_does_not_serve_its_queue(
+    app: App, queues: list[str] | None
+) -> None:
+    @app.task
+    def noop() -> None: ...
+
+    served, other = ("mail", "default") if queues else ("default", "mail")
+    with app.testing(queues=queues):
+        for wait in (lambda job: job.result(), lambda job: app.results([job])):
+            with pytest.raises(JobPending, match=r"The job is scheduled for [^.]*\.$"):
+                wait(noop.using(queue=served, delay=60).enqueue())
+            with pytest.raises(JobPending, match=f"No worker takes jobs from queue {other}"):
+                wait(noop.using(queue=other).enqueue())
+
+
 def test_waiting_for_a_result_runs_the_jobs(app: App, quorker: AppUnderTest) -> None:
     @app.task
     def noop() -> int:

@@ -164,7 +164,9 @@ def open_world(
     app.load_imports()
     with ExitStack() as patches:
         world = World(app, simulation, connection, patches, seen)
-        of_test = MemoryGateway(simulation.memory, connection, RunsJobs(False, world.run))
+        of_test = MemoryGateway(
+            simulation.memory, connection, RunsJobs(False, world.run), lambda: app.task_queues
+        )
         gateway = WorldGateway(of_test)
         app.add_gateway(gateway)
         patches.callback(app.remove_gateway, gateway)

@@ -15,7 +15,7 @@ from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_core.jobs.kernel.job_table import JobIndex
 from quorker_core.jobs.records.job_map import JobMap
 from quorker_core.jobs.records.jobs import Job
-from quorker_core.jobs.records.lifecycle import FAILED, STATES
+from quorker_core.jobs.records.lifecycle import ENQUEUED, FAILED, PROCESSING, STATES
 from quorker_core.jobs.records.ordered import OrderedIds, OrderedRows
 from quorker_core.jobs.records.retention import Expiry, Retention
 
@@ -29,7 +29,8 @@ class Listings(JobIndex):
     expiring.
 
     `states` lists job ids in the order in which they entered each state. `tasks`, `tags` and
-    `batches` list them in order of creation.
+    `batches` list them in order of creation. `due_retries` lists the enqueued and running jobs that
+    have failed before.
 
     A pinned job does not expire. `fetched` counts the storage API calls that hold a job, and
     `read_later` counts the continuations and durable jobs that may read a job or a batch.
@@ -46,6 +47,7 @@ class Listings(JobIndex):
         self._task_names: OrderedRows[tuple[str]] = OrderedRows()
         self._tags: dict[str, OrderedIds] = {}
         self._batches: dict[str, OrderedIds] = {}
+        self._due_retries = OrderedIds()
         self.fetched: dict[str, int] = {}
         self.read_later: dict[str, int] = {}
         self.pinned_members: dict[str, dict[str, Retention]] = {}
@@ -77,6 +79,11 @@ class Listings(JobIndex):
         self.update()
         return self._batches
 
+    @property
+    def due_retries(self) -> OrderedIds:
+        self.update()
+        return self._due_retries
+
     def count(self, state: str) -> int:
         listing = self.states.get(state)
         return len(listing) if listing else 0
@@ -98,10 +105,14 @@ class Listings(JobIndex):
             is_same_job = old is not None and new is not None and new.created == old.created
             if old is not None and old.current is not None:
                 left[old.current.name][old.order] = job_id
+                if old.failures and old.current.name in (ENQUEUED, PROCESSING):
+                    self._due_retries.remove(old.order)
             if old is not None and not is_same_job:
                 removed.append(old)
             if new is not None and new.current is not None:
                 states[new.current.name][new.order] = new.id
+                if new.failures and new.current.name in (ENQUEUED, PROCESSING):
+                    self._due_retries.put(new.order, new.id)
             if new is not None and not is_same_job:
                 created.append(new)
         _remove(self._states, left, kept=STATES)

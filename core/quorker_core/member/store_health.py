@@ -8,7 +8,7 @@ Queues take turns; see `QueueRotation`.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Final, NamedTuple
 
@@ -25,7 +25,7 @@ from quorker_core.jobs.schedules.skipping import skipping_of
 from quorker_core.jobs.store import JobStore
 from quorker_core.jobs.tenants.limiters import FairQueue
 from quorker_core.member import findings as kinds
-from quorker_core.member.failing_tasks import failing_task_findings
+from quorker_core.member.failing_tasks import Suspect, failing_task_findings
 from quorker_core.member.findings import Finding, first_findings
 from quorker_core.member.hung_workers import hung_worker_findings
 from quorker_core.member.last_backup import last_backup_in
@@ -91,9 +91,14 @@ class QueueRotation:
         return [store.queues[name] for name in sorted({*self.reported, *turn}) if name in store.queues]
 
 
-def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None = None) -> list[Finding]:
+def store_findings(
+    store: JobStore,
+    now_wt: int,
+    rotation: QueueRotation | None = None,
+    confirms: Callable[[Suspect], bool] | None = None,
+) -> list[Finding]:
     """Return the findings that the state of the store shows at this wall time. Without a
-    `rotation`, all queues are checked at once."""
+    `rotation`, all queues are checked at once. `confirms` is passed to `failing_task_findings`."""
     queues = rotation.take(store) if rotation else [*store.queues.values()]
     of_queues = [*_first_of_each_kind(_queues(store, queues, now_wt))]
     restored = [queue.name for queue in queues if queue.author == PAUSED_BY]
@@ -103,7 +108,7 @@ def store_findings(store: JobStore, now_wt: int, rotation: QueueRotation | None 
     return [
         *_first_of_each_kind(chain(_capacity(store), of_queues, _jobs(store), _schedules(store), of_restore)),
         *_first_of_each_kind(hung_worker_findings(store)),
-        *failing_task_findings(store, SUBJECTS_MAX),
+        *failing_task_findings(store, SUBJECTS_MAX, confirms),
         *_skipping_schedules(store, now_wt),
         *rule_findings(store, SUBJECTS_MAX),
         *_backup(store, now_wt),

@@ -7,7 +7,7 @@ import time
 from contextlib import suppress
 from dataclasses import fields, replace
 from pathlib import Path
-from unittest.mock import ANY, AsyncMock
+from unittest.mock import ANY, AsyncMock, Mock
 
 import pytest
 import trio
@@ -18,6 +18,7 @@ from quorker.admin.members import read_findings
 from quorker.machines import MachineConnection, StateMachine
 from quorker.telemetry.monitor import Monitor
 from quorker_core.errors import Busy, OutOfSpace, Rejected
+from quorker_core.history.database import HistoryUnavailable
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member import clocks, disk_trouble, silence, store_health
@@ -595,6 +596,44 @@ async def test_schedule_whose_key_is_held_after_an_error_is_reported(operator, n
         await node.submit(c.EndRun(job_id, grant.token, "quarantine", reason="its code has changed"))
         finding = await operator.sees("schedule_skipping")
         assert "its code has changed" in await operator.carries_out(finding, "`quorker job show {}` prints")
+
+
+async def test_history_decides_whether_a_task_of_a_busy_cluster_keeps_failing(operator, node, monkeypatch):
+    async def run_jobs(task, count, failing):
+        job = c.NewJob(task, retry=c.RetryPolicy(1, (10**9,)))
+        await node.submit(c.EnqueueJobs((job,) * count))
+        async with working(node, count) as worker:
+            grants = await receive(worker, count)
+            for grant in grants[:failing]:
+                await node.submit(c.FailJob(grant.job_id, grant.token, "OSError", "", ""))
+            for grant in grants[failing:]:
+                worker.complete_nowait(grant, b"")
+            await worker.wait_reported()
+
+    def reported(findings):
+        return {each.subject for each in findings if each.code == "task_keeps_failing"}
+
+    monkeypatch.setattr(job_history, "VERDICT_SECONDS", 60)
+    await node.submit(c.ConfigureHistory(memory_jobs=40))
+    for batch in (("mail", 30, 10), ("other", 200, 0), ("pay", 10, 10)):
+        await run_jobs(*batch)
+    assert reported(store_health.store_findings(node.replica.store, 0)) == {"mail", "pay"}
+    assert reported(await read_findings(node)) == {"pay"}
+    await run_jobs("export", 10, 10)
+    await wait_until(lambda: reported(node.findings()) == {"pay", "export"}, "a verdict without a query")
+    monkeypatch.setattr(node.job_history.archive.database, "scan", Mock(side_effect=HistoryUnavailable))
+    assert reported(await read_findings(node)) == {"mail", "pay", "export"}
+
+
+async def test_due_retries_are_reported_and_can_be_listed(operator, node):
+    async with working(node, 10) as worker:
+        ids = await node.submit(c.EnqueueJobs((c.NewJob("pay", retry=c.RetryPolicy(1, (0,))),) * 10))
+        *_, new = await node.submit(c.EnqueueJobs((c.NewJob("pay"),) * 20))
+        for grant in await receive(worker, 10):
+            worker.fail_nowait(grant, "OSError", "no key", "")
+        await operator.sees("task_keeps_failing")
+        listed = (await operator.run("job ls --task pay --exception OSError")).out
+        assert (ids[0] in listed, new in listed) == (True, False)
 
 
 async def test_task_that_keeps_failing_is_reported_and_only_its_retries_are_run(operator, node):

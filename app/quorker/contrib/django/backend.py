@@ -67,9 +67,10 @@ class QuorkerBackend(BaseTaskBackend):
 
     A member, or a client with `workers`, also starts in the background after the first request of
     each server process, if INSTALLED_APPS has `quorker.contrib.django`. If the start fails, the
-    process logs the error and tries again, and pages are served meanwhile. Requests of Django's
-    test client, and requests under `manage.py test` or pytest, start nothing. Neither do requests
-    during an import, such as a warm-up in `wsgi.py`, so do not run your server from an import.
+    process logs the error once and keeps trying, and pages are served meanwhile. Requests of
+    Django's test client, and requests in a simulation or under `manage.py test` or pytest, start
+    nothing. Neither do requests during an import, such as a warm-up in `wsgi.py`, so do not run
+    your server from an import.
 
     `retry` and `timeout` are the defaults for Django's tasks, which `task_options` overrides.
     `timeout` limits each attempt. Without `retry`, tasks are not retried, as with Django's own
@@ -138,16 +139,8 @@ class QuorkerBackend(BaseTaskBackend):
     def open_connection(self, *, even_as_client: bool = True) -> None:
         """Open the connection of this process, unless the App is connected or `open` is not set.
         Without `even_as_client`, open only a member or a worker."""
-        if self.app.is_connected:
-            return
-        if self.app not in _connections:
-            connection = self.new_connection()
-            if connection is None:
-                return
-            # If several threads get here at once, `setdefault` makes them share one connection.
-            _connections.setdefault(self.app, PerProcessConnection(self.app, connection))
-        if even_as_client or not _connections[self.app].only_connects:
-            _connections[self.app].open()
+        if (opener := opener_of(self)) and (even_as_client or not opener.only_connects):
+            opener.open()
 
     async def _aopen_connection(self) -> None:
         if not self.app.is_connected:
@@ -258,6 +251,16 @@ def _mistake_in(options: Mapping[str, Any]) -> str:
     if not isinstance(options.get("enqueue_on_commit", False), bool):
         return f"'enqueue_on_commit' is {options['enqueue_on_commit']!r}, but must be True or False"
     return ""
+
+
+def opener_of(backend: QuorkerBackend) -> PerProcessConnection | None:
+    """Return what opens the backend's connection, or None if there is nothing to open."""
+    if backend.app.is_connected:
+        return None
+    if backend.app not in _connections and (connection := backend.new_connection()) is not None:
+        # If several threads get here at once, `setdefault` makes them share one connection.
+        _connections.setdefault(backend.app, PerProcessConnection(backend.app, connection))
+    return _connections.get(backend.app)
 
 
 def configured_backends() -> Iterator[QuorkerBackend]:

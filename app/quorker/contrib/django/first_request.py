@@ -21,8 +21,10 @@ from typing import Final
 
 from django.core.signals import request_finished
 
-from quorker.contrib.django.backend import configured_backends
+from quorker.contrib.django.backend import configured_backends, opener_of
 from quorker.runtime.django_connections import close_django_connections
+from quorker.runtime.unsupported import green_threads_problem
+from quorker_transport.machine import REAL, this_machine
 
 logger = logging.getLogger("quorker.django")
 RETRY_SECONDS_MAX: Final = 300
@@ -37,6 +39,8 @@ def start_after_first_request() -> None:
 
 def _on_request_finished(sender: object, **_: object) -> None:
     """`sender` is the handler's class, or None for a response of Django's test client."""
+    if this_machine() is not REAL:  # A simulation connects the App and runs the workers itself.
+        return
     if os.getpid() in _starters or sender is None or _is_in_test() or _is_in_import():
         return
     thread = threading.Thread(target=_start, name="quorker-start", daemon=True)
@@ -63,25 +67,38 @@ def _is_in_test() -> bool:
 
 
 def _start() -> None:
-    seconds = 1
-    while not _try_to_start(seconds):
+    seconds, logged = 1, set[tuple[int, type]]()
+    while not _try_to_start(logged):
         time.sleep(seconds)
         seconds = min(2 * seconds, RETRY_SECONDS_MAX)
 
 
-def _try_to_start(retry_seconds: int) -> bool:
+def _try_to_start(logged: set[tuple[int, type]]) -> bool:
+    """Return False if the start must be tried again. Each type of error is logged once. An error of
+    the function `open` itself is only a warning, because the process may be a mere client."""
+    level = logging.WARNING
     try:
         for backend in configured_backends():
-            if backend.options.get("open"):
+            level = logging.WARNING
+            if backend.options.get("open") and opener_of(backend):
+                level = logging.ERROR
                 backend.open_connection(even_as_client=False)
-    except Exception:
-        logger.exception(
-            "the connection in the setting TASKS cannot be opened, so this process runs no jobs: trying "
-            "again in %g s",
-            retry_seconds,
-        )
+    except Exception as error:  # it is logged with its traceback
+        if problem := green_threads_problem():
+            logger.warning("this process runs no jobs, and requests that use quorker will fail: %s", problem)
+            return True
+        if (level, type(error)) not in logged:
+            logged.add((level, type(error)))
+            logger.log(
+                level,
+                "the connection in the setting TASKS cannot be opened. If it is a member or has workers, "
+                "they start when a later attempt succeeds. This error is logged only once",
+                exc_info=True,
+            )
         return False
     finally:
         close_django_connections()  # An imported module may have made a query.
         _has_tried.set()
+    if logged:
+        logger.info("the connection in the setting TASKS no longer fails")
     return True

@@ -196,10 +196,12 @@ from pathlib import Path
 from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
+from quorker.contrib.django import first_request
 from quorker.contrib.django.outbox import Outbox
 from quorker.contrib.django_app import app
 
 outbox, invoice = Outbox(app), Path("/data/invoice")
+first_request._is_in_test = lambda: False  # as under `quorker sim replay`
 
 
 @app.task
@@ -208,6 +210,7 @@ def write_invoice() -> None:
 
 
 def order(request):
+    assert not first_request._starters, "a simulated request has started a thread"
     existed = invoice.exists()
     with transaction.atomic():
         outbox.add(write_invoice)

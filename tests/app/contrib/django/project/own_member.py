@@ -1,10 +1,12 @@
 """A site that is its own member. `test_first_request.py` runs the function that argv names."""
 
 import asyncio
+import logging
 import runpy
 import sys
 import threading
 from pathlib import Path
+from types import SimpleNamespace
 
 import django
 import httpx2
@@ -19,6 +21,7 @@ from django.test.utils import setup_test_environment
 from django.urls import path
 
 from quorker import App
+from quorker.contrib.django import first_request
 from quorker.contrib.django.outbox import Outbox
 
 SECONDS = 60
@@ -81,6 +84,28 @@ def slow_and_failing_start():
     get_page()
     has_pages.set()
     require_jobs()
+
+
+def repeated_failures():
+    """`open` fails three times, and then the member's start does."""
+
+    def sleep(seconds):
+        if seconds == 32:
+            Path("data").unlink()
+
+    logging.basicConfig()
+    first_request.time = SimpleNamespace(sleep=sleep)
+    Path("data").touch()
+    openers.extend([lambda _: {}["ADDRESS"]] * 3)
+    get_page()
+    require_jobs()
+
+
+def gevent():
+    sys.modules["gevent.monkey"] = SimpleNamespace(is_module_patched=lambda _: True)
+    first_request.time = None  # A wait for another attempt would raise.
+    get_page()
+    require_no_connection()
 
 
 def pool():

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Sequence
+from math import ceil
 from typing import Annotated, Final
 
 from quorker.admin import reads
@@ -64,6 +65,11 @@ def retry_groups(*, exact: bool = False) -> Operation[RetryGroups]:
     groups = [_group(*key, messages[key], round(counts[key])) for key in sorted(counts)]
     groups.sort(key=lambda group: -group.jobs)
     return RetryGroups(groups=groups, total=round(sum(counts.values())), is_exact=is_exact)
+
+
+def is_rough(jobs: int, found: RetryGroups) -> bool:
+    """Return whether an estimate may rest on a single page, and so be many times too high."""
+    return not found.is_exact and jobs <= ceil(found.total * ROWS_AT_A_TIME / EXAMINED_MAX)
 
 
 def retries_text(found: RetryGroups) -> str:

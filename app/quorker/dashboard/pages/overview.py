@@ -12,6 +12,7 @@ from starlette.responses import Response
 
 from quorker.admin import kinds, reads
 from quorker.admin.activity import ALL_JOBS
+from quorker.admin.members import read_findings
 from quorker.admin.rows import QueueView
 from quorker.admin.search import JobSearch, search_page
 from quorker.admin.search_language import with_term
@@ -21,7 +22,7 @@ from quorker.dashboard.pages.pausing import QUEUE_PAUSING
 from quorker.dashboard.pages.rendering import ROWS, one_page, page
 from quorker.dashboard.routing import SiteRequest, route
 from quorker.dashboard.sources import TASK_SAMPLE
-from quorker_core.member.findings import Finding
+from quorker_core.member.findings import TASK_KEEPS_FAILING, Finding
 
 QUEUES_SHOWN: Final = 10
 FINDINGS_SHOWN: Final = 3  # The overview shows this many health warnings of each kind.
@@ -91,9 +92,11 @@ async def tasks(request: SiteRequest) -> Response:
     if name := request.parameter("name"):
         return await _task(request, name)
     rows = await request.run(reads.tasks(ROWS, request.parameter("start")))
+    findings = await read_findings(request.connection)
     return await page(
         request,
         "tasks.html",
+        failing={each.subject for each in findings if each.code == TASK_KEEPS_FAILING.code},
         rows=rows,
         stats={row.task: await request.sources.task_stats.get(row.task) for row in rows},
         retries=await request.sources.retries.get(None),

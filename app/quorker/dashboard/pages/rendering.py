@@ -13,6 +13,7 @@ from starlette.responses import HTMLResponse, RedirectResponse, Response
 
 from quorker.admin import reads
 from quorker.admin import text as texts
+from quorker.admin.retries import is_rough
 from quorker.admin.rows import QueueView
 from quorker.dashboard.guard import may_act, may_administer
 from quorker.dashboard.pages.quorum import quorum_of, survives
@@ -94,6 +95,7 @@ GLOBALS: Final[dict[str, Any]] = {
         texts.dates_text,
         texts.detail_fields,
         is_late,
+        is_rough,
         texts.lock_end,
         managing_app,
         texts.queue_shares,

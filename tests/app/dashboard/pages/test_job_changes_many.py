@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorker.admin import bulk
+from quorker.dashboard.pages import job_changes
 
 pytestmark = pytest.mark.slow
 
@@ -56,7 +57,7 @@ async def test_long_bulk_change_continues_over_several_requests(shop, open_dashb
         jobs = await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(10)])
         shown = see((await browser.get("/jobs/*/cancel?all=on&q=state:enqueued")).text)
         shown = await press(browser, see, shown)
-        assert "Cancelled 4 of 10 jobs" in shown.text
+        assert "Cancelled 4 of 10 jobs Keep this page open" in shown.text
         await jobs[0].acancel()
         seen = [shown.text]
         while "Continue" in shown.text:
@@ -67,6 +68,20 @@ async def test_long_bulk_change_continues_over_several_requests(shop, open_dashb
         assert audit.count("Cancel: 4 jobs matching state:enqueued") == 2
         assert "Cancel: 1 job matching state:enqueued" in audit
         assert set(await states_of(jobs)) == {"Deleted"}
+
+
+@pytest.mark.trio
+async def test_progress_has_no_total_after_an_incomplete_count(shop, open_dashboard, see, monkeypatch):
+    monkeypatch.setattr(job_changes, "COUNT_SECONDS", 0)
+    monkeypatch.setattr(bulk, "STEP_SECONDS", 0)
+    monkeypatch.setattr(bulk, "ROWS_AT_A_TIME", 4)
+    async with open_dashboard(workers=0) as browser:
+        await shop.aenqueue_many([shop.tasks["welcome"].call(number) for number in range(2500)])
+        asked = see((await browser.get("/jobs/*/cancel?all=on&q=state:enqueued -task:other")).text)
+        assert "Cancel at least" in asked.text
+        shown = await press(browser, see, asked)
+        assert "Cancelled 4 jobs so far Keep this page open" in shown.text
+        assert "progress" not in dict(shown.tags)
 
 
 @pytest.mark.trio

@@ -73,6 +73,7 @@ async def test_pages_groups_and_searches_agree_on_what_a_retry_is(open_incident,
             "/tasks?name=pay": "12 jobs will retry after TimeoutError in pay <b>no</b>",
             "/jobs?q=state:retrying": "14 retrying jobs",
             "/jobs/*/delete?q=state:retrying&all=on": "Delete 14 jobs",
+            "/jobs/*/run?q=state:retrying&all=on": "uses one of its remaining attempts",
         }.items():
             assert text in see((await browser.get(path)).text).text
 
@@ -120,3 +121,19 @@ async def test_many_retries_are_estimated_from_a_bounded_sample(open_embedded, m
             read.clear()
             got = await run(connection, retries.retry_groups(exact=exact))
             assert ([each.jobs for each in got.groups], got.is_exact, len(read)) == (counts, exact, examined)
+
+
+async def test_pages_show_no_misleading_figures(open_embedded, monkeypatch, see):
+    monkeypatch.setattr(retries, "EXAMINED_MAX", 20)
+    monkeypatch.setattr(retries, "ROWS_AT_A_TIME", 2)
+    async with open_embedded() as (browser, connection):
+        await connection.submit(c.EnqueueJobs((c.NewJob("pay"),)))
+        async with connection.worker(("default",), 1, ignore_cancel) as worker:
+            (grant,) = await receive(worker, 1)
+            await connection.submit(c.CompleteJob(grant.job_id, grant.token))
+        await fail(connection, "mail", "OSError", 2)
+        await fail(connection, "pay", "OSError", 48)
+        groups, tasks = [see((await browser.get(path)).text).text for path in ("/retries", "/tasks")]
+        assert "Some jobs will retry after OSError in mail" in groups
+        assert "About 45 jobs will retry after OSError in pay" in groups
+        assert "0.0 %" not in tasks

@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import urllib.parse
 import urllib.request
 from pathlib import Path
@@ -53,6 +54,29 @@ def wait() -> None:
 @app.task(queue="forgotten")
 async def forgotten() -> None: pass
 """
+CELERY_GUIDE = (DEPLOY.parent / "docs/frameworks/celery.md").read_text()
+CELERY_TASKS = """
+from celery import Celery, signals
+
+app = Celery("shop")
+again = {"countdown": 1, "max_retries": 100, "kwargsrepr": "{'card': 'hidden'}"}
+
+@app.task(autoretry_for=(PermissionError,), retry_kwargs=again)
+def capture(card):
+    for _ in range(2):
+        mail.apply_async(kwargs={"card": card}, kwargsrepr=again["kwargsrepr"])
+    raise PermissionError("the key has expired")
+
+@app.task(bind=True)
+def mail(self, card):
+    if not self.request.retries:
+        raise self.retry(countdown=0, kwargsrepr=self.request.kwargsrepr)
+
+@signals.worker_ready.connect
+def begin(**_):
+    for _ in range(4):
+        capture.apply_async(kwargs={"card": "number-4242"}, kwargsrepr=again["kwargsrepr"])
+"""
 
 
 def in_seconds(rules):
@@ -87,9 +111,11 @@ class Cluster:
         own = ("--address", ",".join(self.members), "--http", self.http[3], "--queues", "default,mail")
         self.start("worker", *COMMAND, "worker", "shop:app", *own, "--workers", "4", "--stop-at-eof")
         (self.folder / "alerts.yml").write_text(in_seconds((DEPLOY / "alerts.yml").read_text()))
+        rules = yaml.safe_load(in_seconds(re.search(r"```yaml\n(.*?)```", CELERY_GUIDE, re.DOTALL)[1]))
+        (self.folder / "celery.yml").write_text(yaml.safe_dump({"groups": [{"name": "own", "rules": rules}]}))
         config = {
             "global": {"scrape_interval": "1s", "scrape_timeout": "1s", "evaluation_interval": "1s"},
-            "rule_files": ["alerts.yml"],
+            "rule_files": ["alerts.yml", "celery.yml"],
             "scrape_configs": [{"job_name": "quorker", "static_configs": [{"targets": self.http}]}],
         }
         (self.folder / "prometheus.yml").write_text(yaml.safe_dump(config))
@@ -168,6 +194,28 @@ def test_query_of_each_grafana_panel_returns_data(cluster):
 
 def test_alert_names_its_queue(cluster):
     until(lambda: cluster.query('ALERTS{alertname="QuorkerQueuePaused", queue="mail"}'), "the label")
+
+
+def test_command_and_alert_of_the_celery_guide_show_a_task_that_keeps_retrying(cluster):
+    members = ",".join(cluster.members)
+
+    def run(*words):
+        return subprocess.check_output([*COMMAND, *words, "--address", members], text=True)
+
+    (cluster.folder / "pay.py").write_text(CELERY_TASKS)
+    worker = f"celery -A pay -b quorker://{members} worker --pool solo --without-mingle --without-gossip"
+    cluster.start("celery", sys.executable, "-m", *worker.split())
+    cluster.wait_firing("CeleryTaskKeepsRetrying")
+    alerts = cluster.query('ALERTS{alertname="CeleryTaskKeepsRetrying"}')
+    cluster.processes["celery"].terminate()
+    cluster.processes["celery"].wait(60)
+    run("job", "delete", "--queue", "celery", "--state", "scheduled", "--state", "enqueued", "--yes")
+    assert {each["metric"]["task"] for each in alerts} == {"pay.capture"}
+    command = re.search(r"^quorker (job ls .*)TASK$", CELERY_GUIDE, re.MULTILINE)[1]
+    listed = run(*command.split(), "pay.capture")
+    assert "PermissionError" in run("job", "show", listed.splitlines()[1].split()[0])
+    assert "hidden" in listed
+    assert "number-4242" not in listed + run("job", "ls", "--task", "pay.mail")
 
 
 def test_alerts_fire_when_their_condition_occurs(cluster):

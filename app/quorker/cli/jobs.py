@@ -202,14 +202,17 @@ async def list_retries(
     fails again while you confirm, it may be left out, so check the groups afterwards. Do not select
     retries with `--state scheduled`, which also has the jobs that you delayed on purpose.
 
-    With more than 2,000 retries, the numbers are estimates, and small groups may be missing.
+    With more than 2,000 retries, the numbers are estimates. Small groups may be missing, or seem
+    much larger than they are.
+
     Actions always search all jobs, and check each job again directly before they change it. A retry
     that is postponed between the check and the change is still changed. To rule that out, pause the
     queue first, and reschedule no jobs meanwhile.
 
     Two kinds of retry are not counted, and cause no warning or alert. A durable job that waits for
     the next try of a step is Awaiting: read its error with `quorker job steps ID`. Celery's
-    `retry()` and `autoretry_for` enqueue a new job: watch the log of Celery's worker.
+    `retry()` and `autoretry_for` enqueue a new job: list the failed attempts with
+    `quorker job ls --state deleted --task TASK`. The guide to Celery has an alert for them.
 
     If succeeded jobs leave the memory within a minute, the warning that a task keeps failing waits
     until most retries have failed three times. With long retry delays, add an alert on the metric

@@ -209,10 +209,10 @@ def test_command_and_alert_of_the_celery_guide_show_a_task_that_keeps_retrying(c
     alerts = cluster.query('ALERTS{alertname="CeleryTaskKeepsRetrying"}')
     cluster.processes["celery"].terminate()
     cluster.processes["celery"].wait(60)
-    run("job", "delete", "--queue", "celery", "--state", "scheduled", "--state", "enqueued", "--yes")
     assert {each["metric"]["task"] for each in alerts} == {"pay.capture"}
     command = re.search(r"^quorker (job ls .*)TASK$", CELERY_GUIDE, re.MULTILINE)[1]
     listed = run(*command.split(), "pay.capture")
+    run("job", "delete", "--queue", "celery", "--state", "scheduled", "--state", "enqueued", "--yes")
     assert "PermissionError" in run("job", "show", listed.splitlines()[1].split()[0])
     assert "hidden" in listed
     assert "number-4242" not in listed + run("job", "ls", "--task", "pay.mail")

@@ -33,7 +33,7 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
 
 F, K = FaultKind, OpKind
-OF_TRIALS: Final = ("lock", "free-lock", "work", "prefetch", "lend", "fetch", "renewed-fetch", "revoke")
+OF_TRIALS: Final = ACTIONS[ACTIONS.index("lock") :]
 EVERYTHING: Final = (
     *(action for action in ACTIONS if action not in ("fill", *OF_TRIALS)),
     *3 * ("enqueue", "workflow"),
@@ -79,7 +79,7 @@ HISTORY: Final = (
 KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
 AIMED_KINDS: Final = (*4 * (F.LINE_STALL,), F.LINE_RESET, F.CLIENT_PAUSE, F.CRASH)
 """These faults also strike between a call and its answer, which a random time rarely does."""
-DISTURBING: Final = ("restore", "hand-over", "restart-worker")
+DISTURBING: Final = ("restore", "hand-over", "restart-worker", "stop-worker")
 """These actions delay or repeat jobs, as a fault does."""
 EVENTS_MAX: Final = 60_000
 FILL_EVERY: Final = 16  # One in this many seeds keeps the default sizes, and fills whole chunks.

@@ -10,13 +10,16 @@ from typing import Final
 
 
 class Held(StrEnum):
-    """Says what a process holds or waits for."""
+    """Says what a process holds or waits for. A granted job is on its way to its worker. A renewed
+    fetch is inside `renewing()`, and counts as a fetch too."""
 
     LOCK = "lock"
     RUNNING = "running job"
     PREFETCHED = "prefetched job"
     FETCH = "fetch"
     LENDING = "lending job"
+    ARRIVING = "granted job"
+    RENEWED = "renewed fetch"
 
 
 class Trouble(StrEnum):
@@ -30,6 +33,9 @@ class Trouble(StrEnum):
     * Reconnected: its connection breaks with messages in it, or its member fails.
     * Shut down: it shuts down, and may lose its lease while it waits for its jobs.
     * Snapshot: its member misses entries, and catches up from a snapshot.
+    * Killed: it dies, and restarts at once or long after its lease. Leaders may change meanwhile.
+    * No leader: it reaches members, even on new connections, but they can commit nothing.
+    * No worker: its worker ends and its connection stays, so only what it holds keeps its session.
     """
 
     CUT_OFF = "cut off"
@@ -39,6 +45,9 @@ class Trouble(StrEnum):
     RECONNECTED = "reconnected"
     SHUT_DOWN = "shut down"
     SNAPSHOT = "snapshot"
+    KILLED = "killed"
+    NO_LEADER = "no leader"
+    NO_WORKER = "no worker"
 
 
 class Stake(StrEnum):

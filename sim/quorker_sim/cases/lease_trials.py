@@ -5,7 +5,7 @@ A fault at a random time seldom meets a busy holder. So each trial arranges one 
 
 1. Client 1 takes something, and works until it is stopped. Client 2 is its rival.
 2. The trouble begins. Meanwhile, the rival causes news that client 1 can miss, such as a grant.
-3. In some trials, a second event falls inside the first one.
+3. In some trials, a second event falls inside the first one, or the rival has other leases.
 4. The run continues, so that a holder which should have stopped is seen.
 """
 
@@ -53,6 +53,11 @@ MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is can
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
 FETCHES: Final = ("fetch", "renewed-fetch", "renewed-fetch")
 FETCH_PERCENTS: Final = (50, 50, 100, 400)  # A fetch may end before its session, with it or after it.
+OF_CALLERS: Final = (Held.LOCK, Held.FETCH, Held.RENEWED)  # A process needs no worker for these.
+IDLE_MS: Final = 100  # An unused session is closed at its first renewal.
+SHUTDOWN_MS: Final = 5_500  # A worker has given up on its jobs so long after their grace period.
+DISTANT_MS: Final = 15  # With this latency, a request and its answer have clearly different times.
+AUDIT_EVERY: Final = 16  # The audit takes a third of a run, and other profiles always have it.
 HOLDER, RIVAL = 1, 2
 CROWD: Final = 4  # the number of clients when one member fails
 APP_PERCENT: Final = {
@@ -61,6 +66,8 @@ APP_PERCENT: Final = {
     Held.LOCK: 80,
     Held.PREFETCHED: 100,
     Held.LENDING: 100,
+    Held.ARRIVING: 80,
+    Held.RENEWED: 100,
 }
 """The share of trials with an App. The others send plain commands, and the model judges them."""
 
@@ -94,27 +101,34 @@ class _Trial:
             plan=(),
             ops=(),
             restores=False,
-            application=draw.below(100) < APP_PERCENT[self._held],
+            application=draw.below(100) < APP_PERCENT[self._held] or self._trouble is Trouble.NO_WORKER,
             network=replace(like.network, median_ns=MS),
             disk=replace(like.disk, median_ns=min(like.disk.median_ns, MS), segment_bytes=1 << 16),
             machine=MachineKnobs(),
             clocks=3 * like.clocks,
             jobs=JobsKnobs(clients=2, colocated=0, work_ms=20, grace_ms=draw.choice((100, 3_000, 3_000))),
         )
+        self._set(audit=not draw.below(AUDIT_EVERY))
 
     def planned(self) -> Case:
         getattr(self, f"_{self._trouble.name.lower()}")()
         getattr(self, f"_{self._held.name.lower()}")()
         if self._jobs.clients == CROWD:
             self._keep_all_busy()
+        elif self._case.application and self._trouble is not Trouble.NO_WORKER:
+            self._vary_company()
         if self._may_add_event and self._draw.below(2):
             self._second_event()
         elif not self._case.application and self._trouble not in (Trouble.CANCELLED, Trouble.SHUT_DOWN):
             self._cancel_last_calls()
+        if self._trouble is Trouble.CUT_OFF and self._held not in (Held.PREFETCHED, Held.ARRIVING):
+            self._vary_distance()
         case = self._case
         if self._draw.below(2):  # These clocks leave a holder the least time to stop.
             fast, slow = ClockKnobs(FASTEST_PPM), ClockKnobs(-FASTEST_PPM)
             case = replace(case, clocks=case.voters * (fast,) + self._jobs.clients * (slow,))
+        elif self._draw.below(2):  # With exact clocks, the bounds on time are checked most tightly.
+            case = replace(case, clocks=())
         start_ns = self._ready_ns() - min(case.ops[0].at_ns, *(each.at_ns for each in case.plan), 0)
         plan = by_time(replace(each, at_ns=start_ns + each.at_ns) for each in case.plan)
         ops = tuple(replace(each, at_ns=start_ns + each.at_ns) for each in case.ops)
@@ -128,6 +142,26 @@ class _Trial:
         return (SETTLED_NS if jobs.timing == "default" else elected_ns) + self._draw.below(
             jobs.ttl_ms // 3
         ) * MS
+
+    def _vary_company(self) -> None:
+        """The holder may have no worker, whose timers and slots would hide a mistake. The rival may
+        have leases of other kinds, so that the leader must watch several times at once."""
+        if self._held in OF_CALLERS and not self._draw.below(3):
+            self._stop_worker(-200, HOLDER)
+        if self._held is not Held.PREFETCHED and not self._draw.below(2 if self._held in OF_CALLERS else 4):
+            if self._held not in (Held.FETCH, Held.RENEWED):
+                self._set(invisibility_ms=self._jobs.ttl_ms)
+            for action in ("timed-work", "free-lock", "eventful-fetch", "fetch"):
+                self._use(-self._draw.between(30, 150), action, RIVAL)
+
+    def _vary_distance(self) -> None:
+        """The network may be slow. The calls that come before the trouble then begin earlier."""
+        if self._draw.below(2):
+            case, lead_ns = self._case, 20 * DISTANT_MS * MS
+            ops = (replace(op, at_ns=op.at_ns - lead_ns * (op.at_ns < 0)) for op in case.ops)
+            self._case = replace(
+                case, ops=tuple(ops), network=replace(case.network, median_ns=DISTANT_MS * MS)
+            )
 
     # ------------------------------------------------------------------ what happens
 
@@ -165,30 +199,77 @@ class _Trial:
     def _shut_down(self) -> None:
         """The process shuts down, and may lose its lease while it waits for its jobs. If only its
         worker does, the session stays, and with it every job that the worker forgets."""
-        if self._case.application and self._held not in (Held.LOCK, Held.FETCH) and self._draw.below(2):
+        if self._held not in OF_CALLERS and self._draw.below(2):
+            self._outlast_shutdown()
+        if self._case.application and self._held not in OF_CALLERS and self._draw.below(2):
             self._set(grace_ms=100)
             self._use(0, "restart-worker")
-            self._fault(self._draw.between(-5, 110), F.CLIENT_ISOLATE, self._draw.between(20, 400))
+            at, stall = self._draw.between(-5, 110), self._draw.between(20, 400)
+            self._fault(at, F.CLIENT_ISOLATE, stall)
+            if self._draw.below(2):  # The member repeats the grants of the former worker.
+                self._fault(at + stall - 1, F.LINE_RESET, 1)
             return
         self._op(0, K.CLOSE)
-        if self._draw.below(3):
+        if not self._draw.below(3):
+            self._may_add_event = False
+        else:
             kind = self._draw.choice((F.CLIENT_ISOLATE, F.CLIENT_ISOLATE, F.CLIENT_PAUSE))
             self._fault(self._draw.choice((-1, 30, 90)), kind, 3 * LEASE_MS // 2)
+
+    def _outlast_shutdown(self) -> None:
+        """Jobs work on until the shutdown has taken its last step."""
+        self._set(grace_ms=self._draw.choice((100, 800)))
+        self._aftermath = SHUTDOWN_MS
+
+    def _no_worker(self) -> None:
+        self._stop_worker(0, HOLDER)
+        self._may_add_event = not self._draw.below(2)  # The end of a session hides what was left behind.
+        if self._held in OF_CALLERS:
+            self._stop_worker(0, RIVAL)
+            return
+        self._outlast_shutdown()
+        for at in (-2, -1) if self._held is not Held.ARRIVING else ():  # Grants cross the worker's stop.
+            self._use(at, "work", RIVAL)
+
+    def _killed(self) -> None:
+        """The process restarts within its lease, or the lease must end on time under new leaders. A
+        lone member that restarts is the cheapest new leader."""
+        if not self._draw.below(3):
+            self._fault(0, F.CLIENT_CRASH, self._draw.between(60, 150))
+            self._may_add_event = False
+            return
+        self._length, self._aftermath = 5 * LEASE_MS // 2, LEASE_MS // 2
+        self._fault(0, F.CLIENT_CRASH, self._length)
+        if not self._draw.below(4):
+            self._three_members()
+        for at in self._draw.sample((200, 500, 900), self._draw.choice((0, 1, 1, 2))):
+            self._fault(at, self._draw.choice((F.CRASH, F.STOP)), 100, target=Target.LEADER)
+
+    def _no_leader(self) -> None:
+        """Two members of three fail, and connections break before and after the local deadline."""
+        self._three_members()
+        self._length, self._aftermath = self._draw.between(1_000, 1_400), LEASE_MS
+        for node in self._draw.sample((1, 2, 3), 2):
+            self._fault(0, self._draw.choice((F.ISOLATE, F.ISOLATE, F.CRASH)), self._length, node=node)
+        for node in (1, 2, 3):
+            self._fault(self._inside(), F.LINE_RESET, 1, node=node)
 
     def _cancelled(self) -> None:
         """Jobs are deleted, or calls are cancelled at one moment after another."""
         self._set(colocated=self._draw.choice((0, 0, 1)))
-        if self._held not in (Held.LOCK, Held.FETCH):
+        if self._held is Held.ARRIVING:  # The grants and their cancellations arrive together.
+            self._fault(-10, F.CLIENT_PAUSE, 100)
+        if self._held not in OF_CALLERS:
             self._case = replace(self._case, application=True)
             self._use(0, "revoke", RIVAL)
             self._use(self._inside(), self._draw.choice(("revoke", "restart-worker")))
             return
-        self._case = replace(self._case, application=self._held is Held.FETCH or self._case.seed % 2 == 0)
+        self._case = replace(self._case, application=self._held is not Held.LOCK or not self._draw.below(2))
         self._may_add_event = not self._draw.below(2)  # The end of a session hides what was left behind.
         for moment in range(MOMENTS[0], MOMENTS[1] + 1):
             at = 60 * (moment - 1)
             self._fault(at, F.CLIENT_CANCEL, 50, amount=moment)
-            if self._held is Held.FETCH:
+            if self._held is not Held.LOCK:
                 self._use(at + 10, self._draw.choice(FETCHES))
                 continue
             if not self._draw.below(3):
@@ -258,17 +339,42 @@ class _Trial:
             else:
                 self._op(at, K.ENQUEUE, RIVAL if at > 0 else HOLDER)
 
+    def _arriving(self) -> None:
+        """Jobs come a millisecond apart, so the trouble meets each step of a grant. The
+        rival takes none of them."""
+        self._set(slots=8, endless_ppm=800_000)
+        if not self._case.application:
+            self._set(visitors=1)
+        elif self._jobs.clients < CROWD:
+            self._stop_worker(-100, RIVAL)
+        for at in (-6, -4, -3, -2, -2, -1, -1, 1):
+            if self._case.application:
+                self._use(at, "work", RIVAL)
+            else:
+                self._op(at, K.ENQUEUE, RIVAL)
+
     def _prefetched(self) -> None:
         self._set(slots=1)
         self._use(-self._draw.between(70, 130), "prefetch", RIVAL)
 
     def _lending(self) -> None:
-        """The trouble meets a job that waits, or whose wait has timed out and needs its place."""
-        self._set(endless_ppm=MILLION)
-        self._use(-self._draw.choice((200, 1_000, 1_400)), "lend", RIVAL)
+        """The trouble meets a job that waits, or whose wait has ended and needs its place."""
+        if self._draw.below(2):
+            self._set(endless_ppm=MILLION)
+            self._use(-self._draw.choice((200, 1_000, 1_400)), "lend", RIVAL)
+            return
+        self._set(slots=4, endless_ppm=300_000)
+        at = -self._draw.choice((200, 600))
+        self._use(at, "lend-mutex", RIVAL)
+        self._use(at + 20, "lend", RIVAL)
 
     def _lock(self) -> None:
         """Each client waits for a lock of the other. The rival's is released during the trouble."""
+        if self._trouble is Trouble.NO_WORKER:  # One session has only a lock, the other only a ticket.
+            self._set(endless_ppm=MILLION)
+            self._use(-150, "session-lock")
+            self._use(-80, "session-lock", RIVAL)
+            return
         is_brief = self._case.application and self._trouble is Trouble.CANCELLED
         self._set(endless_ppm=0 if is_brief else 700_000)
         endless = self._length + self._aftermath
@@ -300,6 +406,15 @@ class _Trial:
         self._drawn_op(-50, K.OWNED_LOCK, HOLDER)
         self._op(-50, K.LEASED_LOCK)
 
+    def _renewed(self) -> None:
+        """Blocks of `renewing()` are in all their states."""
+        percent = self._draw.choice(FETCH_PERCENTS)
+        self._set(endless_ppm=700_000, invisibility_ms=self._jobs.ttl_ms * percent // 100)
+        self._use(-self._draw.between(60, 300), "renewed-fetch")
+        for at in (-120, -90, -self._draw.between(5, 30)):
+            self._use(at, "eventful-fetch")
+        self._use(self._inside(), "eventful-fetch", RIVAL)
+
     # ------------------------------------------------------------------ parts of the case
 
     @property
@@ -310,7 +425,11 @@ class _Trial:
     def _in_flight(self) -> int:
         """Return the time for a call whose answer meets the trouble. With an App, a fault waits for
         the command of an action that has its time."""
-        return 0 if self._case.application and self._trouble is not Trouble.SHUT_DOWN else -1
+        return (
+            0
+            if self._case.application and self._trouble not in (Trouble.SHUT_DOWN, Trouble.NO_WORKER)
+            else -1
+        )
 
     def _inside(self) -> int:
         return self._draw.between(1, self._length)
@@ -333,6 +452,10 @@ class _Trial:
 
     def _use(self, at: int, action: str, client: int = HOLDER) -> None:
         self._op(at, K.USE, client, action=action, draw=self._draw.below(DRAW_MAX))
+
+    def _stop_worker(self, at: int, client: int) -> None:
+        self._set(idle_ms=IDLE_MS)
+        self._use(at, "stop-worker", client)
 
     def _take_lock(self, at: int, client: int, resource: int, hold_ms: int) -> None:
         """Plan a call that takes a lock. An App draws the lock and its options itself."""

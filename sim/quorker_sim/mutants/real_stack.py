@@ -8,13 +8,27 @@ from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
+from quorker_core.jobs.commands.catalogue import KeepAlive
+from quorker_core.jobs.kernel import due
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
+from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot
+from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
-from quorker_sim.cases.lease_situations import Held
-from quorker_sim.mutants.mutant import Argument, Original, always, around, before, bug, instead
+from quorker_sim.cases.lease_situations import Held, Trouble
+from quorker_sim.mutants.mutant import (
+    COMMAND_HANDLERS,
+    Argument,
+    Original,
+    after,
+    always,
+    around,
+    before,
+    bug,
+    instead,
+)
 
 if TYPE_CHECKING:
     from quorker.worker.reports import Reports
@@ -33,6 +47,8 @@ DRIVER: Final = "quorker_transport.member.driver.Driver"
 WRITER: Final = "quorker_transport.member.log_writer.LogWriter"
 
 LOST: Final = "acknowledged is not lost [J1]"
+LATE_HOLDER: Final = ("no overlap [T3]",)
+LATE_END: Final = ("leases end in time [T5]",)
 STALE: Final = ("linearizable read [C4]", "reads never go back [C4]", LOST)
 FORGOTTEN: Final = (
     "state-machine safety",
@@ -56,9 +72,55 @@ def trial(seed: int) -> Case:
     return expand(seed, LEASES)
 
 
+def _trial_of(seed: int, kind: Held | Trouble) -> Case:
+    """Return the trials with this kind of holder or trouble, one after another."""
+    kinds: list[Held | Trouble] = [*Held] if isinstance(kind, Held) else [*Trouble]
+    return trial(seed * len(kinds) + kinds.index(kind))
+
+
 def fetch_trial(seed: int) -> Case:
-    """Return the trials about fetches, one after another."""
-    return trial(seed * len(Held) + [*Held].index(Held.FETCH))
+    return _trial_of(seed // 2, Held.FETCH if seed % 2 else Held.RENEWED)
+
+
+def lending_trial(seed: int) -> Case:
+    return _trial_of(seed, Held.LENDING)
+
+
+def no_worker_trial(seed: int) -> Case:
+    return _trial_of(seed, Trouble.NO_WORKER)
+
+
+def _first_timeout_or_fetch(kernel: Argument) -> object:
+    first = kernel.leases.deadlines.head
+    return first[0] if first else kernel.reclaim_lt()
+
+
+def _overlook_locks(keep_alive: Original, kernel: Argument, command: object) -> object:
+    if kernel.session is None:
+        return keep_alive(kernel, command)
+    with patch.object(kernel.session, "locks", dict[int, str]()):
+        return keep_alive(kernel, command)
+
+
+def _drop_arrived(receiver: Argument, *_: object) -> None:
+    receiver._arrived.clear()
+
+
+def _stop_unless_shut_down(stop: Original, job: object, *why: object, **how: object) -> object:
+    return why == ("the worker shuts down",) or stop(job, *why, **how)
+
+
+def _trust_the_connection(session: ClientSession) -> None:
+    if session.state is SessionState.OPEN and session.now_ms < session.lease_deadline_ms:
+        session._renewed_ms = session.now_ms
+
+
+def _spare_sessions_at_first(maintain: Original, replica: Replica) -> object:
+    sessions = replica.store.sessions
+    if replica.now_ms >= replica.clock.since_ms + min((each.ttl_ms for each in sessions.values()), default=0):
+        return maintain(replica)
+    with patch.object(type(sessions), "timed_out", always(())):
+        return maintain(replica)
 
 
 async def _extend_without_renewing(lease: Argument) -> None:
@@ -122,7 +184,7 @@ REAL_STACK: Final = (
         instead(CLIENT, "_forget_former_cluster", always(None)), instead(CLIENT, "_on_identity", always(None)),
         instead(CONNECTED_CLIENT, "_index_to_wait_for", _trust_the_index), oracles=("liveness",), case=real),
     bug("real-worker-outlives-its-lease", "A worker keeps running its jobs when its lease ends.",
-        instead(WORKER, "on_cancel", always(None)), oracles=("no overlap [T3]",), case=trial),
+        instead(WORKER, "on_cancel", always(None)), oracles=LATE_HOLDER, case=trial),
     bug("real-client-redials-a-silent-member", "A client that gives up a member dials it again, and waits for it.",
         before(f"{ROUTE}.Route", "_warn_if_cut_off", _dial_again),
         instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=trial, known="quorker 0.5.0"),
@@ -130,13 +192,27 @@ REAL_STACK: Final = (
         instead("quorker.client.lock_requests._Joining", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
         oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),
     bug("real-fetch-outlives-its-limit", "The holder of a fetch trusts it for twice the store's limit.",
-        instead(RENEWAL, "local_deadline_ms", lambda sent_ms, ttl_ms: sent_ms + 2 * ttl_ms), oracles=("no overlap [T3]",), case=fetch_trial),
+        instead(RENEWAL, "local_deadline_ms", lambda sent_ms, ttl_ms: sent_ms + 2 * ttl_ms), oracles=LATE_HOLDER, case=fetch_trial),
     bug("real-fetch-outlives-its-session", "The holder of a fetch forgets that the fetch ends with its session.",
-        before(f"{RENEWAL}.RenewedLease", "_extend", _forget_the_session), oracles=("no overlap [T3]",), budget=60, case=fetch_trial),
+        before(f"{RENEWAL}.RenewedLease", "_extend", _forget_the_session), oracles=LATE_HOLDER, budget=60, case=fetch_trial),
     bug("real-fetch-renewal-is-not-sent", "Any answer of the cluster counts as the renewal of a fetch.",
-        instead(f"{RENEWAL}.RenewedLease", "_renew", _extend_without_renewing), oracles=("no overlap [T3]",), case=fetch_trial),
+        instead(f"{RENEWAL}.RenewedLease", "_renew", _extend_without_renewing), oracles=LATE_HOLDER, case=fetch_trial),
     bug("real-fetch-is-renewed-too-late", "A fetch is renewed only after its local deadline.",
         instead(RENEWAL, "RENEW_SHARE", 0.9), oracles=("renewals keep a fetch",), case=fetch_trial),
+    bug("real-timeout-hides-a-stale-fetch", "An abandoned fetch is not taken back while a job with a timeout runs.",
+        instead(due, "next_time_out", _first_timeout_or_fetch), oracles=LATE_END, budget=30, case=fetch_trial),
+    bug("real-lock-holder-counts-as-idle", "A client that holds only a lock is told that its session is unused, and closes it.",
+        around(COMMAND_HANDLERS, KeepAlive.OP, _overlook_locks), oracles=("leases last [T2]", *LATE_HOLDER), case=no_worker_trial),
+    bug("real-stopping-worker-keeps-new-grants", "Jobs that arrive while a worker stops stay leased to its session.",
+        before(RECEIVER, "_on_unsubscribed", _drop_arrived), oracles=("calls leave nothing behind",), budget=30, case=no_worker_trial),
+    bug("real-shutdown-releases-running-jobs", "After the grace period, a worker returns its jobs without stopping them.",
+        around("quorker.worker.backlog.GrantedJob", "stop", _stop_unless_shut_down), oracles=LATE_HOLDER, case=no_worker_trial),
+    bug("real-lender-continues-after-a-cancel", "A job that cancels its own wait continues while its place is lent.",
+        instead("quorker.client.lending", "_finish_on_trio", lambda wait: wait.end()), oracles=("within its limit [J21]",), budget=30, case=lending_trial),
+    bug("real-connection-counts-as-renewal", "A new connection restarts the local deadline, even without a leader.",
+        after(ClientSession, "on_reconnected", _trust_the_connection), oracles=LATE_HOLDER, budget=30, case=trial, known="curator 980"),
+    bug("real-new-leader-extends-sessions", "A new leader ends no session for one time to live.",
+        around(Replica, "_maintain", _spare_sessions_at_first), oracles=LATE_END, budget=30, case=trial, known="etcd 20273"),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
     bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",

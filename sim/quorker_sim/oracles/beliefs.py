@@ -61,7 +61,7 @@ class Beliefs:
         self.let_go(what, token)
 
     def expire(self, token: int) -> None:
-        """Record that the store has ended a lease for its age, so the next holder may start."""
+        """Record that the store has ended a lease whose holder must have stopped by now."""
         self._expired.add(token)
 
     def job_holder(self) -> int:

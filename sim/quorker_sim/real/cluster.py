@@ -8,7 +8,9 @@ from contextlib import contextmanager
 import trio
 
 from quorker_sim.cases.fault_rules import length_of
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.commands import CommandWorkload
+from quorker_sim.real.loop import JumpingClock, has_pending_callbacks
 from quorker_sim.real.stack import RealStack
 from quorker_sim.world.kernel import SECOND
 
@@ -29,6 +31,8 @@ class RealCluster(RealStack):
             yield
 
     async def _phases(self) -> None:
+        assert isinstance(self.site.clock, JumpingClock)
+        self.site.clock.before_jump.append(self._check_bounds)
         self.deployment.start_all()
         self._operator.start()
         async with trio.open_nursery() as operations:
@@ -38,6 +42,14 @@ class RealCluster(RealStack):
         if self.site.case.restores and self._operator.restore(self.site.case.seed):
             self.site.note("final restore")
             await self._recover("the cluster is restored from a backup")
+
+    def _check_bounds(self, until: float) -> None:
+        if has_pending_callbacks():  # One of them may be about to stop a holder.
+            return
+        try:
+            self.deployment.leases.check_bounds(self.deployment.leader, until)
+        except Violation as violation:
+            self.site.fail(violation)
 
     async def _chaos(self) -> None:
         async with trio.open_nursery() as faults:

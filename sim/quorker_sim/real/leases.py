@@ -14,25 +14,29 @@ from functools import partial
 from typing import Final
 
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
+from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
-from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import Stake
 from quorker_sim.cases.lease_trials import has_one_failure_at_most
 from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Process, Site
+from quorker_sim.real.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
 from quorker_sim.real.situations import Situations
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
 from quorker_transport.connection import Connection
 from quorker_transport.member.config import TIMINGS
+from quorker_transport.member.node import Node
 
-# A leader can have entries in flight when a lease ends, and a new leader must apply them first. So
-# a lease is overdue only after this much log time, and this many entries.
+# `LeaderDelays` excuses a leader that has entries in flight. Even a leader that always has some
+# must end a lease within this much log time, or this many entries.
 OVERDUE_MS: Final = 1_000
 OVERDUE_ENTRIES: Final = 8
 LATENCIES_PER_LEASE: Final = 500  # Even the slowest answer of a healthy cluster renews such a lease.
+REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its former session sooner.
 GIVE_BACK_SECONDS: Final = 5.0  # In a healthy cluster, an abandoned lock is released within this time.
 
 
@@ -48,12 +52,27 @@ class LeaseChecks:
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._overdue = Counter[str]()  # for how many entries each lease has been overdue
         self._left_at: dict[str, float] = {}  # when each leftover was first seen
+        self._local_deadlines, self._leader_delays = LocalDeadlines(site, self.holders), LeaderDelays(site)
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
         """Check the holders and the leases after a committed entry."""
+        self._follow_ends(store, outcome)
+        self.situations.on_applied(store, outcome)
+        self.beliefs.check()
+        self._check_overdue(store)
+        if self.holders:
+            self._local_deadlines.on_applied(store, outcome)
+        for holder in self.holders.values():
+            holder.check_session(store)
+            self._check_replaced(store, holder)
+
+    def _follow_ends(self, store: JobStore, outcome: ApplyResult) -> None:
+        """Tell `beliefs` which leases the entry has ended. An App gives nothing back that it still
+        uses, but plain commands may. A late grant can time out while its job runs."""
         expired = {notice.session for notice in outcome.notices if notice.payload == "expired"}
-        for _, _, news in outcome.notices:
-            if isinstance(news, Cancellation) and news.reason != TIMED_OUT:
+        cancelled = {news.token: news for _, _, news in outcome.notices if isinstance(news, Cancellation)}
+        for news in cancelled.values():
+            if news.reason != TIMED_OUT:
                 self.beliefs.revoke(news.job_id, news.token)
         before, self._held = self._held, {token: (each.session, 0) for token, each in store.leases.items()}
         for lease in map(store.leases.__getitem__, store.leases.fetched):
@@ -61,16 +80,47 @@ class LeaseChecks:
         for lock in store.locks.values():
             self._held[lock.token] = (0, lock.expires_lt) if lock.expires_lt else (lock.session, 0)
         for token, (session, end_lt) in before.items():
-            if token not in self._held and (session in expired or 0 < end_lt <= store.lt):
+            if token in self._held:
+                continue
+            if session in expired or 0 < end_lt <= store.lt:
                 self.beliefs.expire(token)
                 self.situations.on_expired(token)
-        self.situations.on_applied(store, outcome)
-        self.beliefs.check()
-        late = [what for what, end_lt in _deadlines(store) if end_lt + OVERDUE_MS < store.lt]
+            elif self._site.case.application and token not in cancelled:
+                self.beliefs.expire(token)
+
+    def _check_overdue(self, store: JobStore) -> None:
+        late = [what for what, end_lt in lease_ends(store) if end_lt + OVERDUE_MS < store.lt]
         self._overdue = Counter({what: self._overdue[what] + 1 for what in late})
         for what, entries in self._overdue.items():
             if entries > OVERDUE_ENTRIES:
                 raise Violation("leases end in time [T5]", f"{what} has been overdue for {entries} entries")
+
+    def _check_replaced(self, store: JobStore, holder: Holder) -> None:
+        """Check that a restarted process does not leave its former session to expire."""
+        case, own = self._site.case, store.sessions.get(holder.session_id)
+        if own is None or min(store.sessions.by_name[own.name]) == own.id or not holder.process.is_running:
+            return
+        only_crashes = (
+            all(fault.kind in (FaultKind.CLIENT_CRASH, FaultKind.CLIENT_CANCEL) for fault in case.plan)
+            and not self.first_token
+        )
+        is_late = not self._site.is_calm and store.wt - own.opened_wt > REPLACE_MS
+        if is_late and only_crashes and _answers_promptly(case, 2 * REPLACE_MS):
+            raise Violation(
+                "leases end in time [T5]", f"c{holder.id} has restarted, but its former session lives on"
+            )
+
+    def check_bounds(self, leader: Node | None, until: float) -> None:
+        """Check the holders and the leader before the clock jumps to the time `until`."""
+        self.situations.on_leader(exists=leader is not None)
+        if self._local_deadlines.late_holder(until):
+            self.catch_up()
+            if problem := self._local_deadlines.late_holder(until):
+                raise Violation("no overlap [T3]", problem)
+        if leader is not None:
+            process = self._processes[f"n{leader.node_id}"]
+            if process.is_running and process not in self._site.frozen:
+                self._leader_delays.check(leader, until)
 
     def catch_up(self) -> None:
         """Check the entries that members have committed since their last I/O. A lone member that
@@ -83,6 +133,7 @@ class LeaseChecks:
         self.first_token, self._held = store.first_future_token, {}
         for holder in self.holders.values():
             self.beliefs.forget(holder)
+        self._local_deadlines = LocalDeadlines(self._site, self.holders)
 
     def missing(self, store: JobStore) -> str:
         """Return what a recovering cluster must still take back, or "". Raise a violation if a
@@ -95,20 +146,18 @@ class LeaseChecks:
                 raise Violation(
                     "calls leave nothing behind", f"{what} for {now - since:.1f} s without using it"
                 )
-        soon = (f"{what} does not end" for what, end_lt in _fetches(store) if end_lt < store.lt + OVERDUE_MS)
+        soon = (
+            f"{what} does not end" for what, end_lt in fetch_ends(store) if end_lt < store.lt + OVERDUE_MS
+        )
         return left[0] if left else next(soon, "")
 
 
-def _fetches(store: JobStore) -> Generator[tuple[str, int]]:
-    for lease in map(store.leases.__getitem__, store.leases.fetched):
-        yield f"the fetch {lease.token} of {lease.job_id}", lease.since_lt + store.limits.invisibility_ms
-
-
-def _deadlines(store: JobStore) -> Generator[tuple[str, int]]:
-    """Yield each lease that the leader must end by itself, with the log time of its end."""
-    yield from _fetches(store)
-    yield from ((f"session {each.id}", each.expires_lt) for each in store.sessions.values())
-    yield from ((f"lock {each.token}", each.expires_lt) for each in store.locks.values() if each.expires_lt)
+def _answers_promptly(case: Case, lease_ms: int) -> bool:
+    """Return whether the cluster always answers a healthy client in a small part of this lease."""
+    spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and len(case.nodes) == 1
+    is_fast = max(case.network.median_ns, case.disk.median_ns) * LATENCIES_PER_LEASE <= lease_ms * MS
+    is_alone = case.jobs is not None and not case.jobs.colocated
+    return spares_members and is_fast and is_alone and not case.machine.snapshot_failure_ppm
 
 
 def _spares_leases(case: Case) -> bool:
@@ -128,6 +177,8 @@ class Holder:
         self.process, self._site, self._connection, self._leases = process, process.site, connection, leases
         self._asking = Counter[str]()  # the open calls for each lock that was ever asked for
         self.tokens: set[int] = set()
+        self._used_session: Session | None = None
+        self._ttl_ms = (self._site.case.jobs or JobsKnobs()).ttl_ms
         leases.holders[number] = self
         process.at_end.append(lambda: leases.beliefs.forget(self))
         process.on_trouble = partial(leases.situations.on_trouble, process=process)
@@ -158,7 +209,7 @@ class Holder:
     def hold(self, what: str, token: int) -> None:
         if not self.process.is_dead and token >= self._leases.first_token:
             self.tokens.add(token)
-            self._leases.situations.prefetched.discard(token)
+            self._leases.situations.unstarted.pop(token, None)
             with self.process.judging():
                 self._leases.beliefs.hold(what, token, self)
 
@@ -170,6 +221,8 @@ class Holder:
         if self._connection.lease_seconds > 0:
             return
         self._site.note(Stake.T3.value)
+        if self.session_id:  # A lock with a `ttl` outlasts a session that was closed as idle.
+            self._on_lost(f"{what} at its local deadline")
         if self.is_spared:
             problem = f"c{self.id} is healthy and has a majority, but loses {what} with its lease"
             self._site.fail(Violation("one failure costs no lease", problem))
@@ -187,12 +240,28 @@ class Holder:
             self._site.fail(Violation("renewals keep a fetch", f"c{self.id} is healthy, but {problem}"))
 
     def _is_undisturbed(self, lease_ms: int) -> bool:
-        """Return whether the cluster answers this process in a small part of the lease."""
-        case = self._site.case
-        spares_members = all(fault.kind in OF_CLIENTS for fault in case.plan) and case.voters == 1
-        is_fast = max(case.network.median_ns, case.disk.median_ns) * LATENCIES_PER_LEASE <= lease_ms * MS
-        is_alone = case.jobs is not None and not case.jobs.colocated and not self._leases.first_token
-        return spares_members and is_fast and is_alone and self.process.name not in self._site.struck
+        is_struck = self.process.name in self._site.struck or self._leases.first_token
+        return not is_struck and _answers_promptly(self._site.case, lease_ms)
+
+    def check_session(self, store: JobStore) -> None:
+        """Check that a healthy process keeps a session in which it holds or awaits something."""
+        used, session = self._used_session, store.sessions.get(self.session_id)
+        if used and used.id not in store.sessions:
+            self._used_session = None
+            self._on_lost(f"its session {used.id}, which is in use")
+        elif session := session or used:
+            self._used_session = session if session.leases or session.locks or session.waits else None
+
+    def check_closed(self, store: JobStore) -> None:
+        """Check that a healthy client which has shut down does not leave its session to expire."""
+        if self.session_id in store.sessions and self._is_undisturbed(2 * REPLACE_MS):
+            raise Violation("leases end in time [T5]", f"c{self.id} has shut down, but its session lives on")
+
+    def _on_lost(self, what: str) -> None:
+        if self.process.is_running and self._is_undisturbed(self._ttl_ms):
+            self._site.fail(
+                Violation("leases last [T2]", f"no fault has struck c{self.id}, but it loses {what}")
+            )
 
     def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""
@@ -211,12 +280,16 @@ class Holder:
             self._asking[resource] -= 1
 
     def leftovers(self, store: JobStore) -> Generator[str]:
-        """Yield the locks, tickets and slots of this process's session that no call of it uses."""
+        """Yield the locks, tickets, jobs and slots that this process has and does not use."""
         if self.process.is_dead or (session := store.sessions.get(self._connection.session_id)) is None:
             return
         for kind, numbers in (("token", session.locks), ("ticket", session.waits)):
             for number, resource in numbers.items():
                 if self._asking.get(resource) == 0:
                     yield f"c{self.id} keeps {kind} {number} of the lock {resource}"
-        if session.asked > self.slots > 0 and not self.tokens:
+        if self.tokens or not self.slots:
+            return
+        for token in filter(self._leases.situations.unstarted.__contains__, session.leases):
+            yield f"c{self.id} keeps token {token} of the job {store.leases[token].job_id}"
+        if session.asked > self.slots:
             yield f"c{self.id} keeps slot {session.asked} of {self.slots}"

@@ -16,7 +16,6 @@ from trio.lowlevel import Task
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.story import EventKind
-from quorker_sim.world.kernel import ignore
 from quorker_transport.machine import this_machine
 from quorker_transport.task_order import tasks_ordered_by
 
@@ -27,7 +26,7 @@ class JumpingClock(trio.abc.Clock):
 
     def __init__(self) -> None:
         self._now = 0.0
-        self.before_jump: Callable[[], None] = ignore
+        self.before_jump: list[Callable[[float], None]] = []  # Each gets the time after the jump.
 
     def start_clock(self) -> None:
         """Do nothing, because each run has its own clock."""
@@ -39,9 +38,16 @@ class JumpingClock(trio.abc.Clock):
         if deadline == math.inf:
             return deadline
         if deadline > self._now:
-            self.before_jump()
+            for act in self.before_jump:
+                act(deadline)
             self._now = deadline
         return 0
+
+
+def has_pending_callbacks() -> bool:
+    """Return whether a call of `run_sync_soon` waits. trio learns of it through a socket, and so
+    only after the next jump of the clock."""
+    return trio.lowlevel.current_trio_token()._reentry_queue.size() > 0  # pyright: ignore[reportPrivateUsage]
 
 
 class Scheduler:

@@ -16,8 +16,12 @@ if TYPE_CHECKING:
     from quorker_sim.real.devices import Process, Site
     from quorker_sim.real.leases import Holder
 
-TROUBLES: Final = {FaultKind.CLIENT_ISOLATE: Trouble.CUT_OFF, FaultKind.CLIENT_PAUSE: Trouble.FROZEN}
-AFTER_FAULTS: Final = (Trouble.RECONNECTED, Trouble.NEW_LEADER, Trouble.SNAPSHOT)
+TROUBLES: Final = {
+    FaultKind.CLIENT_ISOLATE: Trouble.CUT_OFF,
+    FaultKind.CLIENT_PAUSE: Trouble.FROZEN,
+    FaultKind.CLIENT_CRASH: Trouble.KILLED,
+}
+AFTER_FAULTS: Final = (Trouble.RECONNECTED, Trouble.NEW_LEADER, Trouble.NO_LEADER, Trouble.SNAPSHOT)
 """These troubles count for what was held when an earlier fault began, because a worker keeps a
 prefetched job for less time than an election takes."""
 
@@ -26,7 +30,8 @@ class Situations:
     """Follows what each holder has, by its own reports and by the committed log."""
 
     def __init__(self, site: Site, holders: dict[int, Holder]) -> None:
-        self.prefetched: set[int] = set()  # the tokens of prefetched jobs that have not started
+        self.unstarted: dict[int, Held] = {}  # the granted jobs that have not started, by token
+        self._has_leader = False
         self._site, self._holders, self._store = site, holders, JobStore()
         self._at_fault: dict[Holder, set[Held]] = {}
         self._at_entry: dict[int, Held] = {}
@@ -36,6 +41,11 @@ class Situations:
         for holder in self._living(process):
             held = self._at_fault.get(holder, set()) if trouble in AFTER_FAULTS else self._held_by(holder)
             self._note(held, trouble)
+
+    def on_leader(self, *, exists: bool) -> None:
+        if self._has_leader and not exists and not self._site.is_over:
+            self.on_trouble(Trouble.NO_LEADER)
+        self._has_leader = exists
 
     def on_fault(self, kind: FaultKind, process: Process) -> None:
         if kind in TROUBLES:
@@ -50,10 +60,12 @@ class Situations:
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
         self._store = store
         for _, _, news in outcome.notices:
-            if isinstance(news, JobGrant) and news.is_prefetched:
-                self.prefetched.add(news.token)
+            if isinstance(news, JobGrant) and self._holders:
+                self.unstarted[news.token] = Held.PREFETCHED if news.is_prefetched else Held.ARRIVING
             elif isinstance(news, Cancellation) and news.reason != TIMED_OUT and news.token in self._at_entry:
-                self._note({self._at_entry[news.token]}, Trouble.CANCELLED)
+                held = self._at_entry[news.token]
+                has_started = held is Held.ARRIVING and news.token not in self.unstarted
+                self._note({Held.RUNNING if has_started else held}, Trouble.CANCELLED)
         self._at_entry = {token: held for each in self._living() for token, held in self._jobs_of(each)}
 
     def on_expired(self, token: int) -> None:
@@ -75,10 +87,12 @@ class Situations:
         for token, lease in leases.items():
             if token in leases.fetched and (token in holder.tokens or lease.session == holder.session_id):
                 yield token, Held.FETCH
+                if token in holder.tokens:
+                    yield token, Held.RENEWED
             elif token in holder.tokens:
                 yield token, Held.LENDING if lease.lent_to in leases else Held.RUNNING
-            elif lease.session == holder.session_id and token in self.prefetched:
-                yield token, Held.PREFETCHED
+            elif lease.session == holder.session_id and token in self.unstarted:
+                yield token, self.unstarted[token]
 
     def _note(self, held: set[Held], trouble: Trouble) -> None:
         for each in sorted(held):

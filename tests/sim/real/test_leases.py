@@ -2,15 +2,28 @@
 
 from dataclasses import replace
 from itertools import count, islice
+from unittest.mock import AsyncMock
 
 import pytest
 
 from quorker.client import lock_requests
 from quorker.worker.worker import Worker
+from quorker_core import session as sessions
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import LogClock
 from quorker_core.session import ClientSession
-from quorker_sim.cases.case import Case, Fault, FaultKind, JobsKnobs, Op, OpKind, Target, with_jobs
+from quorker_sim.cases.case import (
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    NetworkKnobs,
+    Op,
+    OpKind,
+    Target,
+    with_jobs,
+)
 from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import API, LEASES, PRODUCT, REAL, expand
 from quorker_sim.cases.lease_situations import OF_LEASES, Held, Stake, Trouble, name_of, situation_of
@@ -18,10 +31,12 @@ from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
 from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import always, around, bug, instead, planted
+from quorker_sim.mutants.mutant import after, always, around, bug, instead, planted
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
+from quorker_transport.member import driver
 from quorker_transport.member.config import TIMINGS
 
 pytestmark = pytest.mark.slow
@@ -173,6 +188,73 @@ def test_slot_that_a_waiting_job_never_returns_is_noticed():
 def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan, oracle):
     case = with_jobs(of_app(replace(ALONE, plan=plan), "renewed-fetch", 1), invisibility_ms=lease_ms)
     assert verdict(case, *MUTANTS[name].changes).oracle == oracle
+
+
+def test_holder_that_is_late_for_its_deadline_is_noticed_before_its_lease_ends():
+    found = verdict(replace(ALONE, ops=(JOB,), plan=(CUT_OFF,)), instead(sessions, "LEASE_SHARE", 0.82))
+    assert "beyond its local deadline" in found.detail
+
+
+def test_lender_whose_wait_has_timed_out_stops_at_its_deadline():
+    """The shield of its wait is dropped by a callback, which trio runs only after a jump."""
+    cut = replace(CUT_OFF, at_ns=1_500 * MS)
+    case = replace(of_app(with_jobs(ALONE, audit=False), "lend", 1), plan=(cut,))
+    found = verdict(case, instead("quorker.worker.backlog.GrantedJob", "lose_lease", always(None)))
+    assert found.oracle == "no overlap [T3]"
+
+
+@pytest.mark.parametrize(
+    ("what", "case"),
+    [
+        ("session", ALONE),
+        ("lock", of_app(ALONE, "free-lock")),
+        ("the fetch", with_jobs(of_app(ALONE, "renewed-fetch", 1), invisibility_ms=500)),
+    ],
+)
+def test_leader_that_ends_a_lease_20_ms_late_is_noticed(what, case):
+    late = around(JobStore, "due", lambda due, store, lt, wt, **how: due(store, lt - 20, wt, **how))
+    found = verdict(replace(case, plan=(replace(CUT_OFF, at_ns=900 * MS),)), late)
+    assert found.oracle == "leases end in time [T5]"
+    assert found.detail.startswith(what)
+
+
+def test_new_leader_that_prolongs_a_session_is_noticed():
+    case = replace(ALONE, plan=(CUT_OFF, Fault(1_500 * MS, FaultKind.CRASH, 100 * MS)))
+    found = verdict(with_jobs(case, clients=2), *MUTANTS["real-new-leader-extends-sessions"].changes)
+    assert found.oracle == "leases end in time [T5]"
+
+
+def test_leader_may_be_only_25_ms_later_after_a_burst_of_commands():
+    offers = (Op(600 * MS, OpKind.OFFER, 1, draw=draw) for draw in range(6))
+    burst = (Op(800 * MS + step * 3 * MS // 10, OpKind.SEND, 1) for step in range(10))
+    case = replace(
+        with_jobs(ALONE, invisibility_ms=3),
+        chaos_ns=SECOND,
+        network=NetworkKnobs(median_ns=MS // 10),
+        disk=DiskKnobs(median_ns=MS // 10),
+        ops=(*offers, *burst, Op(804 * MS, OpKind.FETCH, 1, draw=5)),
+    )
+    assert verdict(case, instead(driver, "DEFER_MS", 70)).oracle == "leases end in time [T5]"
+
+
+def test_session_that_outlasts_the_restart_of_its_process_is_noticed():
+    case = replace(ALONE, plan=(Fault(SECOND, FaultKind.CLIENT_CRASH, 100 * MS, client=1),))
+    forgetful = after(ClientSession, "open", lambda session, *_: setattr(session.config, "replaces", False))
+    assert "has restarted" in verdict(case, forgetful).detail
+
+
+def test_session_that_outlasts_the_shutdown_of_its_process_is_noticed():
+    case = replace(ALONE, ops=(Op(SECOND, OpKind.CLOSE, 1),))
+    assert "has shut down" in verdict(case, instead(Client, "close", AsyncMock())).detail
+
+
+def test_session_that_is_closed_as_idle_while_it_has_a_fetch_is_noticed():
+    ops = (Op(800 * MS, OpKind.USE, 1, action=action) for action in ("stop-worker", "fetch"))
+    case = with_jobs(replace(ALONE, application=True, ops=tuple(ops)), idle_ms=100, audit=False)
+    unused = around(
+        ClientSession, "_on_renewed", lambda handle, session, _, error: handle(session, False, error)
+    )
+    assert verdict(case, unused).oracle == "leases last [T2]"
 
 
 def test_fetch_that_nobody_takes_back_is_noticed():

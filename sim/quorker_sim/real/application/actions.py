@@ -32,15 +32,17 @@ from quorker_sim.real.application.calls import (
     PLAIN_TASKS,
     SHARED,
     TAGS,
+    ChildWait,
     TaskCall,
 )  # fmt: skip
 from quorker_sim.real.application.connections import recall_slowly
 from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
-from quorker_sim.real.application.locks import LockUser
+from quorker_sim.real.application.locks import LOCKS, LockUser
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import (
     HOUR_MS,
+    hold_eventful_fetch,
     hold_fetched_job,
     hold_renewed_fetch,
     use_storage_api,
@@ -48,6 +50,7 @@ from quorker_sim.real.application.storage_api import (
 from quorker_sim.real.application.timeline import ENDED
 from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.real.threads import run_in_thread
+from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import Stream
 
 ACTOR: Final = "simulation"
@@ -249,6 +252,12 @@ class Actions:
         """Hold a lock that nobody else asks for."""
         await LockUser(self._program, self._draw, self._name).hold()
 
+    async def session_lock(self) -> None:
+        await LockUser(self._program, self._draw, LOCKS[0]).hold_with_session()
+
+    async def eventful_fetch(self) -> None:
+        await hold_eventful_fetch(self._program, self._draw)
+
     async def fetch(self) -> None:
         await hold_fetched_job(self._program, self._draw)
 
@@ -262,6 +271,13 @@ class Actions:
         else:
             call = self._call((*PLAIN_TASKS, "fancy", "workflow"))
             await self._enqueue(replace(call, is_endless=bool(self._draw.below(2))))
+
+    async def timed_work(self) -> None:
+        """Enqueue a job that works until it is stopped, and whose timeout is near or far."""
+        call = self._call(("plain",), OPTIONS, timeout=self._draw.choice((0.6, 30, 30)))
+        await self._enqueue(
+            TaskCall(call.name, call.task, using=call.using, options=call.options, is_endless=True)
+        )
 
     async def prefetch(self) -> None:
         """Enqueue short jobs that make workers prefetch, and long ones that then fill the slots."""
@@ -280,6 +296,20 @@ class Actions:
         await self._enqueue(
             *(self._simple_call(["concurrency"], waits_for_child=True, work_ms=ms) for ms in lengths)
         )
+
+    async def lend_mutex(self) -> None:
+        """Enqueue a job that waits for one or two children with its mutex. With `lend=True`, the
+        work after one wait may overlap with the other child, so only a single wait has it."""
+        draw, count = self._draw, self._draw.choice((1, 1, 2))
+        waits = (
+            ChildWait(
+                draw.choice((100, 700, 2_000)),
+                *draw.choice(((0.4, 5), (5, 0.4), (5, 5))),
+                lend=count == 1 and not draw.below(3),
+            )
+            for _ in range(count)
+        )
+        await self._enqueue(self._simple_call(["mutex"], waits_for_child=True, waits=tuple(waits)))
 
     async def revoke(self) -> None:
         """Delete or requeue some of the jobs that workers hold."""
@@ -319,6 +349,14 @@ class Actions:
         self._program.tell("restarts its worker")
         self._program.process.on_trouble(Trouble.SHUT_DOWN)
         self._draw.choice(self._program.worker_scopes).cancel()
+
+    async def stop_worker(self) -> None:
+        """End the worker like `restart_worker`, but start the next one only when all faults end."""
+        program = self._program
+        program.tell("stops its worker")
+        program.process.on_trouble(Trouble.NO_WORKER)
+        program.next_worker_at = program.process.site.case.chaos_ns / SECOND
+        program.worker_scopes[min(1, self._draw.below(4))].cancel()
 
     async def bulk(self) -> None:
         """Purge a queue and restore its jobs, or requeue all jobs in a final state."""

@@ -126,6 +126,17 @@ KEPT_BY_MERGE: Final = ("retry", "timeout", "retention")
 
 
 @dataclass(frozen=True, slots=True)
+class ChildWait:
+    """Describes a wait for a child that works for `work_ms`. The wait ends with the result, with
+    its `timeout`, or when the waiting job cancels it after `patience` seconds."""
+
+    work_ms: int
+    timeout: float
+    patience: float
+    lend: bool
+
+
+@dataclass(frozen=True, slots=True)
 class TaskCall:
     """Describes one call of a task. `using` has the call's own options, and `options` has those
     together with the task's options. In a chain, the option `behind` names the call before it.
@@ -145,6 +156,7 @@ class TaskCall:
     is_large: bool = False
     is_vetoed: bool = False
     waits_for_child: bool = False
+    waits: tuple[ChildWait, ...] = ()  # With `waits_for_child`, it has these waits and not a random one.
     changes_code: bool = False
     of_body: Kwargs = field(default_factory=Options)  # a durable task's `children` and `deadline`
 

@@ -28,6 +28,11 @@ class LockUser:
         self._losses: list[str] = []
         self._holder, self._token, self._was_taken = program.holder, 0, False
 
+    async def hold_with_session(self) -> None:
+        """Wait for the lock without a timeout, and hold it without a `ttl`."""
+        self._ttl_ms, self._timeout_ms = 0, None
+        await self.hold()
+
     async def hold(self) -> None:
         draw, timeout_ms = self._draw, self._timeout_ms
         ttl: Any = written(self._ttl_ms, draw.below(4)) if self._ttl_ms else None

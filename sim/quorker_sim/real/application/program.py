@@ -38,6 +38,7 @@ class Program:
         self.running: dict[int, str] = {}  # job ids, by token
         self.slots = 0
         self.has_lent_slots = self.is_working = False
+        self.next_worker_at = 0.0  # If the worker ends, no other one starts before this time.
         # A cancel of the first scope cancels the worker, and one of the second shuts it down.
         self.worker_scopes = trio.CancelScope(), trio.CancelScope()
         self.inside_hook: set[int] = set()  # the tokens of the jobs that the hook `around_job` wraps

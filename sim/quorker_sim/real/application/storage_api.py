@@ -1,8 +1,7 @@
 """Makes the same random calls of the storage API on the cluster and on a store in memory.
 
 The calls use keys of their own, so both must give the same answers, whatever else happens.
-`hold_fetched_job` and `hold_renewed_fetch` instead compete with other callers for the jobs of one
-queue.
+The functions that hold a fetch instead compete with other callers for the jobs of one queue.
 """
 
 from __future__ import annotations
@@ -15,9 +14,12 @@ import trio
 
 from quorker.admin import changes
 from quorker.admin.reads import run
+from quorker_core.errors import Rejected
+from quorker_core.jobs.commands.catalogue import RequeueFetched
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, require
+from quorker_sim.real.leases import Holder
 from quorker_sim.world.randomness import Stream
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import (
@@ -33,6 +35,8 @@ from quorker_transport.member.memory import MemoryStore
 
 HOUR_MS: Final = 3_600_000
 FETCH_QUEUE: Final = "fetches"  # No worker serves this queue.
+FETCH_EVENTS: Final = ("entered late", "taken back", "kept by a refused commit", "cleaned up after a cancel")
+LONGEST_FETCH_MS: Final = 1_000  # No holder waits for the end of a longer lease.
 _WRITES: Final[tuple[Callable[[WriteTransaction, str, str], None], ...]] = (
     lambda write, key, _: write.increment_counter(key),
     lambda write, key, _: write.decrement_counter(key, HOUR_MS),
@@ -190,15 +194,18 @@ async def hold_fetched_job(program: Program, draw: Stream) -> None:
             await fetched.remove_from_queue()
 
 
-async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
-    """Work on a fetched job while its lease is renewed in the background, and stop when it is lost.
-
-    Every such holder first sets the same limit, because guarantee T3 does not cover a limit that is
-    lowered during a fetch.
-    """
-    storage, holder = StorageConnection(program.connection), program.holder
+async def _set_fetch_lease(program: Program) -> int:
+    """Set the limit of the case, and return it. Every holder that renews does this first, because
+    guarantee T3 does not cover a limit that is lowered during a fetch."""
     lease_ms = (program.ledger.site.case.jobs or JobsKnobs()).invisibility_ms
     await run(program.connection, changes.set_store_limits("holder", {"invisibility_ms": lease_ms}))
+    return lease_ms
+
+
+async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
+    """Work on a fetched job that is renewed in the background, and stop when it is lost."""
+    storage, holder = StorageConnection(program.connection), program.holder
+    lease_ms = await _set_fetch_lease(program)
     async with await _offer_and_fetch(storage) as fetched:
         what, work = f"the fetch of {fetched.job_id}", trio.CancelScope()
 
@@ -206,23 +213,68 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
             work.cancel()
             holder.on_fetch_lost(f"loses {what}: {reason}", lease_ms)
 
-        async def do_work() -> None:
-            holder.hold(what, fetched.token)
-            try:
-                with work:
-                    await trio.sleep(holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
-            finally:
-                holder.let_go_of_timed(what, fetched.token)
-
         try:
             async with fetched.renewing(on_lost=on_lost) as lease:
-                await do_work()
+                await _work_on(holder, fetched, work, holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
                 is_settled = await _settle(storage, fetched, draw)
                 await trio.sleep(draw.choice((0, 0, lease_ms)) / 1000 if lease_ms < 1_000 else 0)
         except LeaseLost as lost:
             on_lost(lost.reason)
         else:
             require(is_settled or not lease.is_lost, AS_ASKED, f"{what} is lost without an error")
+
+
+async def hold_eventful_fetch(program: Program, draw: Stream) -> None:
+    """Hold a renewed fetch in one of the rarer states of its block."""
+    lease_ms, event = await _set_fetch_lease(program), draw.choice(FETCH_EVENTS)
+    async with await _offer_and_fetch(StorageConnection(program.connection)) as fetched:
+        program.tell(f"has the fetch of {fetched.job_id}, which is {event}")
+        if event == "entered late":
+            await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000 * draw.choice((0.5, 0.9, 1.2)))
+        with suppress(LeaseLost):
+            await _renew_through(event, program, fetched, lease_ms)
+
+
+async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
+    what, work, holder = f"the fetch of {fetched.job_id}", trio.CancelScope(), program.holder
+    seconds = min(lease_ms, LONGEST_FETCH_MS) / 1000
+    with trio.CancelScope() as block:
+        async with fetched.renewing(on_lost=lambda _: work.cancel()) as lease:
+            if event == "taken back":
+                await program.connection.submit(RequeueFetched(fetched.token))
+                await trio.sleep(seconds)
+                require(lease.is_lost or lease_ms > LONGEST_FETCH_MS, AS_ASKED, f"{what} is lost unnoticed")
+                return
+            if event == "kept by a refused commit":
+                await _commit_in_vain(StorageConnection(program.connection), fetched)
+            if event == "cleaned up after a cancel":
+                block.cancel()
+                work.shield = True
+            if not work.cancel_called:
+                await _work_on(holder, fetched, work, holder.work_seconds(1.5 * seconds))
+            if work.cancel_called:
+                holder.on_fetch_lost(f"loses {what}", lease_ms)
+                await trio.sleep(seconds / 2)
+                require(lease.is_lost, AS_ASKED, f"{what} was lost, and counts as held again")
+
+
+async def _work_on(holder: Holder, fetched: LeasedJob, work: trio.CancelScope, seconds: float) -> None:
+    what = f"the fetch of {fetched.job_id}"
+    holder.hold(what, fetched.token)
+    try:
+        with work:
+            await trio.sleep(seconds)
+    finally:
+        holder.let_go_of_timed(what, fetched.token)
+
+
+async def _commit_in_vain(storage: StorageConnection, fetched: LeasedJob) -> None:
+    """Acknowledge the job in a transaction that is refused for the lack of another lease."""
+    with suppress(Rejected):
+        async with storage.create_write_transaction() as write:
+            write.remove_from_queue(fetched)
+            write.remove_from_queue(LeasedJob(storage.connection, fetched.job_id, FETCH_QUEUE, 1))
+            await write.commit()
 
 
 async def _settle(storage: StorageConnection, fetched: LeasedJob, draw: Stream) -> bool:

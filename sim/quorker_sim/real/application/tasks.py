@@ -27,6 +27,7 @@ from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
     PAYLOAD_BYTES_MAX,
     RETRY,
+    ChildWait,
     Features,
     Options,
     Parcel,
@@ -59,7 +60,9 @@ async def plain(name: str, key: str, parcel: Parcel) -> Parcel:
             current_job.progress(1, 2)
         if current_job.parent_id and call.options.get("on", "success") == "success":
             await _check_parent(attempt, current_job.parent_id)
-        if call.waits_for_child:
+        if call.waits:
+            await _wait_for_children(attempt)
+        elif call.waits_for_child:
             await _wait_for_child(attempt)
         seconds = attempt.program.holder.work_seconds(call.work_ms / 1000, is_endless=call.is_endless)
         await attempt.work(round(1000 * seconds))
@@ -97,6 +100,30 @@ async def _wait_for_child(attempt: Attempt) -> None:
             nursery.start_soon(attempt.work, 400)
         with suppress(QuorkerError):
             await (await program.prepare(child).aenqueue()).aresult(CHILD_SECONDS)
+
+
+async def _wait_for_children(attempt: Attempt) -> None:
+    """Do the first wait in the job's own task, and the others beside it."""
+    first, *others = attempt.call.waits
+    async with trio.open_nursery() as nursery:
+        for number, wait in enumerate(others, 1):
+            nursery.start_soon(_wait_as_planned, attempt, number, wait)
+        await _wait_as_planned(attempt, 0, first)
+
+
+async def _wait_as_planned(attempt: Attempt, number: int, wait: ChildWait) -> None:
+    """Wait for a child that needs the place of its parent, and use that place right afterwards."""
+    program, name = attempt.program, f"{attempt.call.name}/{attempt.token}/{number}"
+    if program.process.site.is_calm:
+        return
+    program.has_lent_slots = True
+    child = replace(attempt.call, name=name, waits_for_child=False, waits=(), work_ms=wait.work_ms)
+    with suppress(QuorkerError):
+        job = await program.prepare(child).aenqueue()
+        with trio.move_on_after(wait.patience):
+            await job.aresult(wait.timeout, lend=wait.lend)
+    if not current_job.is_cancelled:
+        await attempt.work(50)
 
 
 class Labelling(Filter):
@@ -200,6 +227,9 @@ async def run_worker(program: Program, slots: int) -> None:
         outer, inner = program.worker_scopes = trio.CancelScope(), trio.CancelScope()
         with outer:
             await _work(program, slots, inner)
+        if trio.current_time() < program.next_worker_at:
+            with trio.move_on_at(program.next_worker_at):
+                await program.process.stopping.wait()
 
 
 async def _work(program: Program, slots: int, until: trio.CancelScope) -> None:

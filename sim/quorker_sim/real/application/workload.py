@@ -429,6 +429,8 @@ class AppWorkload(RealWorkload):
 
     async def judge(self, store: JobStore) -> None:
         self._ledger.timeline.check_debounced()
+        if not self._deployment.knobs.audit:
+            return
         done = trio.Event()
 
         async def audit_all() -> None:

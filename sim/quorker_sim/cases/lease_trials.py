@@ -355,16 +355,21 @@ class _Trial:
 
     def _prefetched(self) -> None:
         self._set(slots=1)
+        if self._trouble is Trouble.NO_LEADER:  # A client learns the level for prefetching when it connects.
+            for node in self._case.nodes:
+                self._fault(-500, F.LINE_RESET, 1, node=node)
         self._use(-self._draw.between(70, 130), "prefetch", RIVAL)
 
     def _lending(self) -> None:
         """The trouble meets a job that waits, or whose wait has ended and needs its place."""
-        if self._draw.below(2):
+        if self._trouble is Trouble.CANCELLED:  # Lenders must be among the revoked jobs.
+            self._use(1, "revoke", RIVAL)
+        if not self._draw.below(3):
             self._set(endless_ppm=MILLION)
             self._use(-self._draw.choice((200, 1_000, 1_400)), "lend", RIVAL)
             return
         self._set(slots=4, endless_ppm=300_000)
-        at = -self._draw.choice((200, 600))
+        at = -self._draw.choice((150, 300, 600))
         self._use(at, "lend-mutex", RIVAL)
         self._use(at + 20, "lend", RIVAL)
 

@@ -303,8 +303,8 @@ class Actions:
         draw, count = self._draw, self._draw.choice((1, 1, 2))
         waits = (
             ChildWait(
-                draw.choice((100, 700, 2_000)),
-                *draw.choice(((0.4, 5), (5, 0.4), (5, 5))),
+                draw.choice((300, 700, 2_000)),
+                *draw.choice(((0.2, 5), (5, 0.1), (5, 0.25), (5, 5))),
                 lend=count == 1 and not draw.below(3),
             )
             for _ in range(count)

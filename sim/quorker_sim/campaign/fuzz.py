@@ -25,10 +25,12 @@ from typing import Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaign.processes import SPAWN, interrupts_wait, on_interrupt, open_processes
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.course import found_in
-from quorker_sim.cases.expansion import PROFILES, expand
+from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.replay import code_hash, replay_line, seed_line
 from quorker_sim.cases.scenario import Scenario, dump
+from quorker_sim.guarantees.sources import source_named
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.selftest.score.functions import function_probe
 from quorker_sim.world.violation import plain_name
@@ -45,7 +47,7 @@ STATE_VERSION: Final = 1
 @dataclass(frozen=True, slots=True)
 class Chunk:
     """Describes a unit of work for a fuzzing process: `count` seeds of a profile, starting at
-    `first`."""
+    `first`. `profile` may also name another source of `guarantees/sources.py`."""
 
     profile: str
     first: int
@@ -63,12 +65,16 @@ class FailedSeed:
     detail: str
     raised: str = ""
 
+    @property
+    def case(self) -> Case:
+        return source_named(self.profile).case(self.seed)
+
 
 @dataclass(slots=True)
 class Totals:
     """Holds the results of all or part of a campaign. `sometimes` counts the runs that reached each
-    rare situation. `functions` names the core functions that ran, if the `FuzzPlan` asks to record
-    them."""
+    rare situation, and `at_stake` those that could have broken each guarantee. `functions` names
+    the core functions that ran, if the `FuzzPlan` asks to record them."""
 
     runs: int = 0
     events: int = 0
@@ -78,6 +84,7 @@ class Totals:
     failures: list[FailedSeed] = field(default_factory=list[FailedSeed])
     done: list[Chunk] = field(default_factory=list[Chunk])
     functions: list[str] = field(default_factory=list[str])
+    at_stake: Counter[str] = field(default_factory=Counter[str])
 
     def add(self, part: Totals) -> None:
         self.runs += part.runs
@@ -85,6 +92,7 @@ class Totals:
         self.true_ns += part.true_ns
         self.cpu_s += part.cpu_s
         self.sometimes.update(part.sometimes)
+        self.at_stake.update(part.at_stake)
         self.failures += part.failures
         self.done += part.done
         self.functions = sorted({*self.functions, *part.functions})
@@ -115,14 +123,17 @@ finished."""
 
 
 class FuzzCampaign:
-    """Runs a plan. Seeds that `totals` already contains are skipped."""
+    """Runs a plan. Seeds that `totals` already contains are skipped. If `chunks` are given, they
+    run instead of the plan's profiles and seeds."""
 
-    def __init__(self, plan: FuzzPlan, totals: Totals, on_chunk: OnChunk) -> None:
+    def __init__(
+        self, plan: FuzzPlan, totals: Totals, on_chunk: OnChunk, chunks: Iterator[Chunk] | None = None
+    ) -> None:
         self.totals = totals
         self._plan = plan
         self._on_chunk = on_chunk
         self._deadline = None if plan.seconds is None else time.monotonic() + plan.seconds
-        self._chunks = chunks_of(plan, totals.done)
+        self._chunks = chunks or chunks_of(plan, totals.done)
 
     def run(self) -> None:
         """Runs until the plan is done or its time is over.
@@ -241,15 +252,16 @@ def run_chunk(
 ) -> Totals:
     """Run the chunk's seeds and return their totals. Stop early when `is_stopped` returns true, or
     at the first failure unless `keep_going` is set."""
-    begun, part = time.process_time(), Totals()
+    begun, part, source = time.process_time(), Totals(), source_named(chunk.profile)
     for seed in range(chunk.first, chunk.first + chunk.count):
         if (part.failures and not keep_going) or is_stopped():
             break
-        report = run_case(expand(seed, PROFILES[chunk.profile]))
+        report = run_case(source.case(seed))
         part.runs += 1
         part.events += report.events
         part.true_ns += report.true_ns
         part.sometimes.update(report.sometimes.keys())
+        part.at_stake.update(source.at_stake(report))
         if (violation := report.violation) is not None:
             cause = violation.__cause__
             raised = "" if cause is None else "".join(traceback.format_exception(cause))
@@ -285,8 +297,9 @@ def save_state(path: Path, totals: Totals) -> None:
         "version": STATE_VERSION,
         "sources": code_hash(),
         **asdict(totals),
-        # `asdict` would copy this Counter wrongly, by counting its (key, count) pairs.
+        # `asdict` would copy these Counters wrongly, by counting their (key, count) pairs.
         "sometimes": totals.sometimes,
+        "at_stake": totals.at_stake,
     }
     fresh = path.with_name(f"{path.name}.new")
     fresh.write_text(json.dumps(document), encoding="utf-8")
@@ -308,6 +321,7 @@ def load_state(path: Path) -> Totals:
         sources = document.pop("sources")
         totals = Totals(**document)
         totals.sometimes = Counter(document["sometimes"])
+        totals.at_stake = Counter(totals.at_stake)
         totals.failures = [FailedSeed(**failure) for failure in document["failures"]]
         totals.done = [Chunk(**chunk) for chunk in document["done"]]
     except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
@@ -334,14 +348,14 @@ def try_folder(folder: Path) -> None:
 
 def write_failure(folder: Path, failure: FailedSeed) -> Path:
     """Writes the failing case as a scenario. Once the bug is fixed, it is a regression test."""
-    case = expand(failure.seed, PROFILES[failure.profile])
+    case, profile = failure.case, failure.profile if failure.profile in PROFILES else ""
     name = blake2b(replay_line(case).encode(), digest_size=6).hexdigest()
-    description = (
-        f"Seed {failure.seed} of profile {failure.profile} breaks {plain_name(failure.oracle)}: {failure.detail}\n"
-        f"{seed_line(failure.seed, failure.profile)}\n"
-    )
+    source = f"profile {profile}" if profile else failure.profile
+    description = f"Seed {failure.seed} of {source} breaks {plain_name(failure.oracle)}: {failure.detail}\n"
+    if profile:
+        description += f"{seed_line(failure.seed, profile)}\n"
     folder.mkdir(parents=True, exist_ok=True)
     path = folder / f"{name}.toml"
-    found = found_in(run_case(case), failure.profile)
+    found = found_in(run_case(case), profile)
     path.write_text(dump(Scenario(name, case, description, found=found)), encoding="utf-8")
     return path

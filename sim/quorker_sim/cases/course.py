@@ -92,4 +92,4 @@ def _search(scenario: Scenario) -> str:
         is_named = ".py" in scenario.case.simulation
         return f"`quorker sim test {scenario.case.simulation}`" if is_named else "`simulation.search()`"
     profile = scenario.found.profile
-    return f"`quorker sim fuzz --profile {profile}`" if profile else "`quorker sim fuzz`"
+    return f"`quorker sim fuzz --profile {profile}`" if profile else "`quorker sim verify`"

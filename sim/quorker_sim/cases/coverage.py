@@ -156,7 +156,11 @@ OTHER_TURNS: Final = (
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
     "stopped leader handed over", "truncated", "wall clock set back",
     "enqueue reported an existing job", "slot of a schedule with dates", "no leader to strike", "write failed",
-    "member added", "member removed",
+    "member added", "member removed", "fsync of a file failed", "leader's queue was full",
+    "idle tenant was passed", "tenant got a further slot", "job waited in its line", "debounced call merged",
+    "rule changed for a waiting job", "job parked", "signal received", "step undone",
+    "job with step records ran again", "job with step records cancelled", "enqueue of a body replayed",
+    "replay with changed code", "result read from the history", "cluster restored",
 )  # fmt: skip
 """Runs also record these situations, but a campaign is not required to reach them."""
 NOTED: Final = frozenset(

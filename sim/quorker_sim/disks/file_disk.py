@@ -86,6 +86,7 @@ class Trouble:
         self._renamed = path if operation == "rename" else ""
         if self.failing_sync and operation in ("fdatasync", "fsync_dir"):
             self.failing_sync = False
+            self._happened.append("fsync of a file failed")
             self._fs.loses_at_sync = path
             if operation == "fsync_dir":
                 raise OSError(f"fsync of {path} failed")

@@ -281,7 +281,7 @@ class MemberNode(MemberHost):
     def work(self) -> bool:
         self._settled += 1
         if self._settled % WEIGH_EVERY == 0:
-            weigh(self.id, self.replica)
+            weigh(self.id, self.replica, self.world.note)
         raft = self.replica.raft
         if raft.applied_index != self._bounds.applied_index:
             is_busy = self._saving or self.replica.loading is not None or raft.installing is not None

@@ -1,7 +1,8 @@
 """Builds cases for bugs that ordinary runs show too rarely. Each function makes a case from a seed.
 
 Election bugs need colliding elections, and lease bugs need holders that are cut off for about the
-length of a lease. Without a planted bug, these cases break no guarantee.
+length of a lease. Without a planted bug, these cases break no guarantee, so `quorker sim verify` runs
+them too.
 """
 
 from __future__ import annotations
@@ -42,6 +43,7 @@ from quorker_sim.cases.expansion import (
     expand_plain,
 )
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
+from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
 from quorker_sim.cases.store_moves import store_case
 from quorker_sim.world.kernel import MS
@@ -56,12 +58,15 @@ HASTY: Final = {"election_ms": 20, "heartbeat_ms": 4}
 
 def _changed(case: Case, **changes: Any) -> Case:
     """Return the case with these fields replaced. A dict as a value changes only the knobs that it
-    names."""
+    names. Faults after the chaos are left out, and so is a steady phase that the changes rule
+    out."""
     knobs = {
         name: replace(getattr(case, name), **value) if isinstance(value, dict) else value
         for name, value in changes.items()
     }
-    return replace(case, **knobs)
+    case = replace(case, **knobs)
+    plan = tuple(fault for fault in case.plan if fault.at_ns <= case.chaos_ns)
+    return replace(case, plan=plan, steady=case.steady and not obstacle(case))
 
 
 def _staged(case: Case, **changes: object) -> Case:
@@ -223,7 +228,8 @@ def swapping(seed: int) -> Case:
     plan: list[Fault] = []
     for at_ns in _times(case, 60, 60):
         kind = draw.choice((FaultKind.ISOLATE, FaultKind.CRASH, FaultKind.SPLIT, FaultKind.SLOW_APPLIER))
-        amount = 20 * MS if kind is FaultKind.SLOW_APPLIER else draw.below(1 << 16)
+        side = draw.between(1, (1 << nodes) - 2) << 1  # a bit for some of the nodes
+        amount = {FaultKind.SLOW_APPLIER: 20 * MS, FaultKind.SPLIT: side}.get(kind, 0)
         target = draw.choice((Target.LEADER, Target.ANY))
         plan.append(Fault(at_ns, kind, draw.between(10, 100) * MS, target, draw.between(1, nodes), amount))
     return _changed(case, plan=tuple(plan), traps=(), ops=tuple(ops), raft=HASTY, network={"median_ns": MS})
@@ -410,6 +416,7 @@ def cut_off(seed: int) -> Case:
     return _staged(
         case,
         plan=tuple(plan),
+        ops=tuple(replace(op, node=min(op.node, 4)) for op in case.ops),
         raft={"election_ms": 150, "heartbeat_ms": 30, "pre_vote": True, "check_quorum": True},
         network=NetworkKnobs(),
         disk=DiskKnobs(),

@@ -8,12 +8,13 @@ Bugs of the storage code need runs whose disks are files.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 from zlib import crc32
 
 from quorker_core.disk import recovery, storage_open, wal
-from quorker_core.disk.filesystem import GuardedFileSystem
+from quorker_core.disk.filesystem import DiskFull, GuardedFileSystem
 from quorker_core.disk.recovery import RecoveredLog, Torn
 from quorker_core.disk.segments import SegmentWriter
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY, SnapshotWriter, snapshot_path
@@ -155,6 +156,11 @@ def _ignore_error(fs: GuardedFileSystem, handle: int) -> None:
         return
 
 
+def _ignore_full_disk(write: Original, *args: object) -> None:
+    with suppress(DiskFull):
+        write(*args)
+
+
 def _drop_torn_segment(log: RecoveredLog, *_: object) -> None:
     if log.torn is not None:
         log.shape.truncate(log.shape.first_index)
@@ -238,6 +244,9 @@ STORAGE: Final = (
         instead(GuardedFileSystem, "fdatasync", _ignore_error),
         oracles=LOST_OR_REFUSED, budget=60, case=cases.on_files,
         known="PostgreSQL in 2018, CockroachDB 37102"),
+    bug("full-disk-error-swallowed", "A write that finds no room is taken for a good one.",
+        around(GuardedFileSystem, "pwrite", _ignore_full_disk), around(GuardedFileSystem, "allocate", _ignore_full_disk),
+        oracles=LOST_OR_REFUSED, budget=150, case=cases.on_files),
     bug("whole-segment-dropped-on-a-torn-tail", "After a torn write, the whole newest segment is discarded.",
         after(recovery, "_replay_newest", _drop_torn_segment),
         oracles=LOST, budget=60, case=cases.dying, known="pebble 453"),

@@ -11,7 +11,7 @@ it is answered has no limit.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from quorker_core.jobs.kernel import store
@@ -27,10 +27,12 @@ from quorker_sim.oracles.checks import Violation
 AT_REST: Final = 16  # the most items of one kind that may wait in a healthy cluster
 
 
-def weigh(node_id: int, replica: Replica) -> None:
+def weigh(node_id: int, replica: Replica, note: Callable[[str], None] = lambda _: None) -> None:
     """Check that the queues and stored replies of one member are within their limits."""
     config, raft = replica.config, replica.raft
     groups, held = replica._groups, sum(len(group.bytes) for group in replica._groups)
+    if len(groups) >= config.pending_groups_max:
+        note("leader's queue was full")
     _at_most(node_id, "groups that wait", len(groups), config.pending_groups_max + config.reserved_groups)
     _at_most(node_id, "bytes that wait", held, config.pending_bytes_max + config.reserved_bytes)
     _exactly(node_id, "bytes that wait, as they are counted", replica._groups_bytes, held)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import time
-from collections.abc import Generator, Sequence
+from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -18,6 +18,8 @@ from quorker.cli.values import option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.fuzz import (
     DEFAULT_PERCENT,
+    Chunk,
+    FailedSeed,
     FuzzCampaign,
     FuzzPlan,
     Totals,
@@ -27,12 +29,13 @@ from quorker_sim.campaign.fuzz import (
     write_failure,
 )
 from quorker_sim.cases.coverage import never_seen
-from quorker_sim.cases.expansion import LEASES, PROFILES, expand
-from quorker_sim.cases.lease_situations import OF_LEASES, Stake
+from quorker_sim.cases.expansion import PROFILES
+from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
+from quorker_sim.guarantees.table import GUARANTEES
 from quorker_sim.selftest.score.functions import FLOOR_PERCENT, function_probe
 from quorker_sim.world.violation import plain_name
 
@@ -110,15 +113,8 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     """
     plan = options.plan()
     totals = options.begin()
-    progress = ProgressLine(sys.stderr.isatty(), plan, totals.runs)
-    keeper = ResultKeeper(options, progress)
-    interrupted = False
-    try:
-        FuzzCampaign(plan, totals, keeper.on_chunk).run()
-    except KeyboardInterrupt:
-        interrupted = True
-    progress.end()
-    if not totals.runs and not interrupted:
+    keeper = run_campaign(options, plan, totals)
+    if not totals.runs and not keeper.is_interrupted:
         raise InvalidInput(f"--time was over after {options.time:g} s, before the first run: give more")
     missing = never_seen(plan.profiles, totals.sometimes)
     unused = sorted(function_probe().names.difference(totals.functions)) if plan.watches_functions else None
@@ -129,12 +125,24 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
         _print(plan, totals, missing, keeper.files)
         if unused is not None:
             _print_functions(totals, unused)
-    for path, error in keeper.unwritten.items():
-        print_note(f"cannot write {path}: {error.strerror}")
-    if interrupted:
+    keeper.warn_of_unwritten()
+    if keeper.is_interrupted:
         return EXIT_INTERRUPTED
     is_wrong = totals.failures or keeper.unwritten or ran_few or (missing and options.require_coverage)
     return EXIT_REFUSED if is_wrong else EXIT_OK
+
+
+def run_campaign(
+    options: FuzzOptions, plan: FuzzPlan, totals: Totals, chunks: Iterator[Chunk] | None = None
+) -> ResultKeeper:
+    """Run a campaign until its end or Ctrl-C, show its progress, and add its runs to `totals`."""
+    keeper = ResultKeeper(options, ProgressLine(sys.stderr.isatty(), plan, totals.runs))
+    try:
+        FuzzCampaign(plan, totals, keeper.on_chunk, chunks).run()
+    except KeyboardInterrupt:
+        keeper.is_interrupted = True
+    keeper.progress.end()
+    return keeper
 
 
 @dataclass(slots=True)
@@ -146,6 +154,7 @@ class ResultKeeper:
     progress: ProgressLine
     files: list[Path] = field(default_factory=list[Path])
     unwritten: dict[Path, OSError] = field(default_factory=dict[Path, OSError])
+    is_interrupted: bool = False
 
     def on_chunk(self, totals: Totals, chunk: Totals) -> None:
         folder, state = self.options.failures, self.options.state
@@ -157,6 +166,10 @@ class ResultKeeper:
             with self._noting(state):
                 save_state(state, totals)
         self.progress.show(totals)
+
+    def warn_of_unwritten(self) -> None:
+        for path, error in self.unwritten.items():
+            print_note(f"cannot write {path}: {error.strerror}")
 
     @contextmanager
     def _noting(self, path: Path) -> Generator[None]:
@@ -192,9 +205,27 @@ class ProgressLine:
             sys.stderr.write("\r\x1b[K")
 
 
-def _at_stake(plan: FuzzPlan, totals: Totals) -> dict[Stake, int]:
-    """Return in how many runs each guarantee on leases could have been broken."""
-    return {stake: totals.sometimes[stake] for stake in Stake if LEASES.name in plan.profiles}
+def _at_stake(plan: FuzzPlan, totals: Totals) -> dict[str, int]:
+    """Return in how many runs each guarantee that these profiles test could have been broken."""
+    return {
+        name: totals.at_stake[name]
+        for name, each in GUARANTEES.items()
+        if {*each.profiles} & {*plan.profiles}
+    }
+
+
+def failure_document(failure: FailedSeed) -> dict[str, object]:
+    return {**asdict(failure), "replay": replay_line(failure.case)}
+
+
+def print_failure(failure: FailedSeed) -> None:
+    print(f"\n{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}")
+    for line in consequences_of(failure.oracle):
+        print(line)
+    print(failure.raised, end="")
+    if failure.profile in PROFILES:
+        print(f"  {seed_line(failure.seed, failure.profile)}")
+    print(f"  {replay_line(failure.case)}")
 
 
 def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:
@@ -205,12 +236,9 @@ def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[s
         "time_ns": totals.true_ns,
         "cpu_s": round(totals.cpu_s, 3),
         "sometimes": dict(sorted(totals.sometimes.items())),
-        "at_stake": {stake.name: count for stake, count in _at_stake(plan, totals).items()},
+        "at_stake": _at_stake(plan, totals),
         "never": missing,
-        "failures": [
-            {**asdict(each), "replay": replay_line(expand(each.seed, PROFILES[each.profile]))}
-            for each in totals.failures
-        ],
+        "failures": [failure_document(each) for each in totals.failures],
     }
 
 
@@ -220,25 +248,17 @@ def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Seque
         f"{totals.runs} runs, {totals.events} events, {duration_text(totals.true_ns // 10**9 * 10**9)} simulated: "
         f"{totals.runs / spent:.1f} runs/s, {totals.events / spent:,.0f} events/s per core"
     )
-    at_stake = _at_stake(plan, totals)
-    if reached := sorted(what for what in totals.sometimes if what not in at_stake):
+    if reached := sorted(totals.sometimes):
         print_fields({what: f"in {totals.sometimes[what]} runs" for what in reached})
     for what, description in missing.items():
         if what not in OF_LEASES:
             print(f"never came up: {what}: {description}")
     if of_leases := [what for what in missing if what in OF_LEASES]:
         print(f"never came up: {'; '.join(of_leases)}")
-    for stake, count in at_stake.items():
-        print(f"guarantee {stake.name} was at stake in {count} runs: {stake}")
+    for name, count in _at_stake(plan, totals).items():
+        print(f"guarantee {name} was at stake in {count} runs: {GUARANTEES[name].stake}")
     for failure in totals.failures:
-        print(
-            f"\n{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}"
-        )
-        for line in consequences_of(failure.oracle):
-            print(line)
-        print(failure.raised, end="")
-        print(f"  {seed_line(failure.seed, failure.profile)}")
-        print(f"  {replay_line(expand(failure.seed, PROFILES[failure.profile]))}")
+        print_failure(failure)
     for path in files:
         print(f"written: {path}")
 

@@ -19,13 +19,14 @@ from quorker.cli.sim.fuzz import fuzz
 from quorker.cli.sim.run import check_determinism, keys, ls, mutants, run
 from quorker.cli.sim.runs import explain, html, replay, replay_recording, shrink
 from quorker.cli.sim.score import decisions, lines, pairs, score
+from quorker.cli.sim.verify import verify
 from quorker_sim.world.warning import printed_warnings
 
 GROUPS: Final[dict[str, tuple[Callable[..., int], ...]]] = {
     "Test your own code": (run_tests,),
     "Run scenarios": (run, ls, keys),
     "Study a run": (replay, shrink, explain, html, replay_recording),
-    "Test quorker itself": (fuzz, check, check_determinism),
+    "Test quorker itself": (verify, fuzz, check, check_determinism),
     "Measure the simulator": (mutants, score, decisions, lines, pairs),
 }
 

@@ -126,6 +126,8 @@ class StepRecords:
                 is_certain = self._named.count(job_id) == 1 and job_id not in self._foreign
                 ledger.require(not (has_committed and is_certain), CANCELLED, "is cancelled after its commit")
                 ledger.is_cancelled = True
+                if ledger.records:
+                    self._note("job with step records cancelled")
             case c.DeleteJob() | c.DeleteJobs():
                 for ledger in map(self._ledger, _jobs_named_by(command)):
                     ledger.was_deleted = True
@@ -137,8 +139,8 @@ class StepRecords:
                 ledger.parked_at, ledger.ended_by = command.waits, how
                 if how == "restart":
                     ledger.version_min = ledger.version
-                if command.waits and value != "Awaiting":
-                    self._note("wait ended before its job parked")
+                if command.waits:
+                    self._note("job parked" if value == "Awaiting" else "wait ended before its job parked")
             case _:
                 pass
 
@@ -156,6 +158,8 @@ class StepRecords:
             ledger.version = ledger.version if grant.steps.records else grant.steps.version
             needed = max(grant.steps.version, ledger.version, ledger.version_min)
             ledger.require(version >= needed, RECORDED, f"of version {needed} goes to version {version}")
+            if ledger.records:
+                self._note("job with step records ran again")
 
     # ------------------------------------------------------------------ what the store says
 
@@ -257,6 +261,9 @@ class StepRecords:
             ledger.require(self._is_due(new), WOKEN, f"ends {new.place} early")
         if (new.kind, new.state) == ("receive", "done"):
             ledger.received.append((new.signals[0], new.value))
+            self._note("signal received")
+        if new.place.startswith(UNDO):
+            self._note("step undone")
         if (new.kind, new.state) == ("any", "done"):
             self._check_ready(ledger, new)
         if new.kind in ("job", "all", "cancel") and new.state in _DECIDED:

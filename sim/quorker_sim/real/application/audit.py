@@ -116,6 +116,8 @@ async def check_results(program: Program, draw: Stream) -> None:
     results = await program.app.aresults([job.id for job in jobs], 1, return_exceptions=True)
     for job, result in zip(jobs, results, strict=True):
         require(not isinstance(result, JobNotFound), KEPT, f"{job.id} is not found")
+        if job.id in timeline.on_disk:
+            program.ledger.site.note("result read from the history")
         if job.state == SUCCEEDED:
             is_right = result == timeline.result_of(job)
         else:

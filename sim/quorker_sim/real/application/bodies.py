@@ -257,6 +257,7 @@ class DrawnBody:
         ):
             return False
         self._ledger.intents.may_quarantine.add(self._attempt.job_id)
+        site.note("replay with changed code")
         return True
 
     async def keyed_steps(self, path: str, _: Stream) -> str:
@@ -359,6 +360,8 @@ class DrawnBody:
 
     async def child(self, path: str, draw: Stream) -> str:
         """Enqueue a job, perhaps signal or cancel it, and usually wait for its end."""
+        if current_job.is_replaying:
+            self._ledger.site.note("enqueue of a body replayed")
         job = await self._attempt.program.prepare(
             self._child(path, draw.choice(("plain", "workflow")))
         ).aenqueue()

@@ -253,8 +253,19 @@ def grant_job(state: ModelState, session: ModelSession, job: ModelJob) -> None:
         if job.spec.on == "success" and batch is not None and batch.has_failed:
             state.note("batch succeeded after it had failed")
     count_start(state, job)
-    if is_at_limit(state, state.start_options_of(job.id)):
+    _note_rivals(state, job)
+
+
+def _note_rivals(state: ModelState, job: ModelJob) -> None:
+    """Note with which other jobs a job that starts has competed."""
+    options = state.start_options_of(job.id)
+    if is_at_limit(state, options):
         state.note("limit of a key reached")
+    if options.tenant and running_of(state, options.tenant) > 1:
+        state.note("tenant got a further slot")
+    queued = (each for each in state.jobs.values() if each.state == "Enqueued")
+    if options.ordered and any(is_behind(state, each.id) for each in queued):
+        state.note("job waited in its line")
 
 
 def what_forbids(state: ModelState, job_id: str) -> str:

@@ -193,6 +193,7 @@ def _count_passing(
     for name, of_queue in state.passed.items():
         state.passed[name] = {each: counts for each, counts in of_queue.items() if each[0] != winner}
     for (tenant, key, entry), counts in state.passed[queue].items():
+        state.note("idle tenant was passed")
         counts[winner] += key == shared_key
         if counts[winner] > _weight(state, winner) // _weight(state, tenant) + 1:
             passing = f"{counts[winner]} jobs of tenant {winner!r} have passed {entry[2]} of {tenant!r}"

@@ -13,6 +13,9 @@ from quorker_sim.selftest.model.state import ENDED, RELEASES, ModelJob, ModelSta
 
 def set_rule(state: ModelState, command: c.SetRule) -> Reply:
     rates = {key: state.setting("limit", key, "rate") for key in state.used_until}
+    waiting = {
+        job.id: state.start_options_of(job.id) for job in state.jobs.values() if job.state == "Enqueued"
+    }
     old = state.rules.get((command.kind, command.name), {})
     given = {name: getattr(command, name) for name in ("concurrency", "weight", "waiting_max", "paused")}
     given["rate"] = command.rate and (command.rate, command.rate_ms, command.burst or 1)
@@ -25,6 +28,8 @@ def set_rule(state: ModelState, command: c.SetRule) -> Reply:
     # Restart the count of passed-over tenants, because the fairness check assumes constant weights
     # and limits.
     state.passed.clear()
+    if any(state.start_options_of(job_id) != options for job_id, options in waiting.items()):
+        state.note("rule changed for a waiting job")
     return (0, new != old)
 
 
@@ -157,6 +162,7 @@ def debounce(state: ModelState, job: ModelJob, spec: c.NewJob) -> None:
     options = spec.start or c.StartOptions()
     delay = spec.delay_ms if spec.at_wt is None else spec.at_wt - state.wt
     job.spec = job.spec._replace(args=spec.args)
+    state.note("debounced call merged")
     if options.debounce_max_ms:
         delay = min(delay, job.created_wt + options.debounce_max_ms - state.wt)
     if delay > 0:

@@ -1,0 +1,207 @@
+"""`quorker sim verify` runs everything that tests some guarantees, and gives a verdict on each."""
+
+from __future__ import annotations
+
+import shlex
+import sys
+import textwrap
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import asdict, dataclass
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated, Final
+
+from quorker.cli.output import print_json, print_note, print_table
+from quorker.cli.sim.fuzz import FuzzOptions, failure_document, print_failure, run_campaign
+from quorker.cli.sim.runs import Jobs, Output, check_budget, print_story, process_count
+from quorker.cli.values import DurationOption, check_range, option
+from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED
+from quorker_sim.campaign.fuzz import FailedSeed, FuzzPlan, Totals
+from quorker_sim.campaign.shrink import Interrupted, describe, shrink
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.course import found_in
+from quorker_sim.cases.replay import replay_line
+from quorker_sim.cases.scenario import Scenario, save
+from quorker_sim.framework.seed_runs import stop_after
+from quorker_sim.guarantees.schedule import Schedule
+from quorker_sim.guarantees.sources import SourceKind
+from quorker_sim.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.world.phrases import counted
+
+FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.
+SHRINK_SECONDS: Final = 30
+SENTENCE_WIDTH: Final = 72
+
+
+class Verdict(StrEnum):
+    HELD = "held"
+    BROKEN = "broken"
+    NOT_TESTED = "not tested"
+    UNDECIDED = "undecided"  # Another failure has ended the runs, and may concern this guarantee too.
+
+
+@dataclass(frozen=True, slots=True)
+class Row:
+    """Holds the verdict on one guarantee. If it was not tested, `reason` says why, and `command`
+    tests it."""
+
+    name: str
+    sentence: str
+    at_stake: int
+    verdict: Verdict
+    reason: str = ""
+    command: str = ""
+
+
+def verify(
+    *guarantees: Annotated[str, option(f"{', '.join(GROUPS)}, or names such as T3. Default: all.")],
+    time: Annotated[
+        DurationOption,
+        option("Run for this time: 30s, 10m, 2h. Default: until everything has run, in a few CPU minutes."),
+    ] = None,
+    jobs: Jobs = 0,
+    first: Annotated[int, option("First seed.")] = 0,
+    failures: Annotated[Path, option("Directory for the cases that fail.")] = Path("failures"),
+    shrink_time: Annotated[
+        DurationOption, option(f"Stop shrinking after this time. Default: {SHRINK_SECONDS}s.")
+    ] = None,
+    output: Output = "table",
+) -> int:
+    """Test quorker's guarantees, such as those on leases, fetches and durability.
+
+    The command runs the shipped scenarios, the cases that are aimed at planted bugs, and seeds of
+    the profiles of `quorker sim fuzz`. It stops at the first failure, shrinks it and tells its
+    story. The other guarantees are undecided then. Ctrl-C stops after the current runs.
+
+    Exit code 1 means a failure, or that a guarantee was at stake in no run. A guarantee that only
+    another command can test causes that code only if nothing else was tested.
+    """
+    wanted = selected(guarantees)
+    check_budget(None, time, jobs)
+    check_range("--first", first, 0, FIRST_MAX)
+    options, schedule = FuzzOptions(failures=failures), Schedule(wanted, first)
+    totals, plan = options.begin(), FuzzPlan((), None, seconds=time, jobs=process_count(jobs))
+    keeper = run_campaign(options, plan, totals, schedule.chunks(is_endless=time is not None))
+    rows = _rows(wanted, totals)
+    if output == "table":
+        _print_rows(rows)
+        _print_evidence(schedule, totals)
+    shrunk = None
+    if totals.failures:
+        failure = totals.failures[0]
+        if output == "table":
+            print_failure(failure)
+            print(*(f"written: {path}" for path in keeper.files), sep="\n", flush=True)
+        seconds = 0 if keeper.is_interrupted else SHRINK_SECONDS if shrink_time is None else shrink_time
+        shrunk = _tell(_shrunk(failure, seconds), keeper.files, output)
+    if output != "table":
+        print_json(
+            _document(rows, schedule, totals) | {"shrunk": shrunk, "interrupted": keeper.is_interrupted},
+            output,
+        )
+    keeper.warn_of_unwritten()
+    if keeper.is_interrupted:
+        return EXIT_INTERRUPTED
+    verdicts = {row.verdict for row in rows if not GUARANTEES[row.name].command}
+    return EXIT_OK if verdicts == {Verdict.HELD} else EXIT_REFUSED
+
+
+def _rows(wanted: Sequence[Guarantee], totals: Totals) -> list[Row]:
+    """Return the rows of the wanted guarantees, and of any other that a run has broken."""
+    rows = (_row(each, totals) for each in GUARANTEES.values())
+    return [row for row in rows if GUARANTEES[row.name] in wanted or row.verdict is Verdict.BROKEN]
+
+
+def _row(guarantee: Guarantee, totals: Totals) -> Row:
+    name, sentence, runs = guarantee.name, guarantee.sentence, totals.at_stake[guarantee.name]
+    if guarantee.command:
+        return Row(name, sentence, 0, Verdict.NOT_TESTED, f"it needs {guarantee.needs}", guarantee.command)
+    if any(guarantee.has_oracle(failure.oracle) for failure in totals.failures):
+        return Row(name, sentence, max(runs, 1), Verdict.BROKEN)
+    if not runs:
+        reason = f"it needs a run in which {guarantee.stake}"
+        return Row(name, sentence, 0, Verdict.NOT_TESTED, reason, f"quorker sim verify {name}")
+    return Row(name, sentence, runs, Verdict.UNDECIDED if totals.failures else Verdict.HELD)
+
+
+def _print_rows(rows: Sequence[Row]) -> None:
+    lines: list[Sequence[str]] = []
+    for row in rows:
+        start, *rest = textwrap.wrap(f"{row.sentence}.", SENTENCE_WIDTH)
+        lines.append((row.name, start, counted(row.at_stake, "run"), row.verdict))
+        lines += [("", more, "", "") for more in rest]
+    print_table(("", "GUARANTEE", "AT STAKE IN", "VERDICT"), lines)
+    print()
+    for row in rows:
+        if row.command:
+            print(f"{row.name} was not tested, because {row.reason}: {row.command}")
+
+
+def _runs_by_source(schedule: Schedule, totals: Totals) -> dict[str, int]:
+    runs = {source.name: 0 for source in schedule.sources}
+    for chunk in totals.done:
+        runs[chunk.profile] += chunk.count
+    return runs
+
+
+def _print_evidence(schedule: Schedule, totals: Totals) -> None:
+    if not totals.runs:
+        return
+    runs = _runs_by_source(schedule, totals)
+    known = Counter(source.kind for source in schedule.sources)
+    ran = Counter(source.kind for source in schedule.sources if runs[source.name])
+    kinds = ", ".join(f"{ran[kind]} of {counted(known[kind], kind)}" for kind in SourceKind if known[kind])
+    print(f"{counted(totals.runs, 'run')} in {totals.cpu_s:.0f} CPU seconds, from {kinds}.")
+    if not totals.failures:
+        print(f"For new seeds, pass --first {schedule.next_first}")
+
+
+def _document(rows: Sequence[Row], schedule: Schedule, totals: Totals) -> dict[str, object]:
+    return {
+        "guarantees": [asdict(row) for row in rows],
+        "runs": totals.runs,
+        "cpu_s": round(totals.cpu_s, 3),
+        "sources": _runs_by_source(schedule, totals),
+        "next_first": schedule.next_first,
+        "failures": [failure_document(each) for each in totals.failures],
+    }
+
+
+# A failure --------------------------------------------------------------------------------------
+
+
+def _shrunk(failure: FailedSeed, seconds: float) -> RunReport:
+    """Return the smallest run that is found in this time, or until Ctrl-C."""
+    case, is_late = failure.case, stop_after(seconds)
+
+    def run(candidate: Case) -> RunReport:
+        is_skipped = is_late() and candidate is not case
+        return RunReport(candidate, "", None, 0, 0, 0) if is_skipped else run_case(candidate)
+
+    if seconds and sys.stderr.isatty():
+        print_note(f"shrinking the failure for up to {seconds:g} seconds, or until Ctrl-C")
+    try:
+        return shrink(case, run, reseeds=1).report
+    except Interrupted as end:
+        return end.found.report
+
+
+def _tell(report: RunReport, files: Sequence[Path], output: Output) -> dict[str, object]:
+    """Save a shrunk run beside the file of its failure, print its story, and return its JSON."""
+    scenario = Scenario(
+        "shrunk failure", report.case, f"This case broke {report.violation}", found=found_in(report)
+    )
+    file, replay = "", replay_line(report.case)
+    for path in (each.with_stem(f"{each.stem}-shrunk") for each in files[:1]):
+        try:
+            save(scenario, path)
+            file, replay = str(path), f"quorker sim replay {shlex.quote(path.as_posix())}"
+        except OSError as error:
+            print_note(f"cannot write {path}: {error.strerror}")
+    if output == "table":
+        print()
+        print_story(scenario, report.case, "add --full to the command below")
+        print(f"\nshrunk to {describe(report.case)}: {replay}")
+    return {"file": file, "replay": replay}

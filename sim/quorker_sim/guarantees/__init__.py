@@ -1,0 +1,1 @@
+"""Says what tests each guarantee, and plans the runs of `quorker sim verify`."""

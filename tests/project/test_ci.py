@@ -30,12 +30,12 @@ def ci(tmp_path):
 def test_ci_runs_the_quick_and_the_slow_tests(ci):
     output = ci().stdout
     assert " test-newest " in output
-    assert "\nmake test\nmake test-slow\n" in output
+    assert "\nmake test\nmake verify\nmake test-slow\n" in output
 
 
 def test_parts_of_the_workflow_together_run_everything_once(ci):
     output = "".join(ci(part).stdout for part in LINUX["strategy"]["matrix"]["part"])
-    assert output.count(" test-newest ") == output.count("\nmake test\nmake slow-checks\n") == 1
+    assert output.count(" test-newest ") == output.count("\nmake test\nmake verify\nmake slow-checks\n") == 1
     *named, rest = [each.split() for each in re.findall(r"make slow-pytest SELECT=(.*)", output)]
     assert [f"--ignore={folder}" for folders in named for folder in folders] == rest
     assert all((ROOT / folder).is_dir() for folders in named for folder in folders)

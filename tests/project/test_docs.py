@@ -13,12 +13,11 @@ import pytest
 import quorker
 import quorker_sim
 from quorker_core.version import VERSION
-from quorker_sim.cases.expansion import PROFILES
 from tests.support import manual
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = [ROOT / "README.md", *manual.PAGES_AND_DECISIONS]
-LISTS = sorted((ROOT / "tests").glob("*.toml"))
+LISTS = [*sorted((ROOT / "tests").glob("*.toml")), ROOT / "sim/quorker_sim/guarantees/table.toml"]
 NAMED_TEST = re.compile(r"[`\"](tests/(?:\w+/)*test_\w+\.py)(?:::(\w+))?[`\"]")
 LINK = re.compile(r"\]\(([\w./-]+?)(?:#[\w-]+)?\)")
 ARCHITECTURE = ROOT / "docs/internals/architecture.md"
@@ -31,7 +30,6 @@ FOR_CONTRIBUTORS = [
     *sorted((ROOT / "docs/decisions").glob("*.md")),
 ]
 NAMED_FILE = re.compile(r"`((?:[\w.-]+/)*[\w-]+\.(?:py|toml|txt)|(?:[\w.-]+/)+)`")
-PROMISE = re.compile(r"^\*\*([A-Z]\d+)\b", re.MULTILINE)
 
 
 @pytest.mark.parametrize("page", [*DOCUMENTS, *LISTS], ids=lambda path: str(path.relative_to(ROOT)))
@@ -79,19 +77,8 @@ def test_architecture_names_functions_that_exist():
     ] == []
 
 
-def test_each_guarantee_has_tests() -> None:
-    promises = PROMISE.findall((ROOT / "docs/reference/guarantees.md").read_text())
-    lists = tomllib.loads((ROOT / "tests/guarantees.toml").read_text())
-    assert promises == list(lists["promises"])
-    assert len(promises) > 15
-    assert all([*lists["promises"].values(), *lists["mistakes"].values()])
-
-
-def test_each_guarantee_has_a_command_that_tests_it() -> None:
-    page = (ROOT / "docs/reference/guarantees.md").read_text()
-    named = " ".join(re.findall(r"^\| ([^|]+) \| `", page, re.MULTILINE))
-    assert sorted(re.findall(r"[A-Z]\d+", named)) == sorted(PROMISE.findall(page))
-    assert {*",".join(re.findall(r"--profile ([\w,-]+)", page)).split(",")} <= {*PROFILES}
+def test_each_mistake_of_users_has_tests() -> None:
+    assert all(tomllib.loads((ROOT / "tests/mistakes.toml").read_text())["mistakes"].values())
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

@@ -1,8 +1,8 @@
 """Builds cases for bugs that ordinary runs show too rarely. Each function makes a case from a seed.
 
 Election bugs need colliding elections, and lease bugs need holders that are cut off for about the
-length of a lease. Without a planted bug, these cases break no guarantee, so `quorker sim verify` runs
-them too.
+length of a lease. Without a planted bug, these cases break no guarantee, so `quorker sim verify`
+runs them too.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Members under all faults of the simulator, on a few seeds. `make fuzz` runs more."""
+"""A few seeds reach all faults of the simulator. `make verify` and `make fuzz` run more."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 
 from quorker_sim.cases.case import FaultKind
-from quorker_sim.cases.expansion import CHURN, FILES, JOBS, LONG, SHORT, Profile, expand
+from quorker_sim.cases.expansion import FILES, JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.runs.cluster import run_case
@@ -21,16 +21,6 @@ def run_seeds(profile: Profile, seeds: range) -> set[str]:
         assert report.violation is None, seed_line(seed, profile.name)
         seen.update(report.sometimes)
     return seen
-
-
-@pytest.mark.parametrize(
-    ("profile", "seeds"),
-    [(SHORT, 30), (CHURN, 50), (LONG, 2), (JOBS, 12)],
-    ids=["short", "churn", "long", "jobs"],
-)
-@pytest.mark.slow
-def test_no_seed_breaks_a_guarantee(profile: Profile, seeds: int) -> None:
-    run_seeds(profile, range(seeds))
 
 
 @pytest.mark.slow

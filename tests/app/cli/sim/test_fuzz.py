@@ -18,9 +18,13 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
 from quorker_sim.campaign.fuzz import Chunk, FuzzCampaign, FuzzPlan, Totals, chunks_of, run_chunk, save_state
 from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.guarantees.table import GUARANTEES
 
 pytestmark = pytest.mark.slow
 
+OF_PLAIN_CAMPAIGN = [
+    name for name, each in GUARANTEES.items() if {*each.profiles} & {"short", "leases", "real"}
+]
 Capture = pytest.CaptureFixture[str]
 
 
@@ -41,9 +45,7 @@ def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Captur
     told = capsys.readouterr().out
     assert re.match(r"6 runs, \d+ events, \d+s simulated: [\d.]+ runs/s, [\d,]+ events/s per core\n", told)
     assert re.search(r"^duplicate of AppendEntries +in \d runs$", told, re.MULTILINE)
-    assert re.findall(r"^guarantee (..) was at stake in [01] runs: ", told, re.MULTILINE) == [
-        *Stake.__members__
-    ]
+    assert re.findall(r"^guarantee (..) was at stake in \d runs: ", told, re.MULTILINE) == OF_PLAIN_CAMPAIGN
     assert "guarantee T2 was at stake in 1 runs" in told
     assert len(re.findall(r"^never came up: .*lending job", told, re.MULTILINE)) == 1
     assert list(elsewhere.iterdir()) == []
@@ -85,7 +87,8 @@ def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     document = json.loads(capsys.readouterr().out)
     assert document["runs"] == 6
     assert document["profiles"] == ["short", "leases", "real"]
-    assert [*document["at_stake"]] == [*Stake.__members__]
+    assert [*document["at_stake"]] == OF_PLAIN_CAMPAIGN
+    assert {*OF_PLAIN_CAMPAIGN} > {*Stake.__members__}
     assert len(document["failures"]) > 1
     assert document["failures"][0]["replay"].startswith("quorker sim replay 'rs1:")
 

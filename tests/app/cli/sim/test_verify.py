@@ -1,0 +1,108 @@
+"""`quorker sim verify`: verdicts, files and exit codes. CI runs all of it as `make verify`."""
+
+import json
+import re
+import shlex
+
+import pytest
+
+from quorker.cli import main
+from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
+from quorker_core.raft.state import RaftState
+from quorker_sim.campaign.fuzz import Chunk
+from quorker_sim.guarantees.schedule import Schedule
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import planted
+
+pytestmark = pytest.mark.slow
+
+POWER_CUT = Chunk("scenario power-cut", 0, 2)
+
+
+@pytest.fixture
+def verify(tmp_path, monkeypatch, capsys):
+    """Return a function that runs the command, with `chunks` instead of its schedule if given."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(line, chunks=None, jobs=1):
+        if chunks is not None:
+            monkeypatch.setattr(Schedule, "chunks", lambda *_, **__: iter(chunks))
+        code = main(["sim", "verify", "--jobs", str(jobs), *line.split()])
+        printed = capsys.readouterr()
+        return code, json.loads(printed.out) if "json" in line else printed.out + printed.err
+
+    return run
+
+
+def verdicts(document):
+    return {row["name"]: row["verdict"] for row in document["guarantees"]}
+
+
+@pytest.mark.parametrize("jobs", [1, 2])
+def test_row_has_the_sentence_the_runs_and_the_verdict(verify, tmp_path, jobs):
+    code, text = verify("D1 D7", [POWER_CUT], jobs)
+    assert code == EXIT_OK
+    assert re.search(r"(?m)^D1  An acknowledged write survives every crash\. +2 runs +held$", text)
+    assert re.search(r"(?m)^D7 .* no runs +not tested$", text)
+    assert "needs a checkout and PostgreSQL: make campaign RUN=outbox-sim" in text
+    assert re.search(r"2 runs in .* from 1 of \d+ scenarios, 0 of", text)
+    assert [*tmp_path.iterdir()] == []
+
+
+def test_guarantee_that_was_never_at_stake_is_not_tested(verify):
+    code, document = verify("D1 T3 -o json", [POWER_CUT])
+    assert (code, verdicts(document)) == (EXIT_REFUSED, {"D1": "held", "T3": "not tested"})
+    assert document["guarantees"][1]["command"] == "quorker sim verify T3"
+
+
+def test_command_fails_at_once_if_it_can_test_nothing(verify):
+    code, document = verify("S1 --time 1h -o json")
+    assert (code, verdicts(document), document["runs"]) == (EXIT_REFUSED, {"S1": "not tested"}, 0)
+
+
+def test_failure_is_shrunk_and_told_and_its_commands_repeat_it(verify):
+    with planted(MUTANTS["acknowledge-before-fsync"]):
+        code, text = verify("durability")
+        commands = [shlex.split(each) for each in re.findall(r"quorker (sim replay .*)", text)]
+        assert {main(each) for each in commands} == {code} == {EXIT_REFUSED}
+    assert re.search(r"(?m)^D1 .* broken$", text)
+    assert not re.search(r"(?m)held$", text)
+    assert "shrunk to 0 operations" in text
+    assert commands[-1][-1].endswith("-shrunk.toml")
+    assert {main(each) for each in commands} == {EXIT_OK}
+
+
+def test_broken_guarantee_gets_a_row_although_it_was_not_asked_for(verify):
+    with planted(MUTANTS["acknowledge-before-fsync"]):
+        code, document = verify("D3 --shrink-time 0 -o json")
+    assert (code, verdicts(document)["D1"]) == (EXIT_REFUSED, "broken")
+    assert document["shrunk"]["file"].startswith("failures")
+
+
+def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatch):
+    def chunks():
+        yield POWER_CUT
+        monkeypatch.setattr(RaftState, "hold", None)
+        yield Chunk("case short", 0, 1)
+
+    code, document = verify("D1 --shrink-time 0 -o json", chunks())
+    assert (code, verdicts(document)) == (EXIT_REFUSED, {"D1": "undecided"})
+    assert document["failures"][0]["oracle"] == "exception"
+
+
+def test_ctrl_c_reports_the_runs_so_far(verify):
+    def chunks():
+        yield POWER_CUT
+        raise KeyboardInterrupt
+
+    code, document = verify("D1 -o json", chunks())
+    assert (code, document["runs"], document["interrupted"]) == (EXIT_INTERRUPTED, 2, True)
+
+
+@pytest.mark.parametrize(
+    ("line", "named"), [("T9", "'T9'"), ("--time 0", "--time"), ("--first=-1", "--first")]
+)
+def test_bad_input_is_refused(verify, line, named):
+    code, text = verify(line)
+    assert code == EXIT_USAGE
+    assert named in text

@@ -1,9 +1,10 @@
 """Orders the runs of `quorker sim verify`, so that it can stop at any time with the best result.
 
-The runs come in rounds. Each round has the scenarios, then the aimed cases, and then the profiles,
-and the cheapest of each kind first. Every source has a share of a round's CPU time. A source whose
-run costs more than its share saves that time for a later round. After the first `ROUNDS` rounds,
-each source that has not run yet gets one run.
+Each scenario runs once, and the other runs come in rounds. A round has further seeds of the
+scenarios, then the aimed cases, and then the profiles, with the cheapest of each kind first. Every
+source has a share of a round's CPU time. A source whose run costs more than its share saves that
+time for a later round. After the first `ROUNDS` rounds, each source that has not run yet gets one
+run, and each guarantee that was not at stake yet gets further seeds of its first main profile.
 
 The costs come from `costs.toml` and not from a clock, so the order is the same on every machine.
 """
@@ -13,20 +14,21 @@ from __future__ import annotations
 import math
 import tomllib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Container, Iterator, Sequence
 from itertools import count
 from pathlib import Path
 from typing import Final
 
 from quorker_sim.campaign.fuzz import Chunk
-from quorker_sim.guarantees.sources import Source, SourceKind, sources_of
+from quorker_sim.guarantees.sources import Source, SourceKind, source_named, sources_of
 from quorker_sim.guarantees.table import Guarantee
 
 COSTS: Final = Path(__file__).with_name("costs.toml")
 UNMEASURED_MS: Final = 1_000
 ROUNDS: Final = 6
-ROUND_MS: Final = {SourceKind.SCENARIO: 2_000, SourceKind.CASE: 6_000, SourceKind.PROFILE: 12_000}
+ROUND_MS: Final = {SourceKind.SCENARIO: 1_000, SourceKind.CASE: 6_000, SourceKind.PROFILE: 12_000}
 MAIN_WEIGHT: Final = 12  # A guarantee's main profile gets this many times the share of another.
+UNTESTED_MS: Final = 120_000  # the most further time for a guarantee that was not at stake
 CHUNK_MS: Final = 2_000  # Longer chunks would leave processes idle at the end.
 # Many aimed cases are variants of a profile, and would repeat its runs if they had the same seeds.
 CASES_OFFSET: Final = 1_000_000
@@ -43,14 +45,26 @@ class Schedule:
             sources_of(guarantees), key=lambda each: ([*SourceKind].index(each.kind), self._cost_ms(each))
         )
 
-    def chunks(self, *, is_endless: bool) -> Iterator[Chunk]:
-        """Yield the chunks until each source has run, or without an end."""
+    def chunks(self, tested: Container[str], *, is_endless: bool) -> Iterator[Chunk]:
+        """Yield the chunks until each source has run, or without an end. While they run, `tested`
+        must get the name of each guarantee that was at stake."""
+        for scenario in (each for each in self.sources if each.kind is SourceKind.SCENARIO):
+            yield from self._up_to(scenario, 1)
         rates = self._runs_per_round()
         for rounds in count(1) if is_endless and self.sources else range(1, ROUNDS + 1):
             for source in self.sources:
                 yield from self._up_to(source, int(rounds * rates[source.name]))
-            for source in self.sources if rounds == ROUNDS else ():
-                yield from self._up_to(source, 1)
+            if rounds == ROUNDS:
+                yield from self._missing(tested)
+
+    def _missing(self, tested: Container[str]) -> Iterator[Chunk]:
+        for source in self.sources:
+            yield from self._up_to(source, 1)
+        for guarantee in (each for each in self._guarantees if each.mainly):
+            source = source_named(guarantee.mainly[0])
+            runs_max = self._planned[source.name] + UNTESTED_MS // self._cost_ms(source)
+            while guarantee.name not in tested and self._planned[source.name] < runs_max:
+                yield from self._up_to(source, self._planned[source.name] + 1)
 
     @property
     def next_first(self) -> int:

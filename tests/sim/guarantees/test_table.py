@@ -114,16 +114,36 @@ def runs_of(chunks):
 @pytest.mark.parametrize("words", [[], ["leases"], ["W7"]])
 def test_schedule_runs_every_source_and_no_seed_twice(words):
     schedule = Schedule(selected(words), 7)
-    runs = runs_of(schedule.chunks(is_endless=False))
+    runs = runs_of(schedule.chunks(GUARANTEES, is_endless=False))
     assert {name for name, _ in runs} == {each.name for each in schedule.sources}
     assert max(Counter(runs).values()) == 1
-    later = runs_of(Schedule(selected(words), schedule.next_first).chunks(is_endless=False))
+    later = runs_of(Schedule(selected(words), schedule.next_first).chunks(GUARANTEES, is_endless=False))
     assert {source_named(name).kind for name, _ in {*runs} & {*later}} <= {SourceKind.SCENARIO}
 
 
 def test_schedule_begins_with_scenarios_and_cases_and_a_time_limit_only_extends_it():
-    chunks = [*Schedule(selected(["D1"]), 0).chunks(is_endless=False)]
+    chunks = [*Schedule(selected(["D1"]), 0).chunks(GUARANTEES, is_endless=False)]
     assert [*dict.fromkeys(source_named(each.profile).kind for each in chunks)] == [*SourceKind]
-    *same, further = islice(Schedule(selected(["D1"]), 0).chunks(is_endless=True), len(chunks) + 1)
+    *same, further = islice(
+        Schedule(selected(["D1"]), 0).chunks(GUARANTEES, is_endless=True), len(chunks) + 1
+    )
     assert same == chunks
     assert further not in chunks
+
+
+def test_guarantee_gets_further_seeds_until_it_is_at_stake_but_not_for_ever():
+    usual = [*Schedule(selected(["W7"]), 0).chunks({"W7"}, is_endless=False)]
+    longest = [*Schedule(selected(["W7"]), 0).chunks((), is_endless=False)]
+    assert {each.profile for each in longest[len(usual) :]} == {"steps"}
+    chunks = Schedule(selected(["W7"]), 0).chunks(tested := set(), is_endless=False)
+    assert [*islice(chunks, len(usual) + 2)] == longest[: len(usual) + 2]
+    tested.add("W7")
+    assert [*chunks] == []
+
+
+def test_readme_shows_rows_of_the_group_that_it_names():
+    group, rows = re.search(
+        r"\$ quorker sim verify (\w+)([^`]+)", (PAGE.parents[2] / "README.md").read_text()
+    ).groups()
+    shown = {*re.findall(r"(?m)^(\w\d)  (.+)\. +\d+ runs +held$", rows)}
+    assert set() < shown < {(each.name, each.sentence) for each in selected([group])}

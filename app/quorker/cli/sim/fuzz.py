@@ -205,15 +205,6 @@ class ProgressLine:
             sys.stderr.write("\r\x1b[K")
 
 
-def _at_stake(plan: FuzzPlan, totals: Totals) -> dict[str, int]:
-    """Return in how many runs each guarantee that these profiles test could have been broken."""
-    return {
-        name: totals.at_stake[name]
-        for name, each in GUARANTEES.items()
-        if {*each.profiles} & {*plan.profiles}
-    }
-
-
 def failure_document(failure: FailedSeed) -> dict[str, object]:
     return {**asdict(failure), "replay": replay_line(failure.case)}
 
@@ -236,7 +227,7 @@ def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[s
         "time_ns": totals.true_ns,
         "cpu_s": round(totals.cpu_s, 3),
         "sometimes": dict(sorted(totals.sometimes.items())),
-        "at_stake": _at_stake(plan, totals),
+        "at_stake": {name: totals.at_stake[name] for name in GUARANTEES},
         "never": missing,
         "failures": [failure_document(each) for each in totals.failures],
     }
@@ -255,8 +246,9 @@ def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Seque
             print(f"never came up: {what}: {description}")
     if of_leases := [what for what in missing if what in OF_LEASES]:
         print(f"never came up: {'; '.join(of_leases)}")
-    for name, count in _at_stake(plan, totals).items():
-        print(f"guarantee {name} was at stake in {count} runs: {GUARANTEES[name].stake}")
+    for name, guarantee in GUARANTEES.items():
+        if {*guarantee.profiles} & {*plan.profiles}:
+            print(f"guarantee {name} was at stake in {totals.at_stake[name]} runs: {guarantee.stake}")
     for failure in totals.failures:
         print_failure(failure)
     for path in files:

@@ -83,7 +83,9 @@ def verify(
     check_range("--first", first, 0, FIRST_MAX)
     options, schedule = FuzzOptions(failures=failures), Schedule(wanted, first)
     totals, plan = options.begin(), FuzzPlan((), None, seconds=time, jobs=process_count(jobs))
-    keeper = run_campaign(options, plan, totals, schedule.chunks(is_endless=time is not None))
+    keeper = run_campaign(
+        options, plan, totals, schedule.chunks(totals.at_stake, is_endless=time is not None)
+    )
     rows = _rows(wanted, totals)
     if output == "table":
         _print_rows(rows)

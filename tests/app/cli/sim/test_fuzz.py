@@ -87,8 +87,7 @@ def test_campaign_prints_json(capsys: Capture, hasty: None) -> None:
     document = json.loads(capsys.readouterr().out)
     assert document["runs"] == 6
     assert document["profiles"] == ["short", "leases", "real"]
-    assert [*document["at_stake"]] == OF_PLAIN_CAMPAIGN
-    assert {*OF_PLAIN_CAMPAIGN} > {*Stake.__members__}
+    assert {*document["at_stake"]} == {*GUARANTEES} > {*Stake.__members__}
     assert len(document["failures"]) > 1
     assert document["failures"][0]["replay"].startswith("quorker sim replay 'rs1:")
 

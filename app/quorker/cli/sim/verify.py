@@ -62,7 +62,7 @@ def verify(
         option("Run for this time: 30s, 10m, 2h. Default: until everything has run, in a few CPU minutes."),
     ] = None,
     jobs: Jobs = 0,
-    first: Annotated[int, option("First seed.")] = 0,
+    first: Annotated[int, option("First seed. Each scenario keeps its own seeds.")] = 0,
     failures: Annotated[Path, option("Directory for the cases that fail.")] = Path("failures"),
     shrink_time: Annotated[
         DurationOption, option(f"Stop shrinking after this time. Default: {SHRINK_SECONDS}s.")

@@ -355,6 +355,20 @@ def test_retransmitted_commands_have_the_same_bytes(session: ClientSession) -> N
     assert session.take_group() == first
 
 
+@pytest.mark.parametrize("change", ["on_reconnected", "on_route_changed"])
+def test_new_route_extends_the_lease_only_once_its_renewal_is_answered(
+    session: ClientSession, change: str
+) -> None:
+    """The member that accepts the connection may be cut off from the majority."""
+    deadline_ms, renewal = session.lease_deadline_ms, session.next_seq
+    session.tick(2_000)
+    getattr(session, change)()
+    session.take_group()
+    assert session.lease_deadline_ms == deadline_ms
+    session.on_reply(renewal, (0, True))
+    assert session.lease_deadline_ms == deadline_ms + 2_000
+
+
 # ---------------------------------------------------------------------- new work is refused
 
 

@@ -7,7 +7,7 @@ import anyio
 import pytest
 import trio
 
-from quorker import NO_RETRY, JobFailed, Limit
+from quorker import NO_RETRY, JobFailed, Limit, current_job
 from quorker.client import gateway, lending
 from quorker.errors import NotConnected
 from quorker.worker.attempts import LAPSES_MAX
@@ -50,6 +50,26 @@ async def test_job_fails_if_its_lease_lapses_in_every_run(app, tmp_path):
         with pytest.raises(JobFailed, match=r"LeaseLapsed: .* a longer --lease"):
             await (await block.aenqueue()).aresult(timeout=60)
     assert len(runs) == LAPSES_MAX
+
+
+async def test_job_stops_with_its_lease_while_a_shutdown_waits_for_it(app, tmp_path):
+    events, has_started = [], trio.Event()
+
+    @app.task(runs_in="trio")
+    async def work():
+        has_started.set()
+        while not current_job.is_shutting_down:  # noqa: ASYNC110
+            await trio.sleep(0.01)
+        receiver.on_lost(NOT_RENEWED)
+        events.append("lost")
+        await trio.lowlevel.checkpoint()
+        events.append("continued")
+
+    async with app.node(tmp_path, workers=1, shutdown_timeout=60) as member:
+        receiver = member.connection.own.worker
+        await work.aenqueue()
+        await has_started.wait()
+    assert events == ["lost"]
 
 
 @pytest.mark.parametrize("runs_in", ["trio", "asyncio"])

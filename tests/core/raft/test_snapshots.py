@@ -232,6 +232,14 @@ def test_snapshot_of_entries_that_are_already_in_the_log_only_commits_them() -> 
     assert (raft.first_index, raft.last_index, raft.commit_index) == (2, 11, 9)
 
 
+@pytest.mark.parametrize("commit", [1, 9])
+def test_answer_to_an_unused_snapshot_does_not_acknowledge_the_entries_after_it(commit: int) -> None:
+    """The leader of term 3 may have other entries there, and would count them as replicated."""
+    raft = member([2] * 10, term=3, commit=commit)
+    offer(raft, term=3)
+    assert [answer.index for answer in heard(raft, AppendResponse)] == [9]
+
+
 def test_second_snapshot_that_arrives_while_the_first_is_written_is_installed() -> None:
     """Known bug N6: the second comes while the first is being written."""
     raft = member(term=2)

@@ -51,6 +51,7 @@ OF_RAFT: Final = {
     "incarnations grow": "each start on a directory has its own number",
     "the mark survives": "a member that may have forgotten promises knows it after every crash, until it votes again",
     "undamaged disks lose nothing": "no member calls an undamaged disk outdated",
+    "a failed fsync is final [D4]": "the storage neither retries nor ignores an fsync that has failed",
     "disk lane": "the storage accepts every valid call",
 }
 OF_JOBS: Final = {
@@ -171,6 +172,7 @@ _BY_LOSS: Final = {
         "apply only durable", "durable before sent", "persist lane", "snapshot bytes", "durability",
         "acknowledged writes survive", "acknowledged is not lost", "acknowledged calls are accounted for",
         "only ended jobs make room", "batches are whole", "answers have a place", "reports are true",
+        "a failed fsync is final",
     ),
     "Members could hold different data, so the same question would get different answers.": (
         "log matching", "state-machine safety", "monotonic apply", "apply in order", "replicas are equal",

@@ -52,6 +52,7 @@ LOW_SEGMENTS: Final = 2  # with room for fewer log segments, the disk reports lo
 OPEN_FILES_MAX: Final = 4  # two state files, and the current and the next log segment
 SERVED: Final = "corruption is never served"
 REDUNDANT: Final = "redundant copies are used"
+FINAL_FSYNC: Final = "a failed fsync is final [D4]"
 CLUSTER_ID: Final = b"a simulated one."
 
 
@@ -73,6 +74,7 @@ class Trouble:
         self._renamed = ""
         self.calls_left: int | None = None
         self.failing_sync = self.failing_write = self.dies_renaming = False
+        self.syncs_from_failure = 0  # counts the sync that failed, and all later ones
 
     def __call__(self, operation: str, path: str) -> None:
         is_renaming = operation == "fsync_dir" and self._renamed.startswith(SNAPSHOT_DIRECTORY)
@@ -84,7 +86,10 @@ class Trouble:
         if self.calls_left is not None:
             self.calls_left -= 1
         self._renamed = path if operation == "rename" else ""
-        if self.failing_sync and operation in ("fdatasync", "fsync_dir"):
+        is_sync = operation in ("fdatasync", "fsync_dir")
+        if is_sync and (self.failing_sync or self.syncs_from_failure):
+            self.syncs_from_failure += 1
+        if is_sync and self.failing_sync:
             self.failing_sync = False
             self._happened.append("fsync of a file failed")
             self._fs.loses_at_sync = path
@@ -594,16 +599,21 @@ class FileDisk(SimDisk):
     @contextmanager
     def _trouble(self) -> Generator[None]:
         """Let a planned fsync failure happen in this block. Raise a violation if the storage
-        rejects a call as invalid."""
+        rejects a call as invalid, or if it retries or ignores the failed fsync."""
         self.trouble.failing_sync, self.failing = self.failing, False
+        self.trouble.syncs_from_failure = 0
         try:
             yield
         except (DiskFull, StorageFailed, CorruptionError):
+            if self.trouble.syncs_from_failure > 1:
+                raise Violation(FINAL_FSYNC, f"{self.name} syncs again after an fsync has failed") from None
             raise
         except StorageError as error:
             raise Violation("disk lane", f"{self.name}: {error}") from error
         finally:
             self.failing, self.trouble.failing_sync = self.trouble.failing_sync, False
+        if self.trouble.syncs_from_failure:
+            raise Violation(FINAL_FSYNC, f"{self.name} continues after an fsync has failed")
 
     # ------------------------------------------------------------------ bytes and draws
 

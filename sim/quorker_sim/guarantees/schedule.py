@@ -3,8 +3,9 @@
 Each scenario runs once, and the other runs come in rounds. A round has further seeds of the
 scenarios, then the aimed cases, and then the profiles, with the cheapest of each kind first. Every
 source has a share of a round's CPU time. A source whose run costs more than its share saves that
-time for a later round. After the first `ROUNDS` rounds, each source that has not run yet gets one
-run, and each guarantee that was not at stake yet gets further seeds of its first main profile.
+time for a later round, but each main profile runs in the first one. After `ROUNDS` rounds, each
+source that has not run yet gets one run, and each guarantee that was not at stake yet gets further
+seeds of its first main profile.
 
 The costs come from `costs.toml` and not from a clock, so the order is the same on every machine.
 """
@@ -51,9 +52,10 @@ class Schedule:
         for scenario in (each for each in self.sources if each.kind is SourceKind.SCENARIO):
             yield from self._up_to(scenario, 1)
         rates = self._runs_per_round()
+        main = {profile for each in self._guarantees for profile in each.mainly}
         for rounds in count(1) if is_endless and self.sources else range(1, ROUNDS + 1):
             for source in self.sources:
-                yield from self._up_to(source, int(rounds * rates[source.name]))
+                yield from self._up_to(source, max(int(rounds * rates[source.name]), source.name in main))
             if rounds == ROUNDS:
                 yield from self._missing(tested)
 

@@ -242,7 +242,7 @@ STORAGE: Final = (
         oracles=LOST_OR_REFUSED, budget=10, case=cases.on_files, known="etcd 6368"),
     bug("fsync-error-swallowed", "A failed flush is taken for a good one.",
         instead(GuardedFileSystem, "fdatasync", _ignore_error),
-        oracles=LOST_OR_REFUSED, budget=60, case=cases.on_files,
+        oracles=("a failed fsync is final [D4]",), budget=60, case=cases.on_files,
         known="PostgreSQL in 2018, CockroachDB 37102"),
     bug("full-disk-error-swallowed", "A write that finds no room is taken for a good one.",
         around(GuardedFileSystem, "pwrite", _ignore_full_disk), around(GuardedFileSystem, "allocate", _ignore_full_disk),

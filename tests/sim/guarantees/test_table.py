@@ -71,6 +71,10 @@ def test_oracle_with_the_code_of_a_guarantee_belongs_to_it():
     assert [oracle for each, oracle in coded if not each.has_oracle(oracle)] == []
 
 
+def test_disk_that_is_unreadable_after_a_mere_crash_breaks_d1():
+    assert [name for name, each in GUARANTEES.items() if each.has_oracle("intact disks are read")] == ["D1"]
+
+
 def test_every_source_tests_a_guarantee_and_no_cost_is_of_an_unknown_source():
     assert [each.name for each in all_sources() if not each.guarantees] == []
     assert {*tomllib.loads(COSTS.read_text())} <= {each.name for each in all_sources()}
@@ -96,6 +100,13 @@ def test_run_counts_only_with_the_situation_and_from_a_source_of_the_guarantee()
     assert at_stake("jobs") == []
     assert "T1" in at_stake("jobs", "fault clock-rate")
     assert "T1" not in at_stake("short", "fault clock-rate")  # Bare Raft has no log time.
+    # A bare store has no files of a history, and so cannot lose a job there.
+    assert "D6" not in at_stake("case store with operators", "job recalled from the history")
+
+
+def test_expensive_main_profile_runs_in_the_first_round():
+    names = [each.profile for each in Schedule(selected(["durability"]), 0).chunks((), is_endless=False)]
+    assert names[: names.index("history")].count("short") == 1
 
 
 def test_words_select_groups_and_names():

@@ -127,6 +127,21 @@ def test_oracle_rejects_a_data_directory_that_loses_its_data_loss_flag(disk: Any
     rejects("the mark survives", disk.open)
 
 
+@pytest.mark.parametrize("sync", ["fdatasync", "fsync_dir"])
+def test_oracle_rejects_a_storage_that_retries_a_failed_fsync(disk: Any, sync: str) -> None:
+    """The retry fails for a file and succeeds for a directory. Neither loses data in this run."""
+    target = disk.fs.create("file") if sync == "fdatasync" else ""
+
+    def retry() -> None:
+        try:
+            getattr(disk.fs, sync)(target)
+        except OSError:
+            getattr(disk.storage._fs, sync)(target)
+
+    disk.failing = True
+    rejects("a failed fsync is final [D4]", lambda: disk._attempt(retry))
+
+
 def test_storage_that_fails_at_a_valid_write_is_rejected(disk: Any) -> None:
     def ask() -> None:
         with disk._trouble():

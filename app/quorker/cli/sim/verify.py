@@ -89,6 +89,7 @@ def verify(
     rows = _rows(wanted, totals)
     if output == "table":
         _print_rows(rows)
+        _print_reasons(rows, has_failed=bool(totals.failures))
         _print_evidence(schedule, totals)
     shrunk = None
     if totals.failures:
@@ -136,8 +137,14 @@ def _print_rows(rows: Sequence[Row]) -> None:
         lines += [("", more, "", "") for more in rest]
     print_table(("", "GUARANTEE", "AT STAKE IN", "VERDICT"), lines)
     print()
+
+
+def _print_reasons(rows: Sequence[Row], *, has_failed: bool) -> None:
+    if has_failed:
+        is_marked = any(row.verdict is Verdict.BROKEN for row in rows)
+        print(f"A failure has ended the runs.{'' if is_marked else ' It may concern any guarantee.'}")
     for row in rows:
-        if row.command:
+        if row.command and (GUARANTEES[row.name].command or not has_failed):
             print(f"{row.name} was not tested, because {row.reason}: {row.command}")
 
 

@@ -67,6 +67,8 @@ def test_failure_is_shrunk_and_told_and_its_commands_repeat_it(verify):
         assert {main(each) for each in commands} == {code} == {EXIT_REFUSED}
     assert re.search(r"(?m)^D1 .* broken$", text)
     assert not re.search(r"(?m)held$", text)
+    assert "A failure has ended the runs.\n" in text
+    assert re.findall(r"(..) was not tested", text) == ["D7"]
     assert "shrunk to 0 operations" in text
     assert commands[-1][-1].endswith("-shrunk.toml")
     assert {main(each) for each in commands} == {EXIT_OK}
@@ -88,6 +90,8 @@ def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatc
     code, document = verify("D1 --shrink-time 0 -o json", chunks())
     assert (code, verdicts(document)) == (EXIT_REFUSED, {"D1": "undecided"})
     assert document["failures"][0]["oracle"] == "exception"
+    _, text = verify("D1 --shrink-time 0", [Chunk("case short", 0, 1)])
+    assert "It may concern any guarantee." in text
 
 
 def test_ctrl_c_reports_the_runs_so_far(verify):

@@ -1,5 +1,6 @@
 """A `setup` waits for its servers, and a failure at the start is reported at once and readably."""
 
+import asyncio
 import socket
 import sys
 import time
@@ -7,7 +8,9 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
+import anyio
 import pytest
+import trio
 
 from quorker import InvalidInput
 from quorker.cli import main
@@ -74,6 +77,41 @@ def test_function_that_polls_with_a_short_timeout_sees_refusals():
                 return
 
     assert with_setup(partial(once, function=poll)).run(0).check().history[0].ok
+
+
+async def with_wait_for(seconds):
+    _, writer = await asyncio.wait_for(asyncio.open_connection("web", 80), seconds)
+    writer.close()
+
+
+async def with_anyio(seconds):
+    with anyio.fail_after(seconds):
+        await (await anyio.connect_tcp("web", 80)).aclose()
+
+
+async def with_trio(seconds):
+    with trio.fail_after(seconds):
+        await (await trio.open_tcp_stream("web", 80)).aclose()
+
+
+@pytest.mark.parametrize("seconds", [0.5, 5])
+@pytest.mark.parametrize("connect", [with_wait_for, with_anyio, with_trio])
+def test_async_function_waits_for_the_server_but_is_refused_before_its_timeout(connect, seconds):
+    async def poll():
+        errors = []
+        while True:
+            try:
+                await connect(seconds)
+            except OSError as error:
+                errors.append(type(error))
+            else:
+                return errors
+
+    programs = Programs({"web": web}, runs_in="trio" if connect is with_trio else "asyncio")
+    call = Simulation(programs, Visits(partial(once, function=poll)), faults=[]).run(0).check().history[0]
+    assert call.ok
+    assert TimeoutError not in call.value
+    assert bool(call.value) == (seconds < 2)
 
 
 def test_setup_may_poll_for_a_slower_server():

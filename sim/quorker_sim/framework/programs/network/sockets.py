@@ -35,6 +35,7 @@ from quorker_sim.framework.programs.processes.process import (
 )
 from quorker_sim.framework.programs.threading.switching import die
 from quorker_sim.framework.programs.time.standstill import POLLS
+from quorker_sim.framework.programs.time.timeouts import seconds_to_timeout
 from quorker_sim.real.devices import RETRANSMIT_SECONDS
 from quorker_sim.real.threads import has_turn, in_loop
 from quorker_sim.stories.story import EventKind
@@ -235,7 +236,9 @@ class ProgramSocket(socket.socket):
         if not self._address[1]:
             self.bind(self._address)
         self._is_connecting = True
-        in_loop(partial(self.process.spawn, dial))
+        may_wait = self._timeout == 0 and self.process.wait_for_server is not None
+        seconds = seconds_to_timeout() if may_wait else self._timeout or math.inf
+        in_loop(partial(self.process.spawn, partial(dial, seconds)))
         if self._timeout == 0:
             raise error_of(errno.EINPROGRESS)
         try:
@@ -266,10 +269,10 @@ class ProgramSocket(socket.socket):
         own, cuts = self.process.name, self.process.site.cuts
         return bool(cuts[own, name] or cuts[name, own]) or self.process.peers[name].computer.is_silent
 
-    async def _dial(self, host: str, port: int) -> None:
+    async def _dial(self, host: str, port: int, seconds: float) -> None:
         process, site = self.process, self.process.site
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
-        deadline = site.seconds() + (self._timeout or math.inf)
+        deadline = site.seconds() + seconds
         await trio.sleep(process.latency(site.case.network))
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)

@@ -34,7 +34,7 @@ class StartingServers:
         self, client: ProgramProcess, name: str, port: int, deadline: float, is_wanted: Callable[[], bool]
     ) -> None:
         """Wait until the host listens on this port for the first time, or cannot be expected to.
-        Return before the socket's `deadline`, so that code that polls still sees a refusal."""
+        Return before the caller's `deadline`, so that code that polls still sees a refusal."""
         until = min(START_SECONDS, deadline - 2 * POLL_SECONDS)
         if not self._is_healthy_setup() or client.peers[name].is_client:
             return

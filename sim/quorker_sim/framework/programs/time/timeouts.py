@@ -7,8 +7,13 @@ around the wait would never reach its deadline. No real wait is that short eithe
 
 from __future__ import annotations
 
+import asyncio
 import math
-from typing import Final
+import sys
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
 
 WAIT_SECONDS_MIN: Final = 5e-5  # the default timer slack of Linux
 
@@ -18,3 +23,21 @@ def duration_of(timeout: float | None) -> float:
     if timeout is None:
         return math.inf
     return max(timeout, WAIT_SECONDS_MIN) if timeout > 0 else timeout
+
+
+def seconds_to_timeout() -> float:
+    """Return how long the current async task can wait before a timeout may cancel it."""
+    with suppress(RuntimeError):
+        return _seconds_to_timer(asyncio.get_running_loop())
+    with suppress(RuntimeError):
+        return trio.current_effective_deadline() - trio.current_time()
+    return math.inf
+
+
+def _seconds_to_timer(loop: Any) -> float:
+    """asyncio does not say which task a timer cancels, so each timer counts. anyio does say it."""
+    timers, deadline = [each for each in loop._scheduled if not each.cancelled()], math.inf
+    if anyio := sys.modules.get("anyio._backends._asyncio"):
+        timers = [each for each in timers if getattr(each._callback, "__module__", "") != anyio.__name__]
+        deadline = sys.modules["anyio"].current_effective_deadline()
+    return float(min([deadline, *(each.when() for each in timers)]) - loop.time())

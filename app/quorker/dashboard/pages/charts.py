@@ -78,7 +78,7 @@ class Charts:
 
 
 async def read_chart(request: SiteRequest, period: Period, subject: Subject) -> Chart | None:
-    """Return the chart of the finished jobs that are still stored, for a task, a queue or all jobs.
+    """Return the chart of the finished jobs that are in memory, for a task, a queue or all jobs.
     Return None if the member's version cannot count them."""
     activity = await request.sources.activity.get(period.window)
     return None if activity is None else Chart(period, activity.series(subject))

@@ -16,6 +16,7 @@ from quorker_sim.world.violation import Violation, error_repr
 
 RETURNED: Final = "ok"
 ADDRESS: Final = re.compile(r" at 0x[0-9a-f]+")
+MARKUP: Final = re.compile(r"<(style|script)\b.*?(?:</\1>|\Z)|<[^<>]*>", re.DOTALL | re.IGNORECASE)
 DEPTH_MAX: Final = 8
 
 
@@ -58,7 +59,13 @@ def _of_result(result: object) -> Answer:
     if (status := _status_of(result)) is None:
         return Answer(RETURNED, _plain(result))
     body = getattr(result, "text", "") if status >= 400 else ""
-    return Answer(status, detail=" ".join(body.split()) if isinstance(body, str) else "")
+    return Answer(status, detail=_text_of(body) if isinstance(body, str) else "")
+
+
+def _text_of(body: str) -> str:
+    """Return a body in one line. The markup of an error page would push its reason out of sight."""
+    is_page = body.lstrip().lower().startswith(("<!doctype html", "<html"))
+    return " ".join((MARKUP.sub(" ", body) if is_page else body).split())
 
 
 def _of_error(group: Exception) -> Answer:

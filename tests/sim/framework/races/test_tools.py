@@ -6,12 +6,14 @@ import shlex
 import subprocess
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Races, SimulationWarning, Violation
 from quorker_sim.framework.races.accept import accepting
+from quorker_sim.framework.races.calls import perform
 from quorker_sim.framework.races.saved import SavedRaces, read_saved
 from tests.sim.framework.races.direct import connect, like, like_safely, races_of, run
 from tests.support.postgres import needs_postgres
@@ -156,3 +158,14 @@ def test_pytest_saves_the_reports_and_says_what_a_pass_has_tried(tmp_path):
     assert fixed.returncode == 0
     assert "trials of 1 pair " in fixed.stdout
     assert "cannot see: " in fixed.stdout
+
+
+@pytest.mark.parametrize(
+    ("body", "shown"),
+    [
+        ("\n<!DOCTYPE html><style>\np { margin: 0 }</style><h1>403</h1><p>No token.</p>", "403 No token."),
+        ('{"error":\n "<id> is missing"}', '{"error": "<id> is missing"}'),
+    ],
+)
+def test_failed_call_shows_the_text_of_an_error_page(body, shown):
+    assert perform(lambda: SimpleNamespace(status_code=403, headers={}, text=body), ()).detail == shown

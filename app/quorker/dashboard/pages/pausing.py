@@ -57,7 +57,8 @@ QUEUE_PAUSING: Final = Pausing(
 )
 WORKER_PAUSING: Final = Pausing(
     kinds.WORKER,
-    "The worker finishes its jobs and starts no others until you resume it, even after a restart.",
+    "The worker finishes its jobs and starts no others until you resume it. "
+    "Only a member's pause outlasts a restart.",
 )
 RECURRING_PAUSING: Final = Pausing(
     kinds.RECURRING,

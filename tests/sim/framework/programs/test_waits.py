@@ -119,7 +119,8 @@ WITHOUT_ROW = {
     "take whole seconds": "signals._alarm for_psycopg2._Calls._wait",
     "wait in Redis, so that the network lets time pass": "interpreter.Interpreter._blocking",
     "wait for quorker's own thread": "real_worker._join_relay",
-    "wait for a server, after the network has let time pass": "starting_servers.StartingServers.wait",
+    "wait for a server, after the network has let time pass": """
+        sockets.ProgramSocket._dial starting_servers.StartingServers.wait""",
 }
 TIMES = {"timeout", "seconds", "delay", "when", "interval", "deadline"}
 BLOCKING = {"block", "block_for", "block_until", "wait_until"}

@@ -52,6 +52,7 @@ OF_RAFT: Final = {
     "the mark survives": "a member that may have forgotten promises knows it after every crash, until it votes again",
     "undamaged disks lose nothing": "no member calls an undamaged disk outdated",
     "a failed fsync is final [D4]": "the storage neither retries nor ignores an fsync that has failed",
+    "a full disk is not fatal [D5]": "the storage keeps working after a write that found no space",
     "disk lane": "the storage accepts every valid call",
 }
 OF_JOBS: Final = {
@@ -242,6 +243,7 @@ _BY_LOSS: Final = {
         "full leader hands over", "stopped leader hands over", "succession",
     ),
     "The cluster could stop serving calls and running jobs.": (
+        "a full disk is not fatal",
         "liveness", "event budget", "fatal", "exception",
     ),
 }  # fmt: skip

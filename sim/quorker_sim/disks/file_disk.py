@@ -604,9 +604,8 @@ class FileDisk(SimDisk):
         self.trouble.syncs_from_failure = 0
         try:
             yield
-        except (DiskFull, StorageFailed, CorruptionError):
-            if self.trouble.syncs_from_failure > 1:
-                raise Violation(FINAL_FSYNC, f"{self.name} syncs again after an fsync has failed") from None
+        except (DiskFull, StorageFailed, CorruptionError) as error:
+            self._check_failure(error)
             raise
         except StorageError as error:
             raise Violation("disk lane", f"{self.name}: {error}") from error
@@ -614,6 +613,13 @@ class FileDisk(SimDisk):
             self.failing, self.trouble.failing_sync = self.trouble.failing_sync, False
         if self.trouble.syncs_from_failure:
             raise Violation(FINAL_FSYNC, f"{self.name} continues after an fsync has failed")
+
+    def _check_failure(self, error: Exception) -> None:
+        if self.trouble.syncs_from_failure > 1:
+            raise Violation(FINAL_FSYNC, f"{self.name} syncs again after an fsync has failed") from None
+        # Damage can shorten a file, so that a write into its allocated space needs more.
+        if isinstance(error, StorageFailed) and isinstance(error.__cause__, DiskFull) and not self.damaged:
+            raise Violation("a full disk is not fatal [D5]", f"{self.name} stops, because {error}") from None
 
     # ------------------------------------------------------------------ bytes and draws
 

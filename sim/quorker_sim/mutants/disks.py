@@ -156,6 +156,13 @@ def _ignore_error(fs: GuardedFileSystem, handle: int) -> None:
         return
 
 
+def _fail_if_full(allocate: Original, fs: GuardedFileSystem, handle: int, size: int) -> None:
+    try:
+        allocate(fs, handle, size)
+    except DiskFull as error:
+        fs.fail("allocating a file", error)
+
+
 def _ignore_full_disk(write: Original, *args: object) -> None:
     with suppress(DiskFull):
         write(*args)
@@ -247,6 +254,9 @@ STORAGE: Final = (
     bug("full-disk-error-swallowed", "A write that finds no room is taken for a good one.",
         around(GuardedFileSystem, "pwrite", _ignore_full_disk), around(GuardedFileSystem, "allocate", _ignore_full_disk),
         oracles=LOST_OR_REFUSED, budget=150, case=cases.on_files),
+    bug("full-disk-is-fatal", "A member stops if it finds no room for a new file.",
+        around(GuardedFileSystem, "allocate", _fail_if_full),
+        oracles=("a full disk is not fatal [D5]",), budget=150, case=cases.on_files),
     bug("whole-segment-dropped-on-a-torn-tail", "After a torn write, the whole newest segment is discarded.",
         after(recovery, "_replay_newest", _drop_torn_segment),
         oracles=LOST, budget=60, case=cases.dying, known="pebble 453"),

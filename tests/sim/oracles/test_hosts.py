@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from quorker_core.disk.filesystem import DiskFull
 from quorker_core.errors import StorageError
 from quorker_core.raft.effects import DiskWentBack, Fatal, Persist
 from quorker_core.raft.log import RaftLog
@@ -140,6 +141,13 @@ def test_oracle_rejects_a_storage_that_retries_a_failed_fsync(disk: Any, sync: s
 
     disk.failing = True
     rejects("a failed fsync is final [D4]", lambda: disk._attempt(retry))
+
+
+def test_oracle_rejects_a_storage_that_stops_at_a_full_disk(disk: Any) -> None:
+    def stop() -> None:
+        disk.storage._fs.fail("allocating", DiskFull("no space left"))
+
+    rejects("a full disk is not fatal [D5]", lambda: disk._attempt(stop))
 
 
 def test_storage_that_fails_at_a_valid_write_is_rejected(disk: Any) -> None:

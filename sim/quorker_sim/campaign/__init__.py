@@ -1,2 +1,1 @@
-"""Runs many cases: it fuzzes over seeds, measures coverage, shrinks failures and checks
-determinism."""
+"""Runs many cases: it measures coverage, shrinks failures and checks determinism."""

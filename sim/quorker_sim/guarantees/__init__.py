@@ -1,1 +1,1 @@
-"""Says what tests each guarantee, and plans the runs of `quorker sim verify`."""
+"""Says what tests each guarantee, and runs the campaigns of `sim fuzz` and `sim verify`."""

@@ -20,7 +20,7 @@ from itertools import count
 from pathlib import Path
 from typing import Final
 
-from quorker_sim.campaign.fuzz import Chunk
+from quorker_sim.guarantees.fuzz import Chunk
 from quorker_sim.guarantees.sources import Source, SourceKind, source_named, sources_of
 from quorker_sim.guarantees.table import Guarantee
 

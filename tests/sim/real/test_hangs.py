@@ -10,8 +10,8 @@ import trio
 
 from quorker_core.errors import NotApplied, OperationError, Unknown
 from quorker_core.jobs.commands.catalogue import KeepAlive
-from quorker_sim.campaign import fuzz
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.guarantees import fuzz
 from quorker_sim.real import hangs
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.commands import CommandWorkload

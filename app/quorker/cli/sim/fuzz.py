@@ -16,7 +16,14 @@ from quorker.cli.output import print_fields, print_json, print_note
 from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count, writing
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.fuzz import (
+from quorker_sim.cases.coverage import never_seen
+from quorker_sim.cases.expansion import PROFILES
+from quorker_sim.cases.lease_situations import OF_LEASES
+from quorker_sim.cases.limits import checked_seed
+from quorker_sim.cases.oracle_names import consequences_of
+from quorker_sim.cases.replay import replay_line, seed_line
+from quorker_sim.cases.units import duration_text
+from quorker_sim.guarantees.fuzz import (
     DEFAULT_PERCENT,
     Chunk,
     FailedSeed,
@@ -28,13 +35,6 @@ from quorker_sim.campaign.fuzz import (
     try_folder,
     write_failure,
 )
-from quorker_sim.cases.coverage import never_seen
-from quorker_sim.cases.expansion import PROFILES
-from quorker_sim.cases.lease_situations import OF_LEASES
-from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.oracle_names import consequences_of
-from quorker_sim.cases.replay import replay_line, seed_line
-from quorker_sim.cases.units import duration_text
 from quorker_sim.guarantees.table import GUARANTEES
 from quorker_sim.selftest.score.functions import FLOOR_PERCENT, function_probe
 from quorker_sim.world.violation import plain_name

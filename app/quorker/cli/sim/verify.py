@@ -17,13 +17,13 @@ from quorker.cli.sim.fuzz import FuzzOptions, failure_document, print_failure, r
 from quorker.cli.sim.runs import Jobs, Output, check_budget, print_story, process_count
 from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED
-from quorker_sim.campaign.fuzz import FailedSeed, FuzzPlan, Totals
 from quorker_sim.campaign.shrink import Interrupted, describe, shrink
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import found_in
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.framework.seed_runs import stop_after
+from quorker_sim.guarantees.fuzz import FailedSeed, FuzzPlan, Totals
 from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.sources import SourceKind
 from quorker_sim.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected

@@ -16,8 +16,16 @@ from quorker.cli.sim import fuzz
 from quorker.cli.sim.fuzz import FuzzOptions, ProgressLine
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.fuzz import Chunk, FuzzCampaign, FuzzPlan, Totals, chunks_of, run_chunk, save_state
 from quorker_sim.cases.lease_situations import Stake
+from quorker_sim.guarantees.fuzz import (
+    Chunk,
+    FuzzCampaign,
+    FuzzPlan,
+    Totals,
+    chunks_of,
+    run_chunk,
+    save_state,
+)
 from quorker_sim.guarantees.table import GUARANTEES
 
 pytestmark = pytest.mark.slow
@@ -113,7 +121,7 @@ def test_campaign_with_a_state_file_skips_the_seeds_that_already_ran(
         chunks.append(chunk)
         return run_chunk(chunk, **options)
 
-    monkeypatch.setattr("quorker_sim.campaign.fuzz.run_chunk", run_and_count)
+    monkeypatch.setattr("quorker_sim.guarantees.fuzz.run_chunk", run_and_count)
     assert main([*line, "--seeds", "60"]) == EXIT_OK
     assert capsys.readouterr().out.startswith("60 runs, ")
     assert chunks == [Chunk("short", 50, 10)]

@@ -13,9 +13,9 @@ import pytest
 import quorker_sim
 from quorker.cli import main
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED
-from quorker_sim.campaign.fuzz import FailedSeed, write_failure
 from quorker_sim.cases.scenario import Found, load, parse, save
 from quorker_sim.framework.simulation import simulation_at
+from quorker_sim.guarantees.fuzz import FailedSeed, write_failure
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 

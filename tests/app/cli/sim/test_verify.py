@@ -9,7 +9,7 @@ import pytest
 from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.fuzz import Chunk
+from quorker_sim.guarantees.fuzz import Chunk
 from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted

@@ -16,8 +16,11 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.state import RaftState
 from quorker_jepsen_like.commands import COMMAND
-from quorker_sim.campaign import fuzz
-from quorker_sim.campaign.fuzz import (
+from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.expansion import SHORT, expand
+from quorker_sim.cases.scenario import judge, load
+from quorker_sim.guarantees import fuzz
+from quorker_sim.guarantees.fuzz import (
     Chunk,
     FailedSeed,
     FuzzCampaign,
@@ -29,9 +32,6 @@ from quorker_sim.campaign.fuzz import (
     save_state,
     write_failure,
 )
-from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.expansion import SHORT, expand
-from quorker_sim.cases.scenario import judge, load
 from quorker_sim.runs.cluster import run_case
 
 
@@ -173,7 +173,7 @@ def test_campaign_state_from_another_source_version_is_refused(
 ) -> None:
     path = tmp_path / "state.json"
     save_state(path, Totals())
-    monkeypatch.setattr("quorker_sim.campaign.fuzz.code_hash", lambda: "000000000000")
+    monkeypatch.setattr("quorker_sim.guarantees.fuzz.code_hash", lambda: "000000000000")
     with pytest.raises(InvalidInput, match=r"state.json: written by other sources"):
         load_state(path)
 

@@ -87,10 +87,11 @@ class LocalDeadlines:
     def late_holder(self, until: float) -> str:
         """Return which running process would be past its deadline at the time `until`, or ""."""
         for holder in self._holders.values():
-            for token in holder.tokens:
+            for token, what in holder.tokens.items():
                 deadline = self._deadline_of(token)
                 if deadline < until and not holder.paused and not holder.process.is_dead:
-                    return f"c{holder.id} holds token {token} beyond its local deadline at {deadline:.3f} s"
+                    held = f"{what} with token {token}"
+                    return f"c{holder.id} holds {held} beyond its local deadline at {deadline:.3f} s"
         return ""
 
     def _deadline_of(self, token: int) -> float:

@@ -176,7 +176,7 @@ class Holder:
         self.id, self.slots = number, 0  # With `slots`, the worker must end up with that many.
         self.process, self._site, self._connection, self._leases = process, process.site, connection, leases
         self._asking = Counter[str]()  # the open calls for each lock that was ever asked for
-        self.tokens: set[int] = set()
+        self.tokens: dict[int, str] = {}  # what it holds with each token
         self._used_session: Session | None = None
         self._ttl_ms = (self._site.case.jobs or JobsKnobs()).ttl_ms
         leases.holders[number] = self
@@ -208,7 +208,7 @@ class Holder:
 
     def hold(self, what: str, token: int) -> None:
         if not self.process.is_dead and token >= self._leases.first_token:
-            self.tokens.add(token)
+            self.tokens[token] = what
             self._leases.situations.unstarted.pop(token, None)
             with self.process.judging():
                 self._leases.beliefs.hold(what, token, self)
@@ -216,7 +216,7 @@ class Holder:
     def let_go(self, what: str, token: int) -> None:
         if token not in self.tokens or self.process.is_dead:
             return
-        self.tokens.remove(token)
+        del self.tokens[token]
         self._leases.beliefs.let_go(what, token)
         if self._connection.lease_seconds > 0:
             return

@@ -193,6 +193,7 @@ def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan, o
 def test_holder_that_is_late_for_its_deadline_is_noticed_before_its_lease_ends():
     found = verdict(replace(ALONE, ops=(JOB,), plan=(CUT_OFF,)), instead(sessions, "LEASE_SHARE", 0.82))
     assert "beyond its local deadline" in found.detail
+    assert " with token " in found.detail
 
 
 def test_lender_whose_wait_has_timed_out_stops_at_its_deadline():

@@ -47,7 +47,7 @@ class JumpingClock(trio.abc.Clock):
 def has_pending_callbacks() -> bool:
     """Return whether a call of `run_sync_soon` waits. trio learns of it through a socket, and so
     only after the next jump of the clock."""
-    return trio.lowlevel.current_trio_token()._reentry_queue.size() > 0  # pyright: ignore[reportPrivateUsage]
+    return trio.lowlevel.current_statistics().run_sync_soon_queue_size > 0
 
 
 class Scheduler:

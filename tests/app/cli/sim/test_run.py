@@ -95,6 +95,7 @@ DOCUMENTS = {
     "html": f"html {WITH_BUG} --to {{to}}",
     "shrink": f"shrink {WITH_BUG} --runs 5 --to {{to}}",
     "fuzz": "fuzz --seeds 2 --jobs 1",
+    "verify": "verify D1 --time 1s --jobs 1",
     "mutants": f"mutants --only {BUG} --replay 3",
     "pairs": "pairs --seeds 1",
     "ls": "ls",

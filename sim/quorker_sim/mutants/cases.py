@@ -42,6 +42,7 @@ from quorker_sim.cases.expansion import (
     Profile,
     expand_plain,
 )
+from quorker_sim.cases.fault_rules import why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
@@ -228,10 +229,15 @@ def swapping(seed: int) -> Case:
     plan: list[Fault] = []
     for at_ns in _times(case, 60, 60):
         kind = draw.choice((FaultKind.ISOLATE, FaultKind.CRASH, FaultKind.SPLIT, FaultKind.SLOW_APPLIER))
-        side = draw.between(1, (1 << nodes) - 2) << 1  # a bit for some of the nodes
-        amount = {FaultKind.SLOW_APPLIER: 20 * MS, FaultKind.SPLIT: side}.get(kind, 0)
+        amount = 20 * MS if kind is FaultKind.SLOW_APPLIER else draw.below(1 << 16)
         target = draw.choice((Target.LEADER, Target.ANY))
         plan.append(Fault(at_ns, kind, draw.between(10, 100) * MS, target, draw.between(1, nodes), amount))
+    everybody = sum(1 << node for node in case.nodes)
+    plan = [
+        replace(each, amount=each.amount & everybody) if each.kind is FaultKind.SPLIT else each
+        for each in plan
+    ]
+    plan = [each for each in plan if not any(why_idle(each, case))]
     return _changed(case, plan=tuple(plan), traps=(), ops=tuple(ops), raft=HASTY, network={"median_ns": MS})
 
 

@@ -42,7 +42,7 @@ from quorker_sim.cases.expansion import (
     Profile,
     expand_plain,
 )
-from quorker_sim.cases.fault_rules import why_idle
+from quorker_sim.cases.fault_rules import mask_of_all, why_idle
 from quorker_sim.cases.fault_table import HOUR_MS, YEAR_MS
 from quorker_sim.cases.limits import obstacle
 from quorker_sim.cases.numbered_ops import op_from_number
@@ -232,7 +232,7 @@ def swapping(seed: int) -> Case:
         amount = 20 * MS if kind is FaultKind.SLOW_APPLIER else draw.below(1 << 16)
         target = draw.choice((Target.LEADER, Target.ANY))
         plan.append(Fault(at_ns, kind, draw.between(10, 100) * MS, target, draw.between(1, nodes), amount))
-    everybody = sum(1 << node for node in case.nodes)
+    everybody = mask_of_all(case)
     plan = [
         replace(each, amount=each.amount & everybody) if each.kind is FaultKind.SPLIT else each
         for each in plan

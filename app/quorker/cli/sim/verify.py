@@ -202,15 +202,21 @@ def _tell(report: RunReport, files: Sequence[Path], output: Output) -> dict[str,
     scenario = Scenario(
         "shrunk failure", report.case, f"This case broke {report.violation}", found=found_in(report)
     )
-    file, replay = "", replay_line(report.case)
-    for path in (each.with_stem(f"{each.stem}-shrunk") for each in files[:1]):
-        try:
-            save(scenario, path)
-            file, replay = str(path), f"quorker sim replay {shlex.quote(path.as_posix())}"
-        except OSError as error:
-            print_note(f"cannot write {path}: {error.strerror}")
+    path = _save_beside(files[0], scenario) if files else None
+    replay = f"quorker sim replay {shlex.quote(path.as_posix())}" if path else replay_line(report.case)
     if output == "table":
         print()
         print_story(scenario, report.case, "add --full to the command below")
         print(f"\nshrunk to {describe(report.case)}: {replay}")
-    return {"file": file, "replay": replay}
+    return {"file": str(path or ""), "replay": replay}
+
+
+def _save_beside(file: Path, scenario: Scenario) -> Path | None:
+    """Return the path of the shrunk scenario, or None if it cannot be written."""
+    path = file.with_stem(f"{file.stem}-shrunk")
+    try:
+        save(scenario, path)
+    except OSError as error:
+        print_note(f"cannot write {path}: {error.strerror}")
+        return None
+    return path

@@ -164,6 +164,18 @@ def test_statements_that_attach_no_file_work():
     assert value_of(call) == (["main", "a", "it's"], [(0.1 + 0.2,)])
 
 
+@pytest.mark.parametrize("cursor_of", [sqlite3.Cursor, lambda db: db.cursor()])
+def test_any_cursor_attaches_memory_and_explains_an_attach(cursor_of, tmp_path):
+    def call():
+        with closing(sqlite3.connect(":memory:")) as db:
+            cursor_of(db).execute("attach ? as a", [":memory:"])
+            steps = cursor_of(db).execute("explain attach ? as b", [str(tmp_path / "db")]).fetchall()
+            return [row[1] for row in db.execute("pragma database_list")], steps
+
+    assert value_of(call) == call()
+    assert not [*tmp_path.iterdir()]
+
+
 def test_own_authorizer_decides_first():
     def hide(action, name, *_):
         if (action, name) == (sqlite3.SQLITE_READ, "t"):
@@ -193,6 +205,7 @@ WAYS_TO_ATTACH = {
     "cursor from a function": lambda db, path: db.cursor(partial(sqlite3.Cursor)).execute(
         "vacuum into ?", [path]
     ),
+    "after an explain": lambda db, path: db.executescript(f"explain attach '' as a; attach '{path}' as a"),
     "expression": lambda db, path: db.execute("attach ? || ? as a", ["", path]),
     "second parameter": lambda db, path: db.execute("attach ?2 as ?1", [":memory:", path]),
     "same statement again": lambda db, path: [
@@ -203,6 +216,7 @@ WAYS_TO_LOSE_THE_GUARD = {
     "none": lambda db: db.set_authorizer(None),
     "allow all": lambda db: db.set_authorizer(lambda *_: sqlite3.SQLITE_OK),
     "through the class": lambda db: sqlite3.Connection.set_authorizer(db, None),
+    "explain": lambda db: db.execute("explain attach 'file' as a"),
     "deserialize": lambda db: sqlite3.Connection.deserialize(db, db.serialize()),
 }
 

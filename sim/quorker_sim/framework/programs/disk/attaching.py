@@ -19,6 +19,7 @@ from quorker_sim.framework.programs.processes.process import refuse
 Authorizer: TypeAlias = Callable[..., int]
 IN_MEMORY: Final = ("", ":memory:", "file::memory:")  # A plain VACUUM attaches "".
 MAY_ATTACH: Final = re.compile(r"\battach\b", re.IGNORECASE)
+EXPLAINS_ATTACH: Final = re.compile(r"\s*explain\s+(query\s+plan\s+)?attach\b", re.IGNORECASE)
 _connect: Final = sqlite3.connect
 
 

@@ -18,8 +18,8 @@ import re
 import sqlite3
 import stat
 import threading
-from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, closing, suppress
+from collections.abc import Callable, Generator, Iterable
+from contextlib import AbstractContextManager, closing, contextmanager, suppress
 from functools import cached_property, lru_cache, partial, partialmethod
 from hashlib import sha256
 from pathlib import Path
@@ -29,7 +29,7 @@ from weakref import WeakSet, ref
 
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.disk import files, overlay
-from quorker_sim.framework.programs.disk.attaching import Authorizer, authorize, with_literals
+from quorker_sim.framework.programs.disk.attaching import EXPLAINS_ATTACH, Authorizer, authorize, with_literals
 from quorker_sim.framework.programs.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake
@@ -56,6 +56,7 @@ READING: Final = re.compile(r"\bfrom\b", re.IGNORECASE)
 RETURNING: Final = re.compile(r"\breturning\b", re.IGNORECASE)
 SETTING_TIMEOUT: Final = re.compile(r"pragma\s+(?:\w+\.)?busy_timeout\s*[=(]\s*['\"]?(\d+)", re.IGNORECASE)
 _connect: Final = sqlite3.connect
+_real_execute: Final = sqlite3.Cursor.execute
 _REAL_METHODS: Final = {
     name: method
     for name, method in vars(sqlite3.Connection).items()
@@ -63,11 +64,21 @@ _REAL_METHODS: Final = {
 }
 
 
+def _execute(cursor: sqlite3.Cursor, sql: str, parameters: Any = (), /) -> sqlite3.Cursor:
+    """Execute one statement, and let an `ATTACH` that opens no file pass the guard."""
+    if not isinstance(cursor.connection, _Connection):
+        return _real_execute(cursor, sql, parameters)
+    if EXPLAINS_ATTACH.match(sql):
+        with cursor.connection.without_guard():
+            return _real_execute(cursor, sql, parameters)
+    return _real_execute(cursor, *with_literals(sql, parameters))
+
+
 class _Cursor(sqlite3.Cursor):
     connection: _Connection  # pyright: ignore[reportIncompatibleMethodOverride]
 
     def execute(self, sql: str, parameters: Any = (), /) -> Any:
-        return self.connection.perform(sql, partial(super().execute, *with_literals(sql, parameters)))
+        return self.connection.perform(sql, partial(_execute, self, sql, parameters))
 
     def executemany(self, sql: str, parameters: Iterable[Any], /) -> Any:
         return self.connection.perform(sql, partial(super().executemany, sql, [*parameters]))
@@ -103,9 +114,14 @@ class _Connection(sqlite3.Connection):
 
     def deserialize(self, data: Any, /, *, name: str = "main") -> None:
         """SQLite does this with an `ATTACH x` that opens no file."""
+        with self.without_guard():
+            _REAL_METHODS["deserialize"](self, data, name=name)
+
+    @contextmanager
+    def without_guard(self) -> Generator[None]:
         _REAL_METHODS["set_authorizer"](self, self._own_authorizer)
         try:
-            _REAL_METHODS["deserialize"](self, data, name=name)
+            yield
         finally:
             _Connection.set_authorizer(self, self._own_authorizer)
 
@@ -241,6 +257,11 @@ def guarded_authorizers() -> AbstractContextManager[None]:
     return replaced_methods(
         sqlite3.Connection, {name: partialmethod(dispatch, name) for name in _REAL_METHODS}
     )
+
+
+def guarded_cursors() -> AbstractContextManager[None]:
+    """Treat an `ATTACH` alike on a cursor that a program has built with `sqlite3.Cursor`."""
+    return replaced_methods(sqlite3.Cursor, {"execute": _execute})
 
 
 def _with_base(factory: Any, base: Any) -> Any:

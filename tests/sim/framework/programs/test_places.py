@@ -1,10 +1,12 @@
 """Messages name the library that has made a call, and the nearest line of the application."""
 
+import os
 import subprocess
 from functools import partial
 
 import pytest
 
+from quorker_sim import Programs, Simulation
 from tests.sim.framework.programs.running import run_call
 
 MANAGE = ("__main__ /shop/manage.py", "django.core.management django/core/management/__init__.py")
@@ -54,3 +56,21 @@ def test_refusal(modules, place):
 def test_error(modules, line):
     program = through(modules, {}.popitem)
     assert f"KeyError in web at {line}: " in str(run_call(int, {"web": program}).violation)
+
+
+@pytest.mark.parametrize(
+    ("modules", "line"),
+    [
+        ([OWN, APP], "__init__.py:1"),
+        ([APP], "oscar/views.py:1"),
+        (["http.client http/client.py"], "client.py:1"),
+    ],
+)
+def test_counts_of_a_search_keep_the_keys_of_0_7(modules, line):
+    program = through(modules, partial(os.stat, "/data/missing"))
+
+    def script(cluster):
+        yield cluster.clients[0].call(program)
+
+    search = Simulation(Programs({"web": program}, expected_errors=OSError), script)._search(1)
+    assert [*search.errors] == [*search.unknown] == [f"FileNotFoundError at {line}"]

@@ -26,7 +26,7 @@ from weakref import WeakValueDictionary
 
 from quorker_core.errors import InvalidInput, NotApplied, Rejected, Unknown
 from quorker_sim.framework.evidence import Evidence
-from quorker_sim.framework.programs.verdict.lines import line_of
+from quorker_sim.framework.programs.verdict.lines import line_of, without_own_package
 from quorker_sim.framework.programs.verdict.waits import is_users_frame
 from quorker_sim.real.devices import Process
 from quorker_sim.real.threads import in_loop
@@ -213,7 +213,7 @@ class ErrorJudge:
         if self.is_strict:
             _fail(process, error, f" ({STRICT_REMEDY})")
         elif not (process.is_dead or process.site.is_over):
-            event = f"{process.name} {verb} {class_and_line(error)}"
+            event = f"{process.name} {verb} {type(error).__name__} at {line_of(error)}"
             self.warn_unless_faulted(type(error).__name__, event, f"{FOR_STORY}; {REMEDY}")
 
     # ------------------------------------------------------------------ tasks
@@ -279,8 +279,9 @@ def follows_io_error(error: BaseException | None) -> bool:
 
 
 def class_and_line(error: BaseException) -> str:
-    """Leave out the error's text, which may differ each time."""
-    return f"{type(error).__name__} at {line_of(error)}"
+    """Return the key under which a search counts an error. Users' tests compare these keys, so
+    their form is fixed. It leaves out the error's text, which may differ each time."""
+    return f"{type(error).__name__} at {without_own_package(line_of(error))}"
 
 
 def _fail(process: Process, error: BaseException, remark: str = "") -> None:

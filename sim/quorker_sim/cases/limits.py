@@ -144,6 +144,8 @@ def _of_knobs(case: Case) -> Iterator[str]:
         yield f"jobs.durable_jobs: all members must always support level {WriteStep.LEVEL}, and none may stay dead"
     if case.network.outlive_ppm and not case.simulation:
         yield ONLY_OF_HOSTS
+    if case.fast_periods and not case.real:
+        yield "fast_periods: only the real stack has this setting; leave it out, or set real = true"
     if disk.segment_bytes % SECTOR_BYTES:
         yield f"disk.segment_bytes: {disk.segment_bytes} must be a multiple of {SECTOR_BYTES}"
     if jobs is not None and not 0 <= jobs.colocated <= (most := min(jobs.clients, case.voters)):

@@ -33,7 +33,7 @@ from quorker_sim.real.wiretap import Description, Wiretap
 from quorker_sim.stories.story import NOTHING, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
 from quorker_sim.world.violation import error_words
 from quorker_transport.machine import Machine, running_on
@@ -50,6 +50,8 @@ LATE_DISK_CALLS: Final = 0.3  # the share of calls that the event loop does not 
 WRITES_OF_SNAPSHOT: Final = 3  # a header, one chunk and a footer
 STALL_POLL_SECONDS: Final = 0.02
 SLOW_READ_SECONDS: Final = 0.4
+FAST_PERIOD_NS: Final = SECOND // 4  # of each second, in a case with `fast_periods`
+FAST_LATENCY_NS: Final = 50 * US  # A packet takes at most this long then.
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
@@ -76,6 +78,7 @@ class Site:
         self.sometimes = Counter[str]()
         self.violation: Violation | None = None
         self.is_calm = self.is_over = False
+        self.origin_ns = 0  # the end of a simulation's setup
         self._ended_ns = 0
         self.course = trio.CancelScope()  # cancels the phases of the run
 
@@ -287,6 +290,15 @@ class Process:
         """Draw the seconds that a packet or a disk call takes."""
         return latency_ns(LATENCIES[knobs.latency], knobs.median_ns, self.draw.getrandbits(16)) / SECOND
 
+    def network_latency(self) -> float:
+        """Draw the seconds that a packet takes. A fast period ends the delay of all packets."""
+        site = self.site
+        seconds = self.latency(site.case.network)
+        if not site.case.fast_periods:
+            return seconds
+        until_fast_ns = SECOND - FAST_PERIOD_NS - (site.now_ns() - site.origin_ns) % SECOND
+        return min(seconds, (max(until_fast_ns, 0) + FAST_LATENCY_NS) / SECOND)
+
     def _before_file_call(self, operation: str, path: str) -> None:
         if self.is_dead:
             return
@@ -330,7 +342,7 @@ class Process:
         return [listener]
 
     async def dial(self, port: int) -> Socket:
-        await trio.sleep(self.latency(self.site.case.network))
+        await trio.sleep(self.network_latency())
         while (listener := self.site.listeners.get(port)) and listener.process.computer.is_silent:  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
         if listener is None or listener.process.is_dead or self.is_dead:
@@ -448,7 +460,7 @@ class Socket(trio.abc.Stream):
         site = self._site
         delay, per_byte = site.delays.get((self.other.process.name, self.process.name), (0, 0))
         self._busy_until = max(self._busy_until, site.seconds()) + per_byte * len(data)
-        self._inbox.append((self._busy_until + delay + self.process.latency(site.case.network), data, sent))
+        self._inbox.append((self._busy_until + delay + self.process.network_latency(), data, sent))
         if len(self._inbox) == 1:
             self._waiting.deadline = self._inbox[0][0]
         if self._is_closed:

@@ -101,6 +101,7 @@ OTHERS: Final = {
     "cold_start",
     "resets_clocks",
     "waits_for_servers",
+    "fast_periods",
     "custom",
 }
 T = TypeVar("T")

@@ -6,6 +6,7 @@ from itertools import count, pairwise
 
 import psycopg
 import pytest
+import redis
 
 from quorker import App
 from quorker_sim import Postgres, Programs, Redis, Simulation, SimulationWarning, Workload
@@ -59,6 +60,14 @@ def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
     assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 25
 
 
+@pytest.mark.parametrize("requests", [1, 3, 6])
+@pytest.mark.parametrize("first", [0, 20, 7_000])
+def test_second_seed_has_a_fault_that_strikes_any_program(first, requests):
+    simulation = Simulation(Programs({"web": echo}), Calls(int, requests=requests))
+    search = simulation.search([first, first + 1])
+    assert (search.faults, search.warnings) == (1, [])
+
+
 def test_each_seed_draws_the_faults_that_the_user_names():
     simulation = Simulation(Programs({"web": echo}), Calls(chat), faults=["pause"])
     assert all({fault.kind for fault in simulation.case(seed).plan} == {"pause"} for seed in range(20))
@@ -78,6 +87,20 @@ def test_chatty_call_ends_in_time_on_the_slowest_network_without_faults(hosts, c
     cases = map(simulation.case, range(200))
     slowest = max(cases, key=lambda case: (case.network.latency == "heavy", case.network.median_ns))
     assert {each.ok for each in simulation.run(slowest).history} == {True}
+
+
+def test_lock_in_redis_expires_on_a_slow_network_without_faults():
+    def work():
+        with redis.Redis("cache") as cache:
+            if cache.set("lock", 1, nx=True, px=50):
+                for _ in range(5):
+                    cache.incr("steps")
+                assert cache.delete("lock"), "the lock has expired"
+
+    simulation = Simulation(Programs({"cache": Redis()}), Calls(work, requests=4), faults=[])
+    smallest = simulation.search().failure.shrink(20)
+    assert "the lock has expired" in str(smallest.violation)
+    assert smallest.case.fast_periods
 
 
 def test_programs_without_a_service_also_get_slow_networks_without_faults():

@@ -47,7 +47,7 @@ class Mix(Enum):
     NO_FAULT = auto()
     ONE_HOLD = auto()
     ONE_CRASH = auto()
-    ONE_FAULT = auto()
+    ONE_FAULT = auto()  # It waits for no step, so it strikes even a program that does little.
     SILENCE = auto()  # one silent crash, which leaves half-open connections
     HOLDS = auto()
     CANCELS = auto()
@@ -58,11 +58,11 @@ class Mix(Enum):
 
 M = Mix
 ORDER: Final = (
-    M.NO_FAULT,     M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT,
-    M.LOST_REPLIES, M.HOLDS,    M.CANCELS,   M.HARSH,
-    M.CRASHES,      M.HOLDS,    M.HARSH,     M.HARSH,
-    M.CANCELS,      M.SILENCE,  M.HARSH,     M.CANCELS,
-    M.HARSH,        M.HARSH,    M.HARSH,     M.HARSH,
+    M.NO_FAULT,     M.ONE_FAULT, M.ONE_CRASH, M.ONE_HOLD,
+    M.LOST_REPLIES, M.HOLDS,     M.CANCELS,   M.HARSH,
+    M.CRASHES,      M.HOLDS,     M.HARSH,     M.HARSH,
+    M.CANCELS,      M.SILENCE,   M.HARSH,     M.CANCELS,
+    M.HARSH,        M.HARSH,     M.HARSH,     M.HARSH,
 )  # fmt: skip
 """A harsh seed draws its faults by its column: the last two also disturb the clients."""
 

@@ -273,7 +273,7 @@ class ProgramSocket(socket.socket):
         process, site = self.process, self.process.site
         name = next((each.name for each in process.peers.values() if each.address == host), process.name)
         deadline = site.seconds() + seconds
-        await trio.sleep(process.latency(site.case.network))
+        await trio.sleep(process.network_latency())
         while self._number >= 0 and self._cannot_reach(name):  # noqa: ASYNC110
             await trio.sleep(RETRANSMIT_SECONDS)
         if process.wait_for_server is not None:

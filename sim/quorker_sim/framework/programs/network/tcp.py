@@ -136,7 +136,7 @@ class Connection(Socket):
         other = self.other
         if other._is_closed and other._unread and self._reset_at == math.inf and not other._is_half_open:
             sent_at = min(self._sent_in_vain_at, self._site.seconds())
-            self._reset_at = sent_at + 2 * self.process.latency(self._site.case.network)
+            self._reset_at = sent_at + 2 * self.process.network_latency()
         return self.is_broken or other._unread < WINDOW_BYTES
 
     def next_change(self) -> float:

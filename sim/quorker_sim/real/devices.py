@@ -50,7 +50,7 @@ LATE_DISK_CALLS: Final = 0.3  # the share of calls that the event loop does not 
 WRITES_OF_SNAPSHOT: Final = 3  # a header, one chunk and a footer
 STALL_POLL_SECONDS: Final = 0.02
 SLOW_READ_SECONDS: Final = 0.4
-FAST_PERIOD_NS: Final = SECOND // 4  # of each second, in a case with `fast_periods`
+FAST_PERIOD_NS: Final = 400 * MS  # of each second, in a case with `fast_periods`
 FAST_LATENCY_NS: Final = 50 * US  # A packet takes at most this long then.
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 

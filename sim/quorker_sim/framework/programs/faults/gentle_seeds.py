@@ -32,11 +32,12 @@ from quorker_sim.framework.step_drawing import (
     with_late_commits,
     with_lost_replies,
 )
-from quorker_sim.world.kernel import SECOND, US
+from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import Stream
 
 LONG_HOLD_NS: Final = 6 * SECOND  # Many libraries give up after 5 seconds.
 FAST_NS: Final = (50 * US, 200 * US)  # With these latencies, 400 SQL statements fit into a second.
+SLOW_NS: Final = (MS, 8 * MS)
 GAPS: Final = (0, 8, 32, 128)  # The requests of a burst are up to this many packets' times apart.
 FIRST_REQUESTS: Final = 6  # For a quick story, the first seed halves a workload, but not below this.
 BURSTS: Final = (2, 3, 2, 3, 2, 3, None, 1, 2, None)
@@ -77,6 +78,13 @@ def without_faults(case: Case) -> Case:
     network = replace(case.network, median_ns=median_ns)
     case = replace(case, network=network, clocks=(), plan=(), traps=())
     return in_bursts(case, GAPS, BURSTS[case.seed % len(BURSTS)])
+
+
+def with_slow_and_fast_periods(case: Case) -> Case:
+    """Return the case with a network for programs that use a service. Some of their bugs need late
+    messages, but a call with hundreds of round trips must still end within a second."""
+    median_ns = Stream(case.seed, "slow network").log_uniform(*SLOW_NS)
+    return replace(case, network=replace(case.network, median_ns=median_ns), fast_periods=True)
 
 
 def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) -> Case:

@@ -34,6 +34,7 @@ async def hold_job_and_lock(app, client, stops):
     storage = StorageConnection(client.connection)
     async with storage.create_write_transaction() as transaction:
         job_id = transaction.create_job(Invocation("resize", b"cat.png"), {}, expire_in_ms=60_000)
+        transaction.persist_job(job_id)  # Otherwise it would expire, even in its queue.
         transaction.add_to_queue("images", job_id)
         await transaction.commit()
 

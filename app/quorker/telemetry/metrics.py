@@ -141,7 +141,7 @@ DISK_FREE: Final = _gauge("disk_free_bytes", "Free space for the data directory.
 ALARM: Final = _gauge("member_alarm", "1 while something needs an operator.", "kind")
 FINDINGS: Final = _gauge("findings", "Problems of this kind that the member reports.", "code", "severity")
 FINDING_SUBJECTS: Final = _gauge(
-    "finding_subjects", "1 for each queue, member or limit that has a finding.", "code", "subject"
+    "finding_subjects", "1 for each queue, task, member or limit that has a finding.", "code", "subject"
 )
 CONNECTIONS: Final = _gauge("member_connections", "Open connections of clients and members.")
 REFUSED: Final = _counter("member_connections_refused", "Connections that were turned away.", "reason")

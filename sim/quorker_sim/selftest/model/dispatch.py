@@ -263,8 +263,9 @@ def _note_rivals(state: ModelState, job: ModelJob) -> None:
         state.note("limit of a key reached")
     if options.tenant and running_of(state, options.tenant) > 1:
         state.note("tenant got a further slot")
-    queued = (each for each in state.jobs.values() if each.state == "Enqueued")
-    if options.ordered and any(is_behind(state, each.id) for each in queued):
+    queued = (each.id for each in state.jobs.values() if each.state == "Enqueued")
+    of_its_key = (each for each in queued if state.own_options_of(each).key == options.key)
+    if options.ordered and any(is_behind(state, each) for each in of_its_key):
         state.note("job waited in its line")
 
 

@@ -82,6 +82,11 @@ def replay_line(case: Case, mutant: str = "") -> str:
     return f"quorker sim replay '{token_of(case)}'{given}"
 
 
+def file_line(file: str | Path) -> str:
+    """Return the command that repeats a saved file."""
+    return f"quorker sim replay {shlex.quote(Path(file).as_posix())}"
+
+
 def seed_line(seed: int, profile: str) -> str:
     """Return the command that repeats a seed and prints its events."""
     return f"quorker sim replay --seed {seed} --profile {profile} --trace"

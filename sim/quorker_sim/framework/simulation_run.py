@@ -16,7 +16,7 @@ from quorker_sim.cases.case import (
     RunReport,
 )
 from quorker_sim.cases.course import found_in
-from quorker_sim.cases.replay import replay_line, token_of
+from quorker_sim.cases.replay import file_line, replay_line, token_of
 from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.framework.handles import ClientCall
 from quorker_sim.framework.steering import STEERING
@@ -223,7 +223,7 @@ class SimulationRun(Pictures):
             return "\n".join(full_outline(self.story))
         remedy = "call outline(full=True)"
         if saved_as is not None:
-            remedy = f"run: quorker sim replay {shlex.quote(Path(saved_as).as_posix())} --full"
+            remedy = f"run: {file_line(saved_as)} --full"
         return self._simulation.subject.outline(self.story, remedy)
 
     def tell(self) -> str:

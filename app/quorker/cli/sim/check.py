@@ -29,6 +29,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.cases.limits import checked_seed
+from quorker_sim.cases.replay import file_line
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.framework.seed_runs import Budget, seed_range, stop_after
 from quorker_sim.framework.simulation import search_within, simulation_at
@@ -129,17 +130,13 @@ def _shrunk(
     if sys.stderr.isatty():
         story = failure.outline(saved_as=to).splitlines()
         if len(story) > EARLY_LINES_MAX:
-            story[:-EARLY_LINES_MAX] = [f"… {len(story) - EARLY_LINES_MAX} earlier lines: {_replay_of(to)}"]
+            story[:-EARLY_LINES_MAX] = [f"… {len(story) - EARLY_LINES_MAX} earlier lines: {file_line(to)}"]
         print(*map(printable, story), sep="\n", file=sys.stderr)
         limit = f"{runs} runs" + ("" if seconds is None else f" and {seconds:g} seconds")
         saved = f"seed {failure.case.seed} fails, and is saved in {to}"
         print_note(f"{saved}; shrinking it with up to {limit}, or until Ctrl-C")
     is_late = stop_after(seconds)
     return failure.shrink(runs, is_stopped=lambda: budget.is_stopped() or is_late())
-
-
-def _replay_of(file: Path) -> str:
-    return f"quorker sim replay {shlex.quote(file.as_posix())}"
 
 
 def _document(found: Search, warnings: list[str]) -> dict[str, object]:
@@ -184,7 +181,7 @@ def _report_failure(
     with writing(to):
         smallest.save_scenario(to)
     file = shlex.quote(to.as_posix())
-    again = smallest.replay if smallest.needs_two_runs else _replay_of(to)
+    again = smallest.replay if smallest.needs_two_runs else file_line(to)
     further = f"quorker sim shrink {file} --to {file}" if smallest.is_shrunk_in_part else ""
     document |= {"shrink_further": further}
     story = smallest.outline(saved_as=to).splitlines()

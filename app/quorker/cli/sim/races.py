@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from quorker.cli.output import Format, print_result
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.processes import interrupts_wait
+from quorker_sim.cases.replay import file_line
 from quorker_sim.cases.simulation_files import DEFAULT_NAME, import_file, split
 from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.framework.seed_runs import Budget
@@ -73,6 +73,6 @@ def _report(
             lines.append(f"cannot write {to}: {error.strerror}; choose another file with --to")
         else:
             document["file"] = str(to)
-            lines.append(f"written: {to} (quorker sim replay {shlex.quote(to.as_posix())})")
+            lines.append(f"written: {to} ({file_line(to)})")
     print_result(output, document, *lines)
     return EXIT_REFUSED if search.reports else EXIT_OK

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 import sys
 import textwrap
 from collections import Counter
@@ -20,7 +19,7 @@ from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED
 from quorker_sim.campaign.shrink import Interrupted, describe, shrink
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import found_in
-from quorker_sim.cases.replay import replay_line
+from quorker_sim.cases.replay import file_line, replay_line
 from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.framework.seed_runs import stop_after
 from quorker_sim.guarantees.fuzz import FailedSeed, FuzzPlan, Totals
@@ -203,7 +202,7 @@ def _tell(report: RunReport, files: Sequence[Path], output: Output) -> dict[str,
         "shrunk failure", report.case, f"This case broke {report.violation}", found=found_in(report)
     )
     path = _save_beside(files[0], scenario) if files else None
-    replay = f"quorker sim replay {shlex.quote(path.as_posix())}" if path else replay_line(report.case)
+    replay = file_line(path) if path else replay_line(report.case)
     if output == "table":
         print()
         print_story(scenario, report.case, "add --full to the command below")

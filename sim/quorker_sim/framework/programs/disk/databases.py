@@ -29,7 +29,12 @@ from weakref import WeakSet, ref
 
 from quorker_sim.cases.case import Step
 from quorker_sim.framework.programs.disk import files, overlay
-from quorker_sim.framework.programs.disk.attaching import EXPLAINS_ATTACH, Authorizer, authorize, with_literals
+from quorker_sim.framework.programs.disk.attaching import (
+    EXPLAINS_ATTACH,
+    Authorizer,
+    authorize,
+    with_literals,
+)
 from quorker_sim.framework.programs.immutable_types import replaced_methods
 from quorker_sim.framework.programs.processes.process import ProgramProcess, here, refuse
 from quorker_sim.framework.programs.threading.switching import crash_point, die, pause, wait_until, wake

@@ -50,8 +50,7 @@ LATE_DISK_CALLS: Final = 0.3  # the share of calls that the event loop does not 
 WRITES_OF_SNAPSHOT: Final = 3  # a header, one chunk and a footer
 STALL_POLL_SECONDS: Final = 0.02
 SLOW_READ_SECONDS: Final = 0.4
-FAST_PERIOD_NS: Final = 400 * MS  # of each second, in a case with `fast_periods`
-FAST_LATENCY_NS: Final = 50 * US  # A packet takes at most this long then.
+FAST_NETWORK: Final = NetworkKnobs("exponential", 100 * US)  # in the `fast_periods` of a case
 IN_MEMORY: Final = "/dev/shm"  # SQLite does not wait for a disk there
 
 
@@ -296,8 +295,8 @@ class Process:
         seconds = self.latency(site.case.network)
         if not site.case.fast_periods:
             return seconds
-        until_fast_ns = SECOND - FAST_PERIOD_NS - (site.now_ns() - site.origin_ns) % SECOND
-        return min(seconds, (max(until_fast_ns, 0) + FAST_LATENCY_NS) / SECOND)
+        until_fast_ns = SECOND // 2 - (site.now_ns() - site.origin_ns) % SECOND
+        return min(seconds, max(until_fast_ns, 0) / SECOND + self.latency(FAST_NETWORK))
 
     def _before_file_call(self, operation: str, path: str) -> None:
         if self.is_dead:

@@ -85,8 +85,8 @@ def test_each_seed_draws_the_faults_that_the_user_names():
 def test_chatty_call_ends_in_time_on_the_slowest_network_without_faults(hosts, call):
     simulation = Simulation(Programs(hosts), Calls(call, requests=2), faults=[])
     cases = map(simulation.case, range(200))
-    slowest = max(cases, key=lambda case: (case.network.latency == "heavy", case.network.median_ns))
-    assert {each.ok for each in simulation.run(slowest).history} == {True}
+    slowest = sorted(cases, key=lambda case: (case.network.latency == "heavy", case.network.median_ns))[-4:]
+    assert {each.ok for case in slowest for each in simulation.run(case).history} == {True}
 
 
 def test_lock_in_redis_expires_on_a_slow_network_without_faults():

@@ -164,15 +164,44 @@ def test_statements_that_attach_no_file_work():
     assert value_of(call) == (["main", "a", "it's"], [(0.1 + 0.2,)])
 
 
-@pytest.mark.parametrize("cursor_of", [sqlite3.Cursor, lambda db: db.cursor()])
-def test_any_cursor_attaches_memory_and_explains_an_attach(cursor_of, tmp_path):
+WAYS_TO_EXECUTE = {
+    "connection": lambda db: db.execute,
+    "class of the connection": lambda db: partial(sqlite3.Connection.execute, db),
+    "cursor from its class": lambda db: sqlite3.Cursor(db).execute,
+}
+
+
+@pytest.mark.parametrize("explain", ["explain", "/* why */ explain -- how\n query plan"])
+@pytest.mark.parametrize("way", WAYS_TO_EXECUTE)
+def test_any_cursor_attaches_memory_and_explains_an_attach(way, explain, tmp_path):
     def call():
         with closing(sqlite3.connect(":memory:")) as db:
-            cursor_of(db).execute("attach ? as a", [":memory:"])
-            steps = cursor_of(db).execute("explain attach ? as b", [str(tmp_path / "db")]).fetchall()
+            execute = WAYS_TO_EXECUTE[way](db)
+            steps = execute(f"{explain} attach ? as b", [str(tmp_path / "db")]).fetchall()
+            execute("attach ? as a", [":memory:"])
             return [row[1] for row in db.execute("pragma database_list")], steps
 
     assert value_of(call) == call()
+    assert not [*tmp_path.iterdir()]
+
+
+@pytest.mark.parametrize("sql", ["attach '{}' as a", "vacuum into '{}'"])
+def test_adapter_opens_no_real_file_during_an_explain(sql, tmp_path):
+    class Name:
+        def __init__(self, db):
+            self.db = db
+
+        def __conform__(self, _):
+            with suppress(sqlite3.OperationalError):
+                self.db.execute(sql.format(tmp_path / "db"))
+            return "file"
+
+    def call():
+        with closing(sqlite3.connect(":memory:")) as db:
+            db.execute("explain attach ? as b", [Name(db)]).fetchall()
+            db.execute(sql.format(tmp_path / "db"))  # The connection has cached this statement.
+
+    assert "uses ATTACH or VACUUM INTO" in str(run_call(call).violation)
     assert not [*tmp_path.iterdir()]
 
 

@@ -19,7 +19,10 @@ from quorker_sim.framework.programs.processes.process import refuse
 Authorizer: TypeAlias = Callable[..., int]
 IN_MEMORY: Final = ("", ":memory:", "file::memory:")  # A plain VACUUM attaches "".
 MAY_ATTACH: Final = re.compile(r"\battach\b", re.IGNORECASE)
-EXPLAINS_ATTACH: Final = re.compile(r"\s*explain\s+(query\s+plan\s+)?attach\b", re.IGNORECASE)
+GAP: Final = r"(?:\s|--[^\n]*|/\*.*?\*/)*+"  # white space and comments
+EXPLAINS_ATTACH: Final = re.compile(
+    rf"{GAP}explain{GAP}(query{GAP}plan{GAP})?attach\b", re.IGNORECASE | re.DOTALL
+)
 _connect: Final = sqlite3.connect
 
 

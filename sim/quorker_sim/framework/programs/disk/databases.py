@@ -74,7 +74,7 @@ def _execute(cursor: sqlite3.Cursor, sql: str, parameters: Any = (), /) -> sqlit
     if not isinstance(cursor.connection, _Connection):
         return _real_execute(cursor, sql, parameters)
     if EXPLAINS_ATTACH.match(sql):
-        with cursor.connection.without_guard():
+        with cursor.connection.only_compiling_attach():
             return _real_execute(cursor, sql, parameters)
     return _real_execute(cursor, *with_literals(sql, parameters))
 
@@ -119,16 +119,20 @@ class _Connection(sqlite3.Connection):
 
     def deserialize(self, data: Any, /, *, name: str = "main") -> None:
         """SQLite does this with an `ATTACH x` that opens no file."""
-        with self.without_guard():
+        with self.only_compiling_attach():
             _REAL_METHODS["deserialize"](self, data, name=name)
 
     @contextmanager
-    def without_guard(self) -> Generator[None]:
+    def only_compiling_attach(self) -> Generator[None]:
+        """Let each `ATTACH` compile, but let none open a database, because the program's adapters
+        and callbacks can run meanwhile."""
+        limit = super().setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, 0)
         _REAL_METHODS["set_authorizer"](self, self._own_authorizer)
         try:
             yield
         finally:
             _Connection.set_authorizer(self, self._own_authorizer)
+            super().setlimit(sqlite3.SQLITE_LIMIT_ATTACHED, limit)
 
     def cursor(self, factory: Any = sqlite3.Cursor) -> Any:
         self._require_use()
@@ -264,9 +268,18 @@ def guarded_authorizers() -> AbstractContextManager[None]:
     )
 
 
-def guarded_cursors() -> AbstractContextManager[None]:
-    """Treat an `ATTACH` alike on a cursor that a program has built with `sqlite3.Cursor`."""
-    return replaced_methods(sqlite3.Cursor, {"execute": _execute})
+@contextmanager
+def guarded_cursors() -> Generator[None]:
+    """Treat an `ATTACH` alike if a program calls `execute` through the classes of `sqlite3`."""
+
+    def execute(connection: sqlite3.Connection, /, *args: Any) -> sqlite3.Cursor:
+        return _execute(sqlite3.Connection.cursor(connection), *args)
+
+    with (
+        replaced_methods(sqlite3.Cursor, {"execute": _execute}),
+        replaced_methods(sqlite3.Connection, {"execute": execute}),
+    ):
+        yield
 
 
 def _with_base(factory: Any, base: Any) -> Any:

@@ -129,7 +129,7 @@ HISTORY_ON_DISK: Final = (
     bug("history-recalls-an-outdated-record", "A late recall brings back an earlier run of a job.",
         instead(recall, "_may_be_replaced", always(answer=False)), oracles=(KEPT,), budget=120, case=of_history),
     bug("commands-ignore-the-history", "A requeue does not look for its job on disk.",
-        instead(recall, "CHECKED_FIRST", ()), oracles=(KEPT,), case=of_history),
+        instead(recall, "CHECKED_FIRST", ()), oracles=(KEPT, "jobs on disk get the same answers"), case=of_history),
 )
 OF_THE_APP: Final = (
     bug("app-child-forgets-its-tenant", "A job that another job enqueues does not inherit its tenant.",
@@ -169,7 +169,7 @@ OF_THE_APP: Final = (
     bug("readers-get-the-oldest-value", "`job.published` returns the first value instead of the newest.",
         around("quorker.jobs", "read_published", _read_backwards), oracles=(RECORDED,), budget=60, case=of_workflows),
     bug("replay-changes-the-winner", "Steps with keys end in another order in a replay.",
-        instead("quorker.durable.key_order.KeyOrder", "wait_turn", _do_nothing), oracles=(RECORDED,),
+        instead("quorker.durable.key_order.KeyOrder", "wait_turn", _do_nothing), oracles=(RECORDED, "jobs end as declared"),
         budget=40, case=of_workflows),
     bug("follower-drops-a-change-of-members", "A follower acknowledges a change that it has not passed on.",
         instead("quorker_transport.member.membership.Membership", "_pass_on", _do_nothing), oracles=("members change as asked",),

@@ -93,10 +93,10 @@ class RealStack(ABC):
     @abstractmethod
     async def _phases(self) -> None: ...
 
-    async def _ask_all(self, origin_ns: int = 0) -> None:
+    async def _ask_all(self) -> None:
         for op in by_time(self.site.case.ops):
-            if origin_ns + op.at_ns > self.site.now_ns():
-                await trio.sleep_until((origin_ns + op.at_ns) / SECOND)
+            if (at_ns := self.site.origin_ns + op.at_ns) > self.site.now_ns():
+                await trio.sleep_until(at_ns / SECOND)
             if not self._operator.takes(op):
                 self.deployment.workload.perform(op)
 

@@ -19,7 +19,7 @@ import sqlite3
 import stat
 import threading
 from collections.abc import Callable, Generator, Iterable
-from contextlib import AbstractContextManager, closing, contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import cached_property, lru_cache, partial, partialmethod
 from hashlib import sha256
 from pathlib import Path
@@ -256,28 +256,21 @@ class _Connection(sqlite3.Connection):
         return results[0]
 
 
-def guarded_authorizers() -> AbstractContextManager[None]:
-    """Keep the guard even if a program calls `set_authorizer` through `sqlite3.Connection`."""
+@contextmanager
+def guarded_classes() -> Generator[None]:
+    """Apply the same guard of `ATTACH` if a program calls a method through a class of `sqlite3`."""
 
     def dispatch(connection: sqlite3.Connection, name: str, /, *args: Any, **named: Any) -> Any:
         methods = vars(_Connection) if isinstance(connection, _Connection) else _REAL_METHODS
         return methods[name](connection, *args, **named)
 
-    return replaced_methods(
-        sqlite3.Connection, {name: partialmethod(dispatch, name) for name in _REAL_METHODS}
-    )
-
-
-@contextmanager
-def guarded_cursors() -> Generator[None]:
-    """Treat an `ATTACH` alike if a program calls `execute` through the classes of `sqlite3`."""
-
     def execute(connection: sqlite3.Connection, /, *args: Any) -> sqlite3.Cursor:
         return _execute(sqlite3.Connection.cursor(connection), *args)
 
+    dispatched = {name: partialmethod(dispatch, name) for name in _REAL_METHODS}
     with (
         replaced_methods(sqlite3.Cursor, {"execute": _execute}),
-        replaced_methods(sqlite3.Connection, {"execute": execute}),
+        replaced_methods(sqlite3.Connection, {**dispatched, "execute": execute}),
     ):
         yield
 

@@ -21,6 +21,8 @@ CHECKS = (
     *(f"0.6.0/{each}" for each in (*CHECKS_OF_0_4_0, "check.py outbox")),
     "0.7.0/api.py",
     *(f"0.7.0/check.py {run}" for run in ("one", "backup", "outbox", "files", "postgres")),
+    "0.8.0/api.py",
+    *(f"0.8.0/check.py {run}" for run in ("one", "backup", "files", "postgres")),
 )
 
 

@@ -20,7 +20,8 @@ async def drain(python, address, cluster):
 
 
 @pytest.mark.parametrize(
-    "release", ["released_python", "python_of_0_4", "python_of_0_5", "python_of_0_6", "python_of_0_7"]
+    "release",
+    ["released_python", "python_of_0_4", "python_of_0_5", "python_of_0_6", "python_of_0_7", "python_of_0_8"],
 )
 async def test_released_worker_gets_its_jobs_from_this_member(tmp_path, request, release):
     python = request.getfixturevalue(release)
@@ -28,7 +29,9 @@ async def test_released_worker_gets_its_jobs_from_this_member(tmp_path, request,
         await drain(python, node.address, "default")
 
 
-@pytest.mark.parametrize("release", ["python_of_0_4", "python_of_0_5", "python_of_0_6", "python_of_0_7"])
+@pytest.mark.parametrize(
+    "release", ["python_of_0_4", "python_of_0_5", "python_of_0_6", "python_of_0_7", "python_of_0_8"]
+)
 async def test_this_worker_gets_its_jobs_from_a_released_member(tmp_path, request, release):
     async with running(Member(tmp_path, request.getfixturevalue(release))) as cluster:
         await drain(sys.executable, cluster.addresses[1], "recorded")

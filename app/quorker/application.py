@@ -103,7 +103,7 @@ if TYPE_CHECKING:  # These are imported late, so that worker processes start soo
     from quorker.monitoring import Monitoring
     from quorker.outbox import BaseOutbox
     from quorker.testing import AppUnderTest
-    from quorker_transport.member.config import Profile
+    from quorker_core.timing import Profile
     from quorker_transport.network.tls import TlsPaths
 
 LARGE_VALUES_GRACE_SECONDS: Final = 86_400

@@ -82,13 +82,13 @@ def test_only_written_keys_are_named(keys, named):
     assert (obstacles(scenario), left_out(scenario)) == ({}, named)
 
 
-@pytest.mark.parametrize(("timing", "said"), [("fast", "jobs.piece"), ("default", "jobs.piece, timing")])
-def test_conversion_for_the_real_stack_names_only_written_keys(timing, said, tmp_path, capsys):
+@pytest.mark.parametrize("timing", ["fast", "default"])
+def test_conversion_for_the_real_stack_names_only_written_keys(timing, tmp_path, capsys):
     (file := tmp_path / "mine.toml").write_text(
         f'timing = "{timing}"\njobs = {{ piece = 9, reliable = true }}'
     )
     assert main(["sim", "run", str(file), "--real", "--seed", "-1"]) == EXIT_USAGE  # ends before the run
-    assert f"these settings do not apply: {said}\n" in capsys.readouterr().err
+    assert "these settings do not apply: jobs.piece\n" in capsys.readouterr().err
 
 
 @pytest.mark.slow

@@ -51,7 +51,7 @@ from quorker.runtime.importing import import_attribute
 from quorker.telemetry.task_logging import app_may_configure_logging
 from quorker_core.errors import ConfigurationError
 from quorker_core.member.state_machine import StateMachine
-from quorker_transport.member.config import Profile
+from quorker_core.timing import Profile
 from quorker_transport.memory_pauses import tune_gc
 
 

@@ -10,9 +10,9 @@ from typing import Final
 
 import trio
 
+from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
 from quorker_sim.world.kernel import MS
-from quorker_transport.member.config import TIMINGS
 
 CHAOS_SECONDS_MAX: Final = 10.0
 TIMING: Final = TIMINGS["fast"]

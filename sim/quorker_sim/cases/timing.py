@@ -6,21 +6,25 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_core.timing import HEARTBEATS_PER_ELECTION, TIMINGS
 from quorker_sim.cases.case import HOUR_NS, Case, Op, with_jobs
-from quorker_sim.cases.data import Table
+from quorker_sim.cases.data import Table, slots_of
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY
+from quorker_sim.cases.units import duration_text
 from quorker_sim.world.kernel import MS
 
 BARE: Final = {"at", "kind", "node"}
+OF_REAL_STACK: Final = ("ttl", "timing")
+OF_TWINS: Final = ("ttl", "election", "heartbeat", "retransmit", "stuck")
 
 
-def with_timing(case: Case, profile: str, written: Table, where: str) -> Case:
+def with_timing(case: Case, written: Table, where: str) -> Case:
     """Return the case with the profile's value for each timeout that is not in `written`, the table
     from which the case was read. Raises `InvalidInput`."""
     # These are imported late, because the playground has no trio.
     from quorker_transport.client.client import STUCK_MS
-    from quorker_transport.member.config import HEARTBEATS_PER_ELECTION, TIMINGS
 
+    profile = case.timing
     timing = next((each for name, each in TIMINGS.items() if name == profile), None)
     if timing is None:
         raise InvalidInput(f"{where}.timing: {profile!r} is not allowed; one of: {', '.join(TIMINGS)}")
@@ -46,3 +50,14 @@ def with_timing(case: Case, profile: str, written: Table, where: str) -> Case:
     # A new leader renews all sessions, so that of a dead client may last twice its time to live.
     needed_ms = ELECTIONS_IN_RECOVERY * case.raft.election_ms + (2 * case.jobs.ttl_ms if case.jobs else 0)
     return case if "calm" in written else replace(case, calm_ns=min(HOUR_NS, case.calm_ns + needed_ms * MS))
+
+
+def keep_timeouts(case: Case, table: Table) -> None:
+    """Add to the table of a case the default values that `with_timing` would replace."""
+    table["calm"] = duration_text(case.calm_ns)
+    for section in ("raft", "jobs") if case.jobs else ("raft",):
+        knobs = getattr(case, section)
+        for slot in slots_of(knobs.__class__):
+            value = getattr(knobs, slot.attribute)
+            if slot.key in (OF_REAL_STACK if case.real else OF_TWINS):
+                table.setdefault(section, {})[slot.key] = value if slot.words else slot.unit.write(value)

@@ -16,6 +16,7 @@ from typing import Final
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
+from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case, FaultKind, JobsKnobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.lease_situations import Stake
@@ -28,7 +29,6 @@ from quorker_sim.real.situations import Situations
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
 from quorker_transport.connection import Connection
-from quorker_transport.member.config import TIMINGS
 from quorker_transport.member.node import Node
 
 # `LeaderDelays` excuses a leader that has entries in flight. Even a leader that always has some

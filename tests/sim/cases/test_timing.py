@@ -5,7 +5,10 @@ from copy import deepcopy
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_sim import run
+from quorker_sim.cases.real_stack import converted, timing_of
 from quorker_sim.cases.scenario import dump, parse
+from quorker_sim.real import deployment
 from quorker_transport.member.config import TIMINGS, NodeConfig
 
 
@@ -32,6 +35,7 @@ def test_timing_profile_gives_the_timeouts_of_a_real_member(profile, election, t
     [
         ({"timing": "slow"}, "'slow' is not allowed; one of: default, fast"),
         ({"jobs": {"timing": "default"}}, "jobs.timing: only real processes have this setting"),
+        ({"timing": "default", "real": True, "jobs": {}, "raft": {"election": "3s"}}, "400ms to 2000ms"),
         ([1], "is neither TOML text nor a dict"),
     ],
 )
@@ -48,3 +52,32 @@ def test_real_members_get_the_timing_profile():
 def test_bare_operation_has_its_documented_patience_under_a_timing_profile():
     scenario = parse({"timing": "fast", "jobs": {}, "ops": [{"at": "1s", "kind": "enqueue", "node": 1}]})
     assert parse(dump(scenario)).case.ops[0].patience_ms == 10_000
+
+
+@pytest.mark.parametrize(
+    "keys",
+    [
+        {"raft": {"election": "60ms"}, "jobs": {"ttl": "1s", "retransmit": "150ms", "stuck": "400ms"}},
+        {"raft": {"heartbeat": "12ms"}, "calm": "10s"},
+        {"real": True, "jobs": {"ttl": "1s", "timing": "fast"}},
+    ],
+)
+def test_saved_scenario_keeps_timeouts_that_equal_the_defaults_without_timing(keys):
+    scenario = parse({"timing": "default", **keys})
+    assert parse(dump(scenario)) == scenario
+
+
+@pytest.mark.parametrize("profile", TIMINGS)
+@pytest.mark.parametrize("keys", [{}, {"jobs": {"ttl": "7s"}, "raft": {"election": "0.9s"}}])
+def test_conversion_for_the_real_stack_keeps_the_timing(profile, keys):
+    table = {"timing": profile, "chaos": "3s", **keys}
+    cases = converted(parse(table).case), parse({"real": True, "jobs": {}, **table}).case
+    assert len({(timing_of(case), case.jobs.ttl_ms, case.chaos_ns) for case in cases}) == 1
+
+
+def test_members_of_the_real_stack_get_the_election_timeout_and_the_lease(monkeypatch):
+    timings, open_node = [], deployment.open_node
+    monkeypatch.setattr(deployment, "open_node", lambda each: timings.append(each.timing) or open_node(each))
+    jobs = {"clients": 1, "ttl": "7s"}
+    run({"timing": "default", "real": True, "voters": 1, "jobs": jobs, "raft": {"election": "1.5s"}}).check()
+    assert {(each.election_ms, each.session_ttl_ms) for each in timings} == {(1_500, 7_000)}

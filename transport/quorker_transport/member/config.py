@@ -6,8 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from types import MappingProxyType
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.history.database import Database
@@ -15,42 +14,13 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_core.member.changes import MEMBER_ID_MAX
 from quorker_core.member.state_machine import CLUSTER_MARK, StateMachine
 from quorker_core.member.upgrade import RAISE_AFTER_MS
+from quorker_core.timing import HEARTBEATS_PER_ELECTION, TIMINGS, Profile, Timing, election_range_ms
 from quorker_core.wire.handshake import Secret
 from quorker_transport.network.credential_files import open_secrets
 from quorker_transport.network.tls import TlsPaths
 
-Profile: TypeAlias = Literal["default", "fast"]
 LOW_BYTES: Final = 128 << 20
 RECORD_BYTES_MIN: Final = 1 << 20
-
-
-@dataclass(frozen=True, slots=True)
-class Timing:
-    """Timeouts in milliseconds. An election starts after one to two `election_ms` without a
-    leader."""
-
-    election_ms: int
-    heartbeat_ms: int
-    session_ttl_ms: int
-    retransmit_ms: int
-
-
-TIMINGS: Final[Mapping[Profile, Timing]] = MappingProxyType(
-    {
-        "default": Timing(election_ms=1_000, heartbeat_ms=200, session_ttl_ms=10_000, retransmit_ms=2_000),
-        "fast": Timing(election_ms=400, heartbeat_ms=80, session_ttl_ms=5_000, retransmit_ms=1_000),
-    }
-)
-
-
-ELECTION_MS_MIN: Final = 400
-"""The election timeout cannot be lower, because a member often pauses for nearly this long when it
-saves a snapshot or runs on a busy machine."""
-ELECTIONS_PER_SESSION: Final = 5
-"""A session must outlast this many election timeouts, so that a new leader renews the sessions of
-workers before they have to stop their jobs."""
-HEARTBEATS_PER_ELECTION: Final = 5
-"""Heartbeats are most of what an idle cluster costs. TCP loses none, so a few are enough."""
 SNAPSHOT_MIB: Final = (4, 256)
 ENTRIES_PER_MIB: Final = 1_250
 SNAPSHOT_BYTES: Final = 16 << 20
@@ -197,8 +167,8 @@ class NodeConfig:
             raise ConfigurationError("only a job store can be recorded: leave out `record`")
 
     def _validate_timing(self) -> None:
-        longest = TIMINGS[self.profile].session_ttl_ms // ELECTIONS_PER_SESSION / 1000
-        shortest, given = ELECTION_MS_MIN / 1000, self.election_timeout
+        shortest, longest = (ms / 1000 for ms in election_range_ms(self.profile))
+        given = self.election_timeout
         if given is not None and not shortest <= given <= longest:  # this form also refuses NaN
             why = "a short pause would replace the leader"
             if given > longest:

@@ -38,7 +38,7 @@ from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_processes import obstacles
-from quorker_sim.cases.real_stack import ELECTION_MS, converted, unused_settings
+from quorker_sim.cases.real_stack import converted, unused_settings
 from quorker_sim.cases.scenario import Expect, Found, Scenario, judge, load, shipped, unreached
 from quorker_sim.experiments.experiment import warn_of_idle_faults
 from quorker_sim.mutants import matrix
@@ -117,8 +117,6 @@ def _for_real_stack(scenario: Scenario) -> Scenario:
         return scenario
     check_case(real, scenario.name)
     unused = [key for key in unused_settings(case) if key in (scenario.written or ())]
-    if "timing" in (scenario.written or ()) and case.raft.election_ms != ELECTION_MS:
-        unused.append("timing")
     factor = real.chaos_ns // case.chaos_ns
     print_note(
         "on the real stack, each run must pass"

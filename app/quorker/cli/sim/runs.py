@@ -43,7 +43,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
 from quorker_sim.cases.units import duration_text
-from quorker_sim.experiments.narration.summary import narrated, summary
+from quorker_sim.experiments.narration.summary import narrated, run_and_tell
 from quorker_sim.framework.races.saved import is_saved_races
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.mutants.catalogue import mutant_named
@@ -241,12 +241,14 @@ def print_counts(runs: Sequence[Judged]) -> None:
     print_table(("SEED", "OUTCOME", "EVENTS", "COMMITTED", "TIME", "DIGEST"), rows)
 
 
-def print_story(scenario: Scenario, case: Case, remedy: str, *, full: bool = False) -> None:
-    """Print the heading of a scenario, and the story of one of its runs."""
+def print_story(scenario: Scenario, case: Case, remedy: str, *, full: bool = False) -> RunReport:
+    """Print the heading of a scenario and the story of one of its runs, and return its report."""
+    report, lines = run_and_tell(scenario, case, remedy, full=full)
     print(f"{scenario.name}, seed {case.seed}")
     if scenario.description:
         print(scenario.description.strip())
-    print("", *summary(scenario, case, remedy, full=full), sep="\n")
+    print("", *lines, sep="\n")
+    return report
 
 
 def note_course(scenario: Scenario, reports: Sequence[RunReport], mutant: str = "") -> str:
@@ -317,10 +319,10 @@ def replay(
     is_file = source is not None and not source.startswith(PREFIX)
     scenario = load(source or "") if is_file else Scenario(which.simulation or "a replayed run", case)
     with with_bug(mutant):
-        report = run_traced(case, trace=trace, output=output)
         if output == "table" and not (counts or trace):
-            print_story(scenario, case, "add --full to this command", full=full)
+            report = print_story(scenario, case, "add --full to this command", full=full)
         else:
+            report = run_traced(case, trace=trace, output=output)
             warn_unused("no story is printed", full=full or None)
     judged = Judged(report, f"breaks {report.violation}" if report.violation else "", mutant)
     change = note_course(scenario, [report], mutant)

@@ -95,15 +95,20 @@ def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
 
 def summary(scenario: Scenario, case: Case, remedy: str = "", *, full: bool = False) -> list[str]:
     """Run a case of a scenario, and return the lines that tell it. See `outline` for `remedy`."""
+    return run_and_tell(scenario, case, remedy, full=full)[1]
+
+
+def run_and_tell(scenario: Scenario, case: Case, remedy: str, *, full: bool) -> tuple[RunReport, list[str]]:
+    """Like `summary`, but also return the report of the run."""
     story = Story()
     report, narration = narrated(case, story)
     if full or narration is None:
         lines = full_outline(story) if full else outline(story, remedy)
-        return [*lines, *experience(story.calls), *_guarantees(scenario, report)]
+        return report, [*lines, *experience(story.calls), *_guarantees(scenario, report)]
     told = [*narration.sentences, *_situations(scenario, story), *_first_failures(story)]
     sentences = sorted(told, key=lambda each: each.at_ns)
     panels = _panels(story)
-    return [
+    return report, [
         *_timeline(_about_few_jobs(sentences), list(panels), is_failure=report.violation is not None),
         *_logs(list(panels.values())),
         "",

@@ -8,14 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
+from typing import TypeAlias
 
 from quorker_core.errors import NotApplied, QuorkerError, Rejected
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.oracles.job_checks import Order
 from quorker_sim.stories.calls import FAILED, OK, UNKNOWN
-from quorker_sim.stories.story import Story
-from quorker_sim.stories.words import value_words
+from quorker_sim.stories.story import EventKind, Story
+from quorker_sim.stories.words import answer_words, value_words
+
+OnRead: TypeAlias = Callable[[Decoded, QuorkerError | None, int], None]
+"""Takes the value or the error of a query, and the log index that the value reflects."""
 
 
 class CallRecorder:
@@ -64,6 +68,21 @@ class CallRecorder:
 
         return on_answer
 
+    def begin_read(self, name: str, about: str) -> OnRead:
+        """Like `begin`, for a query. Its answer also becomes an event."""
+        story = self._story
+        if story is None or not self._kind:
+            return unrecorded
+        record, asked_ns = self.begin(f"{name} of {about}"), story.now()
 
-def unrecorded(_value: Decoded, _error: QuorkerError | None) -> None:
+        def on_answer(value: Decoded, error: QuorkerError | None, index: int) -> None:
+            record(value, error)
+            if error is None and not self._is_dead():
+                text = answer_words(name, about, value)
+                story.add(self._lane, EventKind.READ, text, about=about, index=index, asked_ns=asked_ns)
+
+        return on_answer
+
+
+def unrecorded(_value: Decoded, _error: QuorkerError | None, _index: int = 0) -> None:
     """Take the answer to a request that is no call."""

@@ -17,7 +17,7 @@ from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Case, Op, OpKind
 from quorker_sim.cases.numbered_ops import op_from_number
-from quorker_sim.clients.recorder import CallRecorder
+from quorker_sim.clients.recorder import CallRecorder, OnRead
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.randomness import Stream
@@ -114,7 +114,7 @@ class StoreRequests(Requests):
     def __init__(self, client: Requester, case: Case) -> None:
         super().__init__(client, case)
         # Each open read, with the oldest log index that its answer may reflect, and its recorder.
-        self._reads: dict[int, tuple[SimQuery, int, Resolve]] = {}
+        self._reads: dict[int, tuple[SimQuery, int, OnRead]] = {}
         self._numbers = 0
         self._given_up: set[int] = set()  # the tickets of locks that the client no longer waits for
         self._reported: c.JobGrant | None = None
@@ -245,9 +245,9 @@ class StoreRequests(Requests):
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
         client, connection = self.client, self.client.connection
-        record = client.recorder.begin(f"{name} of {about}")
+        record = client.recorder.begin_read(name, about)
         if connection is None:
-            record(None, NotApplied("the client has no connection"))
+            record(None, NotApplied("the client has no connection"), 0)
             return
         self._numbers += 1
         query = SimQuery(self._numbers, name, about, linearizable, client.seen)
@@ -259,7 +259,7 @@ class StoreRequests(Requests):
         """Check that a read is recent enough. Its value was checked at the member."""
         if number in self._reads:
             query, floor, record = self._reads.pop(number)
-            record(value, None)
+            record(value, None, index)
             self.client.oracles.real_time.on_read(index, floor, linearizable=query.linearizable)
             self.client.seen = max(self.client.seen, index)
 

@@ -23,7 +23,7 @@ from quorker_sim.cases.case import QUEUES, JobsKnobs, Op, OpKind
 from quorker_sim.clients.drawn_requests import DrawnRequests
 from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import EnqueuingClient
-from quorker_sim.clients.recorder import CallRecorder, unrecorded
+from quorker_sim.clients.recorder import CallRecorder, OnRead, unrecorded
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.network.connection import SimConnection, SimQuery
@@ -174,7 +174,7 @@ class RealClient(EnqueuingClient):
         self.oracles.real_time.newest = max(self.oracles.real_time.newest, self.seen)
 
     async def read(
-        self, name: str, about: str, *, linearizable: bool, record: Resolve = unrecorded
+        self, name: str, about: str, *, linearizable: bool, record: OnRead = unrecorded
     ) -> Decoded:
         """Return the checked value of a query, or None if the cluster does not answer."""
         real_time, query = self.oracles.real_time, SimQuery(0, name, about, linearizable, self.seen)
@@ -184,9 +184,9 @@ class RealClient(EnqueuingClient):
             ask = partial(self._cluster.query, name, query.arguments, consistency=consistency)
             answer = await cancellable(self._process, ask)()
         except OperationError as error:
-            record(None, error)
+            record(None, error, 0)
             return None
-        record(answer.value, None)
+        record(answer.value, None, answer.applied_index)
         if not self._process.is_dead and not self._checks.is_restored:
             self._process.on_io()
             self._process.tell(f"reads the {name} of {about} as of {answer.applied_index}")
@@ -201,7 +201,7 @@ class _RealReads(StoreRequests):
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
         assert isinstance(self.client, RealClient)
-        record = self.client.recorder.begin(f"{name} of {about}")
+        record = self.client.recorder.begin_read(name, about)
         self.client.call(partial(self.client.read, name, about, linearizable=linearizable, record=record))
 
 

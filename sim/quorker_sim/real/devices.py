@@ -99,6 +99,8 @@ class Site:
     def note(self, what: str) -> None:
         """Record a rare situation, for coverage."""
         self.sometimes[what] += 1
+        if self.trace.story is not None:
+            self.trace.story.mark(what)
 
     def tell(self, lane: str, kind: EventKind, text: str, cause: int = NOTHING, **details: Any) -> int:
         """Add an event to the run's story (its list of events) if one is recorded, and return the

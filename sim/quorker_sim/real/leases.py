@@ -221,6 +221,8 @@ class Holder:
         if self._connection.lease_seconds > 0:
             return
         self._site.note(Stake.T3.value)
+        if (story := self._site.trace.story) is not None:
+            story.facts.given_up.add(token)
         if self.session_id:  # A lock with a `ttl` outlasts a session that was closed as idle.
             self._on_lost(f"{what} at its local deadline")
         if self.is_spared:

@@ -366,6 +366,14 @@ def read_words(asked: str, number: int, linearizable: bool) -> str:
     return f"{asked} as read {number}{'' if linearizable else ', locally'}"
 
 
+def answer_words(name: str, about: str, value: Decoded) -> str:
+    """Describe what a client of a scenario has read with the query `name`."""
+    if name not in ("state", "job"):
+        return f"reads {value_words(value)} from the {name} `{about}`"
+    state = value and value["name" if name == "state" else "state"]
+    return f"reads that job {about} is {state}" if state else f"reads no state for job {about}"
+
+
 def _packed_reply_words(reply: Decoded, otherwise: Callable[[Decoded], str]) -> str:
     """Describe a state machine's packed result, or any other reply as `otherwise` does."""
     match reply:

@@ -12,6 +12,7 @@ from quorker_core.packing import Decoded
 LEASE_SHARE: Final = 0.8
 """A client gives up its jobs and locks after this share of the session's ttl, counted from when it
 sent its last answered command (guarantee T3)."""
+FETCH_RENEW_MS_MAX: Final = 10_000  # so that a holder soon notices a lowered limit, however long it was
 GROUP_BYTES_MAX: Final = 768 * 1024  # a command that is larger than this is sent in a group of its own
 
 Resolve: TypeAlias = Callable[[Decoded, QuorkerError | None], None]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Final
 
-from quorker_sim.cases.case import Case, Fault, FaultKind, RunReport, Target
+from quorker_sim.cases.case import Case, Fault, FaultKind, OpKind, RunReport, Target
 from quorker_sim.cases.fault_rules import struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, Strikes, rule_of
 from quorker_sim.cases.oracle_names import OF_JOBS, OF_RAFT
@@ -25,7 +25,7 @@ OF_SWITCHES: Final = frozenset({
 
 
 def doubts_of(case: Case, *, is_handwritten: bool = True) -> Iterator[str]:
-    """Yield the doubts about the planned faults, each with its key and a remedy. Of the faults of
+    """Yield the doubts about the case, each with its key and a remedy. Of the faults of
     one kind, only the first with each problem is named. Seeds draw values for all keys, so only
     a handwritten plan is searched for keys without effect."""
     seen: set[tuple[str, str]] = set()
@@ -44,6 +44,9 @@ def doubts_of(case: Case, *, is_handwritten: bool = True) -> Iterator[str]:
             if (problem := (fault.kind, doubt.partition(":")[0])) not in seen:
                 seen.add(problem)
                 yield f"plan[{number}].{doubt}"
+    kinds = [op.kind for op in case.ops]
+    if case.jobs and case.jobs.reliable and OpKind.FETCH in kinds and OpKind.OFFER not in kinds:
+        yield f"ops[{kinds.index(OpKind.FETCH)}].kind: a fetch takes only the jobs of `offer`; add that operation"
 
 
 def doubts_of_amount(fault: Fault) -> Iterator[str]:
@@ -119,7 +122,7 @@ def missed_faults(reports: Sequence[RunReport], known: Container[str] = ()) -> l
 def _missed_words(position: int, fault: Fault) -> str:
     remedy = "its target was down, or had nothing to strike; change its time or its target"
     if fault.target is Target.HOLDER:
-        remedy = "no client held a job; change its time, or make `jobs.work` longer"
+        remedy = "no client held a job or a lock; change its time, or make `jobs.work` longer"
     if fault.waits:
         remedy = "its step did not come before the end of `chaos`; check `at`, `step` and `nth`"
     return f"plan[{position}]: the {fault.kind} at {duration_text(fault.at_ns)} had no effect: {remedy}"

@@ -31,6 +31,7 @@ from quorker_sim.cases.case import (
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_rules import why_idle
 from quorker_sim.cases.fault_table import rule_of
+from quorker_sim.cases.numbered_ops import OF_SCRIPTED_FETCH, USUAL
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.cases.store_moves import COMMANDS, FEATURES, OTHER_MOVES
 from quorker_sim.cases.units import FRACTION, duration_text
@@ -39,6 +40,7 @@ from quorker_sim.world.kernel import MS
 ELECTIONS_IN_RECOVERY: Final = 5  # votes can split, and members have to catch up
 # A generated case may enqueue a duplicate job up to this long after the chaos phase.
 AFTER_CHAOS_NS: Final = 50 * MS
+COUNTER_CHARS_MAX: Final = 40
 OF_BARE_MEMBERS: Final = frozenset({OpKind.PROPOSE, OpKind.READ, OpKind.RECONFIGURE})
 OF_CLUSTERS: Final = ("plan", "traps", "ops", "clocks", "jobs", "real", "simulation", "spares", "steady")
 ONLY_OF_HOSTS: Final = "network.outlive: only a simulation of Hosts has this setting; leave it out"
@@ -202,6 +204,11 @@ def _of_op(op: Op, case: Case) -> Iterator[str]:
     yield from _too_late(op, case.chaos_ns + AFTER_CHAOS_NS, case, "ask")
     yield from _op_problems(op, case)
     yield from _out_of_range(op)
+    if len(op.counter) > COUNTER_CHARS_MAX or not op.counter.isprintable():
+        yield f"counter: {op.counter!r:.80} must have at most {COUNTER_CHARS_MAX} characters, all printable"
+    for name in OF_SCRIPTED_FETCH if op.kind is OpKind.FETCH and case.jobs and not case.jobs.reliable else ():
+        if getattr(op, name) != getattr(USUAL, name):
+            yield f"{name.removesuffix('_ms')}: this fetch acts at random; add reliable = true to [jobs]"
     if op.kind is OpKind.SWAP and op.replaces not in case.nodes:
         yield f"replaces: {op.replaces} must be from 1 to {len(case.nodes)}"
 

@@ -24,6 +24,11 @@ def waiting_ns(case: Case) -> int:
     # A new leader renews all sessions, so that of a dead client may last twice its time to live.
     longest_ns = (jobs.work_ms * (1 if jobs.reliable else 4) + 2 * jobs.ttl_ms) * MS
     outlasts_default = longest_ns >= case.calm_ns == USUAL.calm_ns
+    script_ms = max(
+        (op.wait_for_ms + max(op.work_ms, op.hold_ms * (1 + op.wait)) for op in case.ops), default=0
+    )
+    if script_ms > SHORT_WORK_MS:
+        return longest_ns + script_ms * MS
     return longest_ns if outlasts_default or jobs.work_ms > SHORT_WORK_MS else 0
 
 

@@ -20,6 +20,14 @@ ACTS: Final = ("every", "cron", "pause", "resume", "trigger", "remove", "every",
 
 K = OpKind
 PLAIN: Final = (K.READ, K.ADD_VOTER, K.ADD_LEARNER, K.ADD_MEMBER, K.REMOVE, K.CLOSE)
+OF_SCRIPTED_FETCH: Final = ("wait_for_ms", "work_ms", "renew", "then")
+USUAL: Final = Op(0, K.FETCH, 0)
+
+
+def _written(*names: str) -> Parts:
+    """Return fields that only a file can set, so that each number keeps its meaning."""
+    return {name: (0, (getattr(USUAL, name),)) for name in names}
+
 
 PARTS: Final[Mapping[OpKind, Parts]] = {
     K.PROPOSE: {"count": WHOLE},
@@ -35,13 +43,20 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "key": (10, range(2)),
         "jitter": (11, FLAG),
         "patience_ms": (12, (80, 400, 2_000, 10_000)),
-        # This option has only one value, so that the numbers in old files decode as before.
-        "asks_existed": (0, (False,)),
+        **_written("asks_existed"),
         "poison": (20, FLAG),  # Seeds never draw numbers with this bit.
     },
     K.SEND: {"count": (0, range(1, 5)), "queue": (2, QUEUES)},
     K.BULK: {"count": (0, range(2, 10)), "queue": (3, QUEUES)},
-    K.LOCK: {"resource": (0, range(2)), "wait": (1, FLAG), "hold_ms": (2, range(1, 257))},
+    K.LOCK: {
+        "resource": (0, range(2)),
+        "wait": (1, FLAG),
+        "hold_ms": (2, range(1, 257)),
+        **_written("wait_for_ms"),
+    },
+    K.FETCH: {"draw": WHOLE, **_written(*OF_SCRIPTED_FETCH)},
+    K.INCREMENT: {"draw": WHOLE, **_written("counter", "patience_ms")},
+    **{kind: {"draw": WHOLE, **_written("counter")} for kind in (K.READ_LOCAL, K.READ_LINEAR)},
     K.LEASED_LOCK: {
         "resource": (0, range(2)),
         "wait": (1, FLAG),
@@ -62,8 +77,7 @@ PARTS: Final[Mapping[OpKind, Parts]] = {
         "grace_ms": (10, (0, 50, 200, 1_000)),
         "queue": (12, QUEUES),
         "unique": (13, (*7 * (False,), True)),
-        "start_ms": (0, (0,)),
-        "end_ms": (0, (0,)),
+        **_written("start_ms", "end_ms"),
         "limited": (16, FLAG),
     },
 }

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import NotApplied, QuorkerError
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import decode_group
@@ -26,6 +26,7 @@ from quorker_sim.clients.job_requests import JobRequests
 from quorker_sim.clients.ordering import PLAIN, POISON, EnqueuingClient
 from quorker_sim.clients.recorder import CallRecorder
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
+from quorker_sim.clients.scripted_fetch import ScriptedFetch
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.members.member_node import MemberNode
@@ -69,6 +70,7 @@ class SimClient(SessionClient, EnqueuingClient):
         self.recorder = CallRecorder(world.trace.story, number)
         self.worker: RunningJobs
         self.known_jobs: list[str] = []
+        self.fetches: list[ScriptedFetch] = []
         self.takes_jobs = False
         self.declares_tasks = False
         self.store_requests = StoreRequests(self, world.case)
@@ -90,6 +92,7 @@ class SimClient(SessionClient, EnqueuingClient):
         # This maps each requested lock to its ticket (its number in the waiting list), or to 0
         # until the reply arrives.
         self._wanted: dict[str, int] = {}
+        self._on_grant: dict[str, Callable[[int], None]] = {}  # for each lock that `wait_for` awaits
         self._leaving = False  # true once the client has closed its session
         self._ends = False  # true if the process ends, and so opens no other session
 
@@ -109,7 +112,7 @@ class SimClient(SessionClient, EnqueuingClient):
             self.submit(c.SetRangeInHash(SETTINGS_KEY, least), self._knobs.ttl_ms)
 
     def _forget(self) -> None:
-        for memory in (self._executing, self._locks, self._wanted):
+        for memory in (self._executing, self._locks, self._wanted, self._on_grant, self.fetches):
             memory.clear()
         for requests in self._requests:
             requests.forget()
@@ -216,7 +219,7 @@ class SimClient(SessionClient, EnqueuingClient):
 
     @property
     def _has_leases(self) -> bool:
-        return bool(self._executing or self._locks)
+        return bool(self._executing or self._locks) or any(each.has_deadline for each in self.fetches)
 
     # ------------------------------------------------------------------ working
 
@@ -313,6 +316,8 @@ class SimClient(SessionClient, EnqueuingClient):
         for resource, token in self._locks.items():
             self._beliefs.let_go(f"lock {resource}", token)
         self._locks.clear()
+        for fetch in [each for each in self.fetches if each.has_deadline]:
+            fetch.give_up()
 
     # ------------------------------------------------------------------ requests
 
@@ -325,6 +330,8 @@ class SimClient(SessionClient, EnqueuingClient):
         if self._world.trace.story is not None:
             self._world.trace.story.enter(f"c{self.id}", EventKind.OPERATION, f"is asked to {op.kind}")
         own = {OpKind.ENQUEUE: self.enqueue, OpKind.LOCK: self._lock, OpKind.CLOSE: self._close}
+        if self._knobs.reliable:
+            own[OpKind.FETCH] = self._fetch
         way = own.get(op.kind) or handler_of(self._requests, op.kind)
         self.recorder.perform(op.kind, partial(way, op))
         self._send_pending()
@@ -336,12 +343,18 @@ class SimClient(SessionClient, EnqueuingClient):
         self._send_pending()
         return order
 
+    def _fetch(self, op: Op) -> None:
+        ScriptedFetch(self, op, self._world.case, self._beliefs).start()
+
     def _lock(self, op: Op) -> None:
         resource = f"resource {op.resource}"
         if resource in self._wanted:
             self.recorder.skip(op.kind, NEEDLESS)
             return
         self._wanted[resource] = 0
+        if op.wait_for_ms:
+            self._wait_for_lock(resource, op)
+            return
 
         def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if error is not None:
@@ -357,7 +370,38 @@ class SimClient(SessionClient, EnqueuingClient):
 
         self.submit(c.AcquireLock(resource, wait=op.wait), OUTCOME_MS, on_answer)
 
+    def _wait_for_lock(self, resource: str, op: Op) -> None:
+        """Take a lock in one call that ends with the grant, and hold it from then on."""
+        record, until_ms = self.recorder.begin("AcquireLock"), self.now_ms + op.wait_for_ms
+
+        def on_grant(token: int) -> None:
+            record(token, None)
+            self._after(op.hold_ms * MS, lambda: self._unlock(resource, token))
+
+        def stop_waiting(ticket: int) -> None:
+            if self._on_grant.get(resource) is on_grant:
+                del self._on_grant[resource]
+                record(None, NotApplied("the lock was not free in time"))
+                self._unlock(resource, ticket)
+
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
+            if error is not None:
+                del self._wanted[resource]
+                record(None, error)
+                return
+            state, ticket = value
+            self._wanted[resource], self._on_grant[resource] = ticket, on_grant
+            if state == "granted":
+                self._on_locked(resource, ticket)
+            self._after(max(0, until_ms - self.now_ms) * MS, lambda: stop_waiting(ticket))
+
+        self.recorder.perform(
+            "", partial(self.submit, c.AcquireLock(resource, wait=True), OUTCOME_MS, on_answer)
+        )
+
     def _on_locked(self, resource: str, token: int) -> None:
+        if on_grant := self._on_grant.pop(resource, None):
+            on_grant(token)
         if not self.may_have_expired and not self._leaving:
             self._beliefs.hold(f"lock {resource}", token, self)
             self._locks[resource] = token

@@ -49,12 +49,18 @@ class CallRecorder:
         if self._story is not None:
             self._story.facts.probes.append(order.ids)
 
-    def begin(self, request: str) -> Resolve:
-        """Record that a request is sent, and return the function that records its answer."""
-        story = self._story
-        if story is None or not self._kind:
+    def on_given_up(self, token: int) -> None:
+        """Record that the client has stopped by itself, because this lease may be over."""
+        if self._story is not None and not self._is_dead():
+            self._story.facts.given_up.add(token)
+
+    def begin(self, request: str, kind: str = "") -> Resolve:
+        """Record that a request is sent, and return the function that records its answer. `kind`
+        replaces that of the current operation."""
+        story, kind = self._story, str(kind) or self._kind
+        if story is None or not kind:
             return unrecorded
-        call = story.call(self._lane, self._kind, request)
+        call = story.call(self._lane, kind, request)
 
         def on_answer(value: Decoded, error: QuorkerError | None) -> None:
             if self._is_dead() or call.returned_ns is not None:

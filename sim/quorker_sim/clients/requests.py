@@ -138,6 +138,9 @@ class StoreRequests(Requests):
         for wire in value if error is None else ():
             self.client.on_grant(c.grant_from_wire(wire))
 
+    def increment(self, op: Op) -> None:
+        self.submit(c.IncrementCounter(counter_of(op), 1), None, op.patience_ms)
+
     def collect(self, op: Op) -> None:
         """Send a few storage API calls in one transaction, sometimes with a precondition."""
         draw = self.draw(op, "asks")
@@ -238,10 +241,10 @@ class StoreRequests(Requests):
 
     def _read(self, op: Op, *, linearizable: bool) -> None:
         job_id = self.known_job(op.draw)
-        if op.draw & 2 and job_id is not None:
+        if op.draw & 2 and job_id is not None and not op.counter:
             self.query("state", job_id, linearizable=linearizable)
         else:
-            self.query("counter", KEYS[op.draw & 1], linearizable=linearizable)
+            self.query("counter", counter_of(op), linearizable=linearizable)
 
     def query(self, name: str, about: str, *, linearizable: bool) -> None:
         client, connection = self.client, self.client.connection
@@ -292,6 +295,10 @@ class StoreRequests(Requests):
         """Pause or resume this client as a worker, or the client with the next number."""
         name = f"c{self.client.id + (op.draw & 1)}"
         self.submit(c.SetServerPaused(name, op.draw % 3 == 0, "maintenance", f"c{self.client.id}"))
+
+
+def counter_of(op: Op) -> str:
+    return op.counter or KEYS[op.draw & 1]
 
 
 def handler_of(groups: Sequence[Requests], kind: OpKind) -> Callable[[Op], object]:

@@ -13,7 +13,8 @@ from quorker_core.errors import QuorkerError
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_sim.cases.case import Case, Op
-from quorker_sim.clients.requests import Requester, Requests
+from quorker_sim.clients.requests import OUTCOME_MS, Requester, Requests
+from quorker_sim.clients.scripts import CREATE, enqueueing
 from quorker_sim.world.randomness import Stream
 
 KEPT: Final = 4  # how many recent tokens and ids a client remembers
@@ -59,15 +60,22 @@ class StorageApiRequests(Requests):
     def offer(self, op: Op) -> None:
         """Create a job with an expiry time, and then remove the expiry and enqueue the job in one
         transaction."""
+        if self.case.jobs and self.case.jobs.reliable:
+            self._offer_reliably(op)
+            return
         draw = self.draw(op, "asks by contract", "offer")
         queue, expire_ms = draw.choice(QUEUES), draw.between(200, 3_000)
+        create = c.CreateJob("", "task", b"contract", queue, (("culture", "de"),), expire_ms)
+        self._do(create, lambda job_id: self.submit(enqueueing(job_id, queue)))
 
-        def enqueue(job_id: str) -> None:
-            enqueued = c.SetJobState(job_id, "Enqueued", "", ())
-            steps = (enqueued, c.PersistJob(job_id), c.AddToQueue(queue, job_id))
-            self.submit(c.Transaction((c.JobInState(job_id, ("",)),), steps))
+    def _offer_reliably(self, op: Op) -> None:
+        """Offer a job to scripted fetches. Random calls do not learn its id."""
 
-        self._do(c.CreateJob("", "task", b"contract", queue, (("culture", "de"),), expire_ms), enqueue)
+        def enqueue(job_id: Decoded, error: QuorkerError | None) -> None:
+            if error is None:
+                self.submit(enqueueing(job_id), None, OUTCOME_MS)
+
+        self.submit(CREATE, enqueue, op.patience_ms)
 
     def fetch(self, op: Op) -> None:
         """Fetch the next job and work on it for a while."""

@@ -16,6 +16,10 @@ from quorker_sim.stories.trace import Trace
 TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
 
 
+def fetch_of(job_id: str) -> str:
+    return f"the fetch of {job_id}"
+
+
 class Believer(Protocol):
     """Describes a process that may hold jobs or locks. `waking` means that it was frozen and has
     not read its clock since."""
@@ -42,6 +46,7 @@ class Belief:
     holder: Believer
     token: int
     since_ns: int
+    may_overlap: bool  # true if no guarantee says that this holder stops in time
 
 
 class Beliefs:
@@ -65,21 +70,25 @@ class Beliefs:
         self._expired.add(token)
 
     def job_holder(self) -> int:
-        """Return the client that holds the newest lease of a job, or 0 if none holds a job."""
-        of_jobs = (held for what, held in self._held.items() if not what.startswith("lock "))
-        leases = ((token, belief.holder.id) for held in of_jobs for token, belief in held.items())
-        return max(leases, default=(0, 0))[1]
+        """Return the client that holds the newest lease of a job, or else of a lock, or 0."""
+        leases = (
+            (not what.startswith("lock "), token, belief.holder.id)
+            for what, held in self._held.items()
+            for token, belief in held.items()
+        )
+        return max(leases, default=(False, 0, 0))[2]
 
     def check(self) -> None:
         """Check that no running process holds an expired lease. This also finds a holder that was
         excused as frozen, and continues after it has resumed."""
         for what, held in self._held.items():
             for token in self._expired.intersection(held):
-                if not (holder := held[token].holder).paused and not holder.waking:
+                holder = held[token].holder
+                if not (holder.paused or holder.waking or held[token].may_overlap):
                     problem = f"c{holder.id} still holds {what} with token {token}, which has expired"
                     raise Violation("no overlap [T3]", problem)
 
-    def hold(self, what: str, token: int, holder: Believer) -> None:
+    def hold(self, what: str, token: int, holder: Believer, *, may_overlap: bool = False) -> None:
         if token in self._revoked:
             return
         if token in self._begun:
@@ -89,13 +98,13 @@ class Beliefs:
         for other in others.values():
             if any(each.paused or each.waking for each in (other.holder, holder)):
                 self._world.note("overlap with a frozen holder")
-            elif other.token != token:
+            elif other.token != token and not (may_overlap or other.may_overlap):
                 raise Violation(
                     "no overlap [T3]",
                     f"c{holder.id} holds {what} with token {token}, but c{other.holder.id} has held it with token {other.token} "
                     f"since {other.since_ns / 1e6:.3f} ms",
                 )
-        others[token] = Belief(holder, token, self._world.now_ns())
+        others[token] = Belief(holder, token, self._world.now_ns(), may_overlap)
         story = self._world.trace.story
         if story is not None:
             story.add(
@@ -106,6 +115,8 @@ class Beliefs:
         belief = self._held.get(what, {}).pop(token, None)
         if belief is not None:
             self._record_end(what, belief)
+            if not self._held[what]:  # `check` reads all of `_held` after each entry.
+                del self._held[what]
 
     def forget(self, holder: Believer) -> None:
         """Forget what a crashed process believed."""

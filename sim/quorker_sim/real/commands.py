@@ -33,6 +33,7 @@ from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
+from quorker_sim.real.fetches import hold_fetch
 from quorker_sim.real.worker import RESTART_SECONDS, TaskRunner
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_transport.client.client import Client
@@ -63,7 +64,7 @@ class RealClient(EnqueuingClient):
         self._requests = (self.store_requests, *others)
         self._process, self._cluster, self._checks = process, cluster, checks
         self._session = cluster.own if isinstance(cluster, Node) else cluster.driver
-        self._holder = TaskRunner(number, process, cluster, checks)
+        self._holder = TaskRunner(number, process, cluster, checks, self.recorder)
 
     async def serve(self) -> None:
         """Perform operations and run jobs until the process is asked to stop."""
@@ -103,6 +104,8 @@ class RealClient(EnqueuingClient):
     def _perform(self, op: Op) -> None:
         if op.kind is OpKind.LOCK:
             self.call(partial(self._holder.lock, op, self.recorder.begin("AcquireLock")))
+        elif op.kind is OpKind.FETCH and self._knobs.reliable:
+            self.call(partial(hold_fetch, self._cluster, op, self._knobs.work_ms, self._holder))
         elif op.kind is OpKind.CLOSE:
             self._process.stop(RESTART_SECONDS)
         else:

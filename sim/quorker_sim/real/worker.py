@@ -15,23 +15,28 @@ import trio
 from quorker.application import App
 from quorker.client.gateway import LoopGateway
 from quorker.client.lock_requests import Hold, LockRequest, hold_lock
+from quorker.errors import LockTimeout
 from quorker.options import WorkerSettings
 from quorker.tasks import RegisteredTask
 from quorker.values.failure import Failure
 from quorker.worker.backlog import GrantedJob, PrefetchRun
 from quorker.worker.children import Done
 from quorker.worker.worker import serve_jobs
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import NotApplied, QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op
 from quorker_sim.clients.ordering import POISON, RETRIES
+from quorker_sim.clients.recorder import CallRecorder
+from quorker_sim.clients.scripts import may_overlap
+from quorker_sim.oracles.beliefs import fetch_of
 from quorker_sim.real.app_support import Members
 from quorker_sim.real.cancellation import cancellable
 from quorker_sim.real.checks import Checks
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_transport.connection import Connection
+from quorker_transport.hangfire_api.transaction import LeasedJob
 from quorker_transport.lease_watch import why_lost
 
 TASKS: Final = ("task", "tick", "tock", POISON)
@@ -52,14 +57,17 @@ def _app() -> App:
 
 
 class TaskRunner(Holder):
-    """Runs the jobs and holds the locks of client `id`. It is the executor of the worker."""
+    """Runs the jobs and holds the locks of client `id`. It is the executor of the worker, and the
+    `FetchWatcher` of scripted fetches."""
 
     run_on_asyncio = None
 
-    def __init__(self, number: int, process: Process, connection: Connection, checks: Checks) -> None:
+    def __init__(
+        self, number: int, process: Process, connection: Connection, checks: Checks, recorder: CallRecorder
+    ) -> None:
         super().__init__(number, process, connection, checks.leases)
         self.running: list[JobGrant] = []
-        self._checks = checks
+        self._checks, self._recorder = checks, recorder
         self._knobs = process.site.case.jobs or JobsKnobs()
 
     @asynccontextmanager
@@ -105,6 +113,21 @@ class TaskRunner(Holder):
         job = None if model is None else model.state.jobs.get(grant.job_id)
         return job is not None and job.spec.retry is not None and job.spec.retry in RETRIES
 
+    def begin_call(self, kind: str, request: str) -> Resolve:
+        return self._recorder.begin(request, kind)
+
+    def on_fetch_held(self, op: Op, job: LeasedJob) -> None:
+        if not may_overlap(op, self._site.case):
+            self.hold(fetch_of(job.job_id), job.token)
+        elif not self.process.is_dead:
+            self._leases.beliefs.hold(fetch_of(job.job_id), job.token, self, may_overlap=True)
+
+    def on_fetch_left(self, job: LeasedJob, *, is_lost: bool) -> None:
+        if is_lost:
+            self._recorder.on_given_up(job.token)
+        let_go = self.let_go_of_timed if job.token in self.tokens else self._leases.beliefs.let_go
+        let_go(fetch_of(job.job_id), job.token)
+
     async def lock(self, op: Op, record: Resolve) -> None:
         """Take a lock, and hold it for a while or until it is reported as lost."""
         resource, tokens = f"resource {op.resource}", list[int]()
@@ -130,7 +153,8 @@ class TaskRunner(Holder):
                 let_go()
                 hold.release.set()
 
-        hold = Hold(LockRequest(resource, 0, op.hold_ms / 1000 if op.wait else 0), let_go)
+        wait_ms = op.wait_for_ms or (op.hold_ms if op.wait else 0)
+        hold = Hold(LockRequest(resource, 0, wait_ms / 1000), let_go)
         hold.granted.add_done_callback(on_granted)
         async with trio.open_nursery() as tasks:
             try:
@@ -138,4 +162,4 @@ class TaskRunner(Holder):
                     await cancellable(self.process, partial(hold_lock, self._connection, hold), let_go)()
             except QuorkerError as error:
                 if not hold.granted.done():
-                    record(None, error)
+                    record(None, NotApplied(str(error)) if isinstance(error, LockTimeout) else error)

@@ -291,6 +291,8 @@ class JobsRecovery:
         )
         if locks:
             return f"locks {locks[:5]}, which no client wants any more"
+        if fetching := [client.id for client in self._cluster.clients.values() if client.fetches]:
+            return f"fetches of the clients {fetching}"
         behind = [node.id for node in members if node.applied_index != self._world.oracles.commit_index]
         if behind or any(node.replica.loading for node in members):
             return f"members {behind} are behind"

@@ -33,8 +33,8 @@ RUNS: Final = 5
 
 def test_everything_profile_sends_all_usual_operations_in_every_run() -> None:
     client_ops = (
-        set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD, OpKind.USE}
-    )  # a single SPREAD doubles the cost of a run
+        set(OpKind) - OF_MEMBERSHIP - OF_BARE_MEMBERS - {OpKind.SPREAD, OpKind.USE, OpKind.INCREMENT}
+    )  # a single SPREAD doubles the cost of a run, and COLLECT increments counters
     for seed in range(50):
         asked = Counter(op.kind for op in expand(seed, EVERYTHING).ops)
         assert client_ops <= set(asked)

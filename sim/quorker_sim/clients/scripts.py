@@ -1,0 +1,32 @@
+"""Defines what `offer` and `fetch` do with `jobs.reliable`, for every kind of client."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
+
+OFFERED: Final = "offered"  # No worker serves this queue, so its jobs wait for a fetch.
+CREATE: Final = c.CreateJob("", "task", b"contract", OFFERED, (), 24 * HOUR_MS)
+POLL_MS: Final = 50  # the pause before a waiting fetch tries again
+
+
+def enqueueing(job_id: str, queue: str = OFFERED) -> c.Transaction:
+    """Return the command that keeps a created job, and puts it into a queue."""
+    steps = (c.SetJobState(job_id, "Enqueued", "", ()), c.PersistJob(job_id), c.AddToQueue(queue, job_id))
+    return c.Transaction((c.JobInState(job_id, ("",)),), steps)
+
+
+def settlement(then: str, job_id: str, token: int) -> c.Command | None:
+    """Return the command that ends a fetch as the key `then` says."""
+    if then == "acknowledge":
+        done = (c.SetJobState(job_id, "Succeeded", "", ()), c.AckFetched(token))
+        return c.Transaction((c.LeaseHeld(token),), done)
+    return c.RequeueFetched(token) if then == "requeue" else None
+
+
+def may_overlap(op: Op, case: Case) -> bool:
+    """Return whether guarantee T3 leaves this fetch out. A holder that does not renew has no
+    deadline, and random commands can requeue the fetches of others."""
+    return not op.renew or any(each.kind in (OpKind.COMMAND, OpKind.AIM) for each in case.ops)

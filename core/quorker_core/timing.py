@@ -37,6 +37,13 @@ ELECTIONS_PER_SESSION: Final = 5
 workers before they have to stop their jobs."""
 HEARTBEATS_PER_ELECTION: Final = 5
 """Heartbeats are most of what an idle cluster costs. TCP loses none, so a few are enough."""
+STUCK_MS: Final = 3_000
+STUCK_SHARE: Final = 0.3  # With a short lease, the client waits only for this share of it.
+
+
+def stuck_ms(ttl_ms: int) -> int:
+    """Return how long a member may owe an answer before its client tries another member."""
+    return min(STUCK_MS, int(ttl_ms * STUCK_SHARE))
 
 
 def election_range_ms(profile: Profile) -> tuple[int, int]:

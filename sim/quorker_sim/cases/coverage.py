@@ -13,6 +13,7 @@ from quorker_sim.cases.expansion import PROFILES, Profile
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
 from quorker_sim.cases.lease_situations import OF_LEASES
+from quorker_sim.cases.long_work import CUT_SHORT
 from quorker_sim.world.naming import NAMES
 from quorker_sim.world.randomness import MILLION
 
@@ -165,7 +166,7 @@ OTHER_TURNS: Final = (
 """Runs also record these situations, but a campaign is not required to reach them."""
 NOTED: Final = frozenset(
     [
-        *(*SITUATIONS, *OTHER_TURNS, PAUSE_ENDED),
+        *(*SITUATIONS, *OTHER_TURNS, PAUSE_ENDED, CUT_SHORT),
         *(f"fault {kind}" for kind in FaultKind),
         *(f"damage {kind}" for kind in DAMAGE_OF_LOGS),
     ]

@@ -11,8 +11,10 @@ from typing import Final
 from quorker_sim.cases.case import Case, Fault, FaultKind, OpKind, RunReport, Target
 from quorker_sim.cases.fault_rules import struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, Strikes, rule_of
+from quorker_sim.cases.long_work import CUT_SHORT
 from quorker_sim.cases.oracle_names import OF_JOBS, OF_RAFT
 from quorker_sim.cases.units import duration_text
+from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
 
 K = FaultKind
@@ -126,6 +128,16 @@ def _missed_words(position: int, fault: Fault) -> str:
     if fault.waits:
         remedy = "its step did not come before the end of `chaos`; check `at`, `step` and `nth`"
     return f"plan[{position}]: the {fault.kind} at {duration_text(fault.at_ns)} had no effect: {remedy}"
+
+
+def shortened_jobs(reports: Sequence[RunReport]) -> Iterator[str]:
+    """Yield a warning if a reliable job took less than its `work` in one of these runs."""
+    for report in [each for each in reports if CUT_SHORT in each.sometimes][:1]:
+        jobs, chaos = counted(report.sometimes[CUT_SHORT], "job"), duration_text(report.case.chaos_ns)
+        yield (
+            f"chaos: {jobs} started after its end at {chaos}, and so ended at once instead of taking "
+            f"`jobs.work`; make `chaos` longer"
+        )
 
 
 def has_missed_the_leader(report: RunReport) -> bool:

@@ -9,11 +9,16 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorker_sim.cases.case import Case
-from quorker_sim.world.kernel import MS
+from quorker_sim.cases.case import EVENTS_LIMIT, Case, OpKind
+from quorker_sim.world.kernel import MS, SECOND
 
 SHORT_WORK_MS: Final = 5_000
 USUAL: Final = Case()
+CUT_SHORT: Final = "reliable job cut short"
+# The event budget of a scenario has these shares for each member and client.
+EVENTS_PER_SECOND: Final = 1_000
+EVENTS_PER_HEARTBEAT: Final = 10
+EVENTS_PER_REQUEST: Final = 100
 
 
 def waiting_ns(case: Case) -> int:
@@ -30,6 +35,23 @@ def waiting_ns(case: Case) -> int:
     if script_ms > SHORT_WORK_MS:
         return longest_ns + script_ms * MS
     return longest_ns if outlasts_default or jobs.work_ms > SHORT_WORK_MS else 0
+
+
+def fitting_budget(case: Case) -> int:
+    """Return an `events_max` that suits the length and the operations of a scenario."""
+    if case.simulation:  # Its budget is renewed as time passes.
+        return case.events_max
+    length_ns = case.chaos_ns + waiting_ns(case)
+    requests = sum(
+        case.chaos_ns // (op.interval_ms * MS) if op.kind is OpKind.RECUR else op.count for op in case.ops
+    )
+    each = (
+        EVENTS_PER_SECOND * length_ns // SECOND
+        + EVENTS_PER_HEARTBEAT * length_ns // (case.raft.heartbeat_ms * MS)
+        + EVENTS_PER_REQUEST * requests
+    )
+    processes = len(case.nodes) + (case.jobs.clients if case.jobs else 0)
+    return min(max(case.events_max, each * processes), EVENTS_LIMIT)
 
 
 def event_budget(case: Case, length_ns: int) -> int:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorker_core.errors import InvalidInput
-from quorker_core.timing import HEARTBEATS_PER_ELECTION, TIMINGS
+from quorker_core.timing import HEARTBEATS_PER_ELECTION, TIMINGS, stuck_ms
 from quorker_sim.cases.case import HOUR_NS, Case, Op, with_jobs
 from quorker_sim.cases.data import Table, slots_of
 from quorker_sim.cases.limits import ELECTIONS_IN_RECOVERY
@@ -21,9 +21,6 @@ OF_TWINS: Final = ("ttl", "election", "heartbeat", "retransmit", "stuck")
 def with_timing(case: Case, written: Table, where: str) -> Case:
     """Return the case with the profile's value for each timeout that is not in `written`, the table
     from which the case was read. Raises `InvalidInput`."""
-    # These are imported late, because the playground has no trio.
-    from quorker_transport.client.client import STUCK_MS
-
     profile = case.timing
     timing = next((each for name, each in TIMINGS.items() if name == profile), None)
     if timing is None:
@@ -41,7 +38,9 @@ def with_timing(case: Case, written: Table, where: str) -> Case:
         heartbeat_ms = max(1, raft.election_ms // HEARTBEATS_PER_ELECTION)
         case = replace(case, raft=replace(raft, **unwritten("raft", heartbeat=heartbeat_ms)))
     if case.jobs is not None and not case.real:
-        case = with_jobs(case, **unwritten("jobs", retransmit=timing.retransmit_ms, stuck=STUCK_MS))
+        case = with_jobs(
+            case, **unwritten("jobs", retransmit=timing.retransmit_ms, stuck=stuck_ms(case.jobs.ttl_ms))
+        )
     # An operation without options means `amount = 1`, whose patience suits only fast timeouts.
     ops = zip(case.ops, written.get("ops", ()), strict=True)
     case = replace(

@@ -1,7 +1,7 @@
 """Simulates a client process of the job store, with the real session and the real worker.
 
-Some of its jobs report an outcome after they were stopped, as the jobs of a frozen process would.
-The client tells the oracle `Beliefs` which jobs and locks it believes that it holds.
+Without `jobs.reliable`, some of its jobs report an outcome after they were stopped, as the jobs of
+a frozen process would. The client tells the oracle `Beliefs` what it believes that it holds.
 """
 
 from __future__ import annotations
@@ -21,9 +21,10 @@ from quorker_core.running_jobs import RunningJobs
 from quorker_core.session import SessionState
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, Op, OpKind
+from quorker_sim.cases.long_work import CUT_SHORT
 from quorker_sim.clients.aimed_requests import AimedRequests
 from quorker_sim.clients.job_requests import JobRequests
-from quorker_sim.clients.ordering import PLAIN, POISON, EnqueuingClient
+from quorker_sim.clients.ordering import PLAIN, POISON, EnqueuingClient, is_cut_short
 from quorker_sim.clients.recorder import CallRecorder
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.scripted_fetch import ScriptedFetch
@@ -242,6 +243,8 @@ class SimClient(SessionClient, EnqueuingClient):
         self._narrate(f"starts {grant.job_id} with token {grant.token}")
         word = RELIABLE if self._knobs.reliable else mix(self._work_key ^ grant.token)
         work_ns = MS if self.calm else self._knobs.work_ms * MS * (word & 1023) >> 8
+        if self.calm and is_cut_short(grant, self._knobs, self.oracles):
+            self.note(CUT_SHORT)
         if grant.timeout_ms:  # The job stops in time, even with a wrong clock.
             work_ns = min(work_ns, grant.timeout_ms * MS * 8 // 10)
         self._after(work_ns, lambda: self._worked(grant, word))
@@ -306,12 +309,17 @@ class SimClient(SessionClient, EnqueuingClient):
         grant = self._executing.pop(token, None)
         if grant is not None:
             self._beliefs.let_go(grant.job_id, token)
+            if self._knobs.reliable:  # As in a real worker, a stopped job reports no outcome.
+                self.worker.on_finished(token)
 
     def _give_up(self) -> None:
         """Stop everything that depends on the session."""
         if (story := self._world.trace.story) is not None and not self._leaving:
             story.facts.given_up.update(self._executing, self._locks.values())
+        may_release = self.session.state is SessionState.OPEN and not self._leaving
         for token in self.worker.give_up():
+            if self._knobs.reliable and may_release:
+                self.submit(c.ReleaseJob(self.worker.running[token].job_id, token), OUTCOME_MS)
             self._stop(token)
         for resource, token in self._locks.items():
             self._beliefs.let_go(f"lock {resource}", token)

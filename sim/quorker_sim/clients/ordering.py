@@ -12,7 +12,7 @@ from quorker_core.jobs.commands.new_job import NewJob, RetryPolicy
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import JobsKnobs, Op, OpKind
-from quorker_sim.oracles.job_checks import JobOracles, Order
+from quorker_sim.oracles.job_checks import JobOracles, Order, name_in
 
 POISON: Final = "poison"  # a task that kills its worker, unless the worker runs inside a member
 RETRIES: Final = (
@@ -20,6 +20,12 @@ RETRIES: Final = (
     RetryPolicy(attempts=2, base_ms=20, cap_ms=30, jitter=True),
 )
 PLAIN: Final = b"plain "  # the prefix of the arguments of jobs without options
+
+
+def is_cut_short(grant: c.JobGrant, knobs: JobsKnobs, oracles: JobOracles) -> bool:
+    """Return whether a job that starts in the recovery, and so ends at once, should take longer."""
+    order = oracles.orders.get(name_in(grant.args))
+    return knobs.reliable and knobs.work_ms > 1 and not (order and order.is_probe)
 
 
 class EnqueuingClient(ABC):

@@ -46,6 +46,7 @@ class CallRecorder:
 
     def on_probe(self, order: Order) -> None:
         """Record that a job only tests the recovery, so that stories leave it out."""
+        order.is_probe = True
         if self._story is not None:
             self._story.facts.probes.append(order.ids)
 

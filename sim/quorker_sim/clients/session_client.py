@@ -255,13 +255,13 @@ class SessionClient(ABC):
         self._flush()
 
     def on_refused(self, refused: ProposeRefused) -> None:
-        self._note_received()
+        self.session.now_ms = self.now_ms  # A refusal is no progress, so the silence goes on.
         if refused.session == self.session.session_id or self.session.nonce in refused.seqs:
             self.session.on_refused(refused.seqs, refused.retry_after_ms, refused.reason, refused.leader)
             self._arm()
 
     def on_route_changed(self) -> None:
-        self._note_received()
+        self.session.now_ms = self.now_ms
         self.session.on_route_changed()
         self._flush()
 
@@ -298,6 +298,8 @@ class SessionClient(ABC):
 
     def _tick(self) -> None:
         now = self.now_ms
+        if not self._is_waiting:  # A member that owes no answer is not silent.
+            self._received_ms = now
         self.session.tick(now)
         if now >= self.session.lease_deadline_ms and self._has_leases:
             self.note("lease not renewed in time")
@@ -306,6 +308,7 @@ class SessionClient(ABC):
         if (
             self.connection is not None
             and self._is_waiting
+            and not (self.home and self._world.case.timing)  # A real client stays with its own member.
             and now - self._received_ms >= self._knobs.stuck_ms
         ):
             self.note("client gives up on a member")

@@ -23,7 +23,7 @@ from quorker_core.version import VERSION
 from quorker_sim.campaign.shrink import RUNS_MAX, ShrinkStep, shrink
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.course import found_in, warn_of_another_course
-from quorker_sim.cases.doubts import has_missed_the_leader, missed_faults, unstruck
+from quorker_sim.cases.doubts import has_missed_the_leader, missed_faults, shortened_jobs, unstruck
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.cases.scenario import (
@@ -102,6 +102,8 @@ def warn_of_idle_faults(reports: Sequence[RunReport], scenario: Scenario | None 
     if scenario is not None and is_handwritten(scenario) and len(reports) >= scenario.seeds:
         for warning in missed_faults(reports, known=kinds):
             warn(warning)
+    for warning in shortened_jobs(reports):
+        warn(warning)
     if reports and all(map(has_missed_the_leader, reports)):
         warn(
             "no member led when the faults for the leader began, so they struck their `node`; plan them later"

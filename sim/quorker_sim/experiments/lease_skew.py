@@ -142,8 +142,8 @@ class MeasuredBeliefs(Beliefs):
         self._believed: dict[str, dict[int, int]] = {}
         self._tokens: dict[str, int] = {}
 
-    def hold(self, what: str, token: int, holder: Believer) -> None:
-        del holder
+    def hold(self, what: str, token: int, holder: Believer, *, may_overlap: bool = False) -> None:
+        del holder, may_overlap
         self.handovers += what in self._tokens
         self._tokens[what] = token
         self._believed.setdefault(what, {})[token] = self._world.now_ns()

@@ -11,7 +11,7 @@ from quorker_sim.framework.timeline import Timeline
 from quorker_sim.members.host import HostT
 from quorker_sim.runs.phases import Phases
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.violation import Violation
+from quorker_sim.world.violation import budget_spent
 
 
 class FastStage(Phases[HostT]):
@@ -40,7 +40,7 @@ class FastStage(Phases[HostT]):
         course, renewed_ns = kernel.process(self.timeline.run()), 0
         while not kernel.finish(course, budget):
             if kernel.now - renewed_ns < SECOND:
-                raise Violation("event budget", f"{budget} events within a second at {kernel.now} ns")
+                raise budget_spent(f"{budget} events within a second at {kernel.now} ns")
             renewed_ns = kernel.now
 
     def begin_chaos(self) -> None:

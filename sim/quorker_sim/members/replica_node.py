@@ -77,7 +77,8 @@ class ReplicaNode(MemberNode):
         has_more = super().work()
         store, is_thorough = self.replica.store, self.world.case.thorough
         index, intervals = store.applied_index, 1 if is_thorough else 1 + len(store.jobs) // JOBS_PER_INTERVAL
-        if index % (intervals * DIGEST_EVERY) == 0 and index != self._compared_index:
+        # Round down to a power of two: an interval that grew with the index would keep dividing it.
+        if index % (DIGEST_EVERY << (intervals.bit_length() - 1)) == 0 and index != self._compared_index:
             self._compared_index = index
             self.jobs.on_state(self.id, index, store)
             if is_thorough:

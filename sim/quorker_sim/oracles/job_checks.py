@@ -70,6 +70,7 @@ class Order:
     fate: str = "asked"
     shared: bool = False  # true if a job with the same unique key may be returned instead
     brief: bool = False  # true if the job is evicted soon after its end
+    is_probe: bool = False  # true if the job only tests the recovery
     ids: list[str] = field(default_factory=list[str])
     batch: list[Order] = field(default_factory=list["Order"])  # all jobs of its batch, itself included
 

@@ -35,7 +35,7 @@ from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import MS, SECOND, US
 from quorker_sim.world.randomness import LATENCIES, MILLION, key, latency_ns
-from quorker_sim.world.violation import error_words
+from quorker_sim.world.violation import budget_spent, error_words
 from quorker_transport.machine import Machine, running_on
 from quorker_transport.network.stream import ConnectionLost
 
@@ -481,7 +481,7 @@ class Socket(trio.abc.Stream):
             site.trace.record(site.now_ns(), What.DELIVERED, 0, len(data), crc32(data))
             self.other.arrive(bytes(data), self._tell_sent(data))
         if site.trace.events > site.events_max:
-            site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
+            site.fail(budget_spent(f"{site.case.events_max} packets by {site.now_ns()} ns"))
         return len(data)
 
     def _tell_sent(self, data: bytes) -> Sequence[Sent]:

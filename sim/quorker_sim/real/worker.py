@@ -26,7 +26,8 @@ from quorker_core.errors import NotApplied, QuorkerError
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import QUEUES, JobsKnobs, Op
-from quorker_sim.clients.ordering import POISON, RETRIES
+from quorker_sim.cases.long_work import CUT_SHORT
+from quorker_sim.clients.ordering import POISON, RETRIES, is_cut_short
 from quorker_sim.clients.recorder import CallRecorder
 from quorker_sim.clients.scripts import may_overlap
 from quorker_sim.oracles.beliefs import fetch_of
@@ -91,6 +92,8 @@ class TaskRunner(Holder):
             self._checks.on_started(self, grant)
         if grant.is_prefetched:
             process.site.note("prefetched job started")
+        if is_calm and is_cut_short(grant, self._knobs, self._checks.jobs):
+            process.site.note(CUT_SHORT)
         self.running.append(grant)
         try:
             seconds = 0 if is_calm else self._work_ms() / 1000

@@ -53,3 +53,8 @@ class Violation(Exception):
 
     def __str__(self) -> str:
         return f"{plain_name(self.oracle)}: {self.detail}"
+
+
+def budget_spent(events: str) -> Violation:
+    """Return the violation of a run that has used up `events_max` with these events."""
+    return Violation("event budget", f"{events}; if the run is only long or busy, raise `events_max`")

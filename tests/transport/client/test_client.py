@@ -225,7 +225,7 @@ async def test_command_is_repeated_until_there_is_a_leader() -> None:
 async def test_client_switches_to_another_member_if_its_member_does_not_answer(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(client_module, "STUCK_MS", 20)
+    monkeypatch.setattr("quorker_core.timing.STUCK_MS", 20)
     async with cluster() as members, attached(members) as client:
         first = reached(members, client)
         first.mood = Mood.DEAF
@@ -235,7 +235,7 @@ async def test_client_switches_to_another_member_if_its_member_does_not_answer(
 
 async def test_client_leaves_a_member_that_answers_only_reads(monkeypatch):
     """A member that is cut off from the majority behaves like this."""
-    monkeypatch.setattr(client_module, "STUCK_MS", 300)
+    monkeypatch.setattr("quorker_core.timing.STUCK_MS", 300)
     async with cluster() as members, attached(members) as client, trio.open_nursery() as nursery:
 
         async def keep_reading():

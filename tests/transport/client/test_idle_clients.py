@@ -37,7 +37,7 @@ async def test_idle_client_does_not_mistake_its_member_for_unresponsive(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The member's silence counts from the client's first question, not from the last answer."""
-    monkeypatch.setattr(client_module, "STUCK_MS", 250)
+    monkeypatch.setattr("quorker_core.timing.STUCK_MS", 250)
     async with cluster(2) as members, open_client(members.addresses, session_ttl=1.0) as client:
         for pause in (0.3, 1.2):  # at first there is no session, then it is renewed
             await trio.sleep(pause)
@@ -48,7 +48,7 @@ async def test_idle_client_does_not_mistake_its_member_for_unresponsive(
 
 
 async def test_idle_client_leaves_a_member_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(client_module, "STUCK_MS", 250)
+    monkeypatch.setattr("quorker_core.timing.STUCK_MS", 250)
     async with cluster(2) as members, open_client(members.addresses) as client:
         await trio.sleep(0.5)
         reached(members, client).mood = Mood.DEAF

@@ -43,6 +43,7 @@ from quorker_core.member.reads import UNKNOWN
 from quorker_core.packing import Decoded
 from quorker_core.session import SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
+from quorker_core.timing import stuck_ms
 from quorker_core.wire import requests
 from quorker_core.wire.handshake import PeerIdentity, Secret, cluster_id_of
 from quorker_core.wire.notices import GRANT_KINDS, grants_in
@@ -102,9 +103,6 @@ MEMBER_SHARE_MS: Final = 900
 REASON_SECONDS: Final = 0.5  # how long to wait for a member to say which members it cannot reach
 # An idle session is closed after this long, because each renewal costs a log entry.
 IDLE_SECONDS: Final = 30.0
-# If a request is open and the member is silent for this long, the client tries another member.
-STUCK_MS: Final = 3_000
-STUCK_SHARE: Final = 0.3  # With a short lease, the client waits only for this share of it.
 
 OnBroadcast: TypeAlias = Callable[[str, bytes], None]
 """Gets the topic and the data of a broadcast. It must not block."""
@@ -163,7 +161,7 @@ class Client:
         self._job_waits = JobWaits(self.query)
         self._listening: dict[OnBroadcast, tuple[str, ...]] = {}  # the topic prefixes of each listener
         self._received_ms = 0
-        self._stuck_ms = min(STUCK_MS, int(session.ttl_ms * STUCK_SHARE))
+        self._stuck_ms = stuck_ms(session.ttl_ms)
         self._is_patient = False
         self._task_scopes: list[trio.CancelScope] = []
 

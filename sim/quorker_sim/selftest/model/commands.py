@@ -444,6 +444,7 @@ class ModelCommands:
             raise self.differ("id of a new job", job_id, "a new one", TOKENS)
         parent = made[int(spec.parent_id[1:])] if spec.parent_id[:1] == "#" else spec.parent_id
         job = state.jobs[job_id] = ModelJob(job_id, spec, parent, state.change(), state.term, by_slot)
+        state.parents.add(parent)
         tenants.note_new_job(state, job)
         job.start_by = state.start_options_of(job_id).by_wt
         job.waited = is_at_limit(state, state.start_options_of(job_id))

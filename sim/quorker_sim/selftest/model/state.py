@@ -187,6 +187,7 @@ class ModelState:
         self.deadlines: dict[str, int] = {}
         # Ended jobs and batches whose continuations are not yet released or deleted.
         self.unresolved: list[str] = []
+        self.parents = {""}  # whatever any job has ever had as its parent
         self.stats = {"succeeded": 0, "failed": 0, "deleted": 0}
         # the default retention of each final state
         self.kept = {"Succeeded": DAY_MS, "Deleted": DAY_MS, "Failed": 7 * DAY_MS}
@@ -247,7 +248,8 @@ class ModelState:
         return None if batch is None else batch.state()
 
     def children(self, parent_id: str) -> list[ModelJob]:
-        waiting = [job for job in self.jobs.values() if job.state == "Awaiting" and job.parent == parent_id]
+        jobs = self.jobs.values() if parent_id in self.parents else ()
+        waiting = [job for job in jobs if job.state == "Awaiting" and job.parent == parent_id]
         return sorted(waiting, key=lambda job: job.entered)
 
     def leave_unresolved(self, parent_id: str) -> None:

@@ -27,7 +27,7 @@ from quorker_sim.real.threads import in_loop
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import What
 from quorker_sim.world.kernel import SECOND
-from quorker_sim.world.violation import Violation
+from quorker_sim.world.violation import budget_spent
 
 WINDOW_BYTES: Final = 256 << 10  # A sender waits while its peer has this much to read.
 PACKET_BYTES: Final = 1_460  # A fault cuts no message that fits into one packet of Ethernet.
@@ -242,7 +242,7 @@ class Connection(Socket):
         if self.other._is_closed and not self.other._is_half_open:
             self._sent_in_vain_at = min(self._sent_in_vain_at, site.seconds())
         if site.trace.events > site.events_max:
-            site.fail(Violation("event budget", f"{site.case.events_max} packets by {site.now_ns()} ns"))
+            site.fail(budget_spent(f"{site.case.events_max} packets by {site.now_ns()} ns"))
 
     def _tell_part(self, data: bytes, offered: bytes) -> Sequence[Sent]:
         if (story := self._site.trace.story) is None:

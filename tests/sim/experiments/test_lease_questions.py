@@ -67,7 +67,7 @@ def test_fault_strikes_whichever_client_holds_the_job(real):
 @BOTH_STACKS
 def test_fault_without_a_holder_says_that_it_had_no_effect(real):
     scenario = one_job(FREEZE | {"at": "1.2s", "for": "100ms"}, real=real, chaos="1.6s")
-    scenario["ops"].insert(0, {"kind": "lock", "node": 2, "at": "1s", "hold": "500ms"})  # It is no job.
+    scenario["ops"].insert(0, {"kind": "lock", "node": 2, "at": "1s", "hold": "50ms"})
     with pytest.warns(SimulationWarning, match="had no effect: client-pause"):
         finished = run(scenario).check()
     assert "The planned fault `client-pause` has no effect." in finished.tell()
@@ -125,7 +125,8 @@ def test_recovery_waits_for_long_work(real):
 @pytest.mark.slow
 def test_recovery_waits_for_the_long_lease_of_a_worker_that_stays_away():
     scenario = one_job(chaos="2s", clients=3, colocated=3, slots=1, ttl="13s")
-    finished = run(scenario | {"voters": 3, "dead_in_calm": 1, "ops": 3 * scenario["ops"]}).check()
+    with pytest.warns(SimulationWarning, match="1 job started after its end"):
+        finished = run(scenario | {"voters": 3, "dead_in_calm": 1, "ops": 3 * scenario["ops"]}).check()
     assert finished.leases()[-1]["from_ms"] > 2_000 + 10_000  # `chaos` and `calm`
 
 

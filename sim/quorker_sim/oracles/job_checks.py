@@ -134,7 +134,6 @@ class JobOracles:
         self.absent = AbsentSessions()
         self.late_ends = None if pace is None else LateEnds(pace, model.state.sessions)
         self.on_event: Callable[[str], None] = ignore
-        self.on_first_applied: Callable[[Entry, ApplyResult], None] = ignore
         # This is called with the id and token of each job that is revoked on purpose.
         self.on_revoked: Callable[[str, int], None] = ignore
         # This is called with each expired session that held leases.
@@ -221,7 +220,6 @@ class JobOracles:
     # ------------------------------------------------------------------ the log, once
 
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
-        self.on_first_applied(entry, outcome)
         if outcome.faults:
             raise Violation("entries make sense", f"entry {entry.index}: {record_words(outcome.faults)}")
         self._pass_raises(entry.index)

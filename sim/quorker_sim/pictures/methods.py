@@ -50,11 +50,12 @@ class Pictures(Questions):
         return self._finished(picture)
 
     def plot_lease(self, job_id: str | None = None) -> Picture:
-        """Draw which workers held a job with which token, and which reports the store refused.
+        """Draw which workers held a job, its fetch or a lock with which token, for how long they
+        worked, and which reports the store refused.
 
         Args:
-            job_id: The job's id, or its name in the story, such as "A". The default is the first
-                job that had a refused report, or else a lost lease.
+            job_id: The job's id, its name in the story, such as "A", or the resource of a lock. The
+                default is the first job or lock that had a refused report, or else a lost lease.
         """
         picture = Picture(f"leases of {self.title}")
         draw_lease(picture.figure, self.story, self.title, job_id)

@@ -33,6 +33,8 @@ class RealCluster(RealStack):
     async def _phases(self) -> None:
         assert isinstance(self.site.clock, JumpingClock)
         self.site.clock.before_jump.append(self._check_bounds)
+        if self.site.trace.story is not None:
+            self.site.clock.before_jump.append(self._tell_commits)
         self.deployment.start_all()
         self._operator.start()
         async with trio.open_nursery() as operations:
@@ -42,6 +44,11 @@ class RealCluster(RealStack):
         if self.site.case.restores and self._operator.restore(self.site.case.seed):
             self.site.note("final restore")
             await self._recover("the cluster is restored from a backup")
+
+    def _tell_commits(self, _: float) -> None:
+        """Date the commits after which the leader has sent and written nothing."""
+        if leader := self.deployment.leader:
+            self.deployment.log.tell(leader.replica.raft)
 
     def _check_bounds(self, until: float) -> None:
         if has_pending_callbacks():  # One of them may be about to stop a holder.

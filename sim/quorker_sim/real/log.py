@@ -9,13 +9,15 @@ from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.member.replica import Replica
-from quorker_core.raft.messages import Entry
+from quorker_core.raft.core import Raft
+from quorker_core.raft.messages import ConfState, Entry
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.devices import Site
+from quorker_sim.stories.facts import IN_SNAPSHOT
 from quorker_sim.stories.story import EventKind
-from quorker_sim.stories.words import entry_words, record_words
+from quorker_sim.stories.words import conf_words, entry_words, record_words
 
 RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
 OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]
@@ -44,6 +46,9 @@ class CommittedLog:
         self._checked: dict[int, int] = {}
         self._leaders: dict[int, int] = {}  # by term
         self._chains: dict[int, bytes] = {}  # the store's running hash (`chain`) at each log index
+        self._told: dict[int, tuple[Raft, ConfState]] = {}  # each member's core, as the story knows it
+        if site.trace.story is not None:
+            site.trace.story.facts.begin_log(store)
 
     @property
     def commit_index(self) -> int:
@@ -68,10 +73,30 @@ class CommittedLog:
         except Exception as error:  # noqa: BLE001  # reported as a violation
             self._site.fail(error)
 
+    def tell(self, raft: Raft) -> None:
+        """Record a member's log in the story, if there is one. A scenario also gets the events that
+        a twin has for its terms, commits, dropped entries, snapshots and configurations."""
+        site, story, lane = self._site, self._site.trace.story, f"n{raft.node_id}"
+        if story is None or site.is_over:
+            return
+        change = story.facts.on_log(raft)
+        if site.case.simulation:
+            return
+        core, conf_state = self._told.get(raft.node_id, (None, None))
+        self._told[raft.node_id] = raft, raft.conf_state
+        story.observe(raft.node_id, raft.term, raft.commit_index)
+        if core is not raft:  # What a crash has lost is no step of the new process.
+            return
+        if change and change.terms[:1] == (IN_SNAPSHOT,):
+            site.tell(lane, EventKind.SNAPSHOT, f"installs a snapshot to {raft.log.first_index - 1}")
+        elif change and change.dropped:
+            site.tell(lane, EventKind.PERSIST, f"cuts its log from {change.kept + 1}", cut=change.kept + 1)
+        if raft.conf_state != conf_state:
+            site.tell(lane, EventKind.CONFIG, f"has {conf_words(raft.conf_state)}")
+
     def _check(self, replica: Replica) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store
-        if self._site.trace.story is not None:
-            self._site.trace.story.facts.on_log(raft)
+        self.tell(raft)
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
             raise Violation("election safety", f"n{node} and n{other} both lead term {raft.term}")
         if self._chains.setdefault(store.applied_index, store.chain) != store.chain:
@@ -104,6 +129,4 @@ class CommittedLog:
                 raise Violation("entries make sense", f"index {entry.index}: {record_words(outcome.faults)}")
         if outcome is not None:
             self._chains.setdefault(entry.index, self.store.chain)
-            if self._site.trace.story is not None:
-                self._site.trace.story.facts.on_applied(entry, outcome)
         self._on_entry(node, entry, outcome)

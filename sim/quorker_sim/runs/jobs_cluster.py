@@ -64,7 +64,8 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
         story = self.world.trace.story
         if story is not None:
             self.jobs.on_event = story.decide
-            self.jobs.on_first_applied = story.facts.on_applied
+            story.facts.orders = self.jobs.orders
+            story.facts.begin_log(self.jobs.store)
         self._builds = Builds() if has_upgrades(self.case) else None
 
     def node(self, node_id: NodeId, clock: NodeClock, disk: SimDisk) -> ReplicaNode:

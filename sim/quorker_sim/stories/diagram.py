@@ -17,7 +17,7 @@ from quorker_sim.stories.explain import OF_THINGS, OUTLINE_MAX, PROBE, outlined,
 from quorker_sim.stories.polls import repeats
 from quorker_sim.stories.spans import spans_of
 from quorker_sim.stories.story import LOG, NEMESIS, RUN, Detail, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import JOB, events_about
+from quorker_sim.stories.subjects import events_about
 
 ASSETS: Final = "space_time"
 SCRIPTS: Final = ("story.js", "view.js", "looks.js", "draw.js", "panel.js", "page.js")
@@ -98,14 +98,14 @@ def _outline(story: Story) -> list[int]:
 
 
 def _sentences(story: Story) -> list[tuple[int, str]]:
-    """Return the sentences of a scenario's story, each with its event. Lines of the trace add the
-    violation, and the jobs that the story does not follow, as on the real stack."""
+    """Return the sentences of a scenario's story, each with its event. A line of the trace adds the
+    violation."""
     if not story.sentences:
         return []
     untold = [
         (each.number, story.names.renamed(f"{each.lane} {each.text}"))
-        for each in map(story.__getitem__, _outline(story))
-        if each.kind is EventKind.VIOLATION or (not story.names.jobs and JOB.search(each.text))
+        for each in story.events
+        if each.kind is EventKind.VIOLATION
     ]
     return sorted([*story.sentences, *untold], key=lambda each: each[0])
 

@@ -1,15 +1,15 @@
-"""Records what pictures and summaries need beside the events: the members' logs, the results of the
-committed entries, and torn writes. These facts have no causes, and no explanation lists them."""
+"""Records what pictures and summaries need beside the events: the members' logs, the committed
+entries, and torn writes. These facts have no causes, and no explanation lists them."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from typing import Final
+from typing import Final, Protocol
 
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.wal import parse_segment_name
-from quorker_core.jobs.commands.outcome import ApplyResult
+from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
 
@@ -18,22 +18,29 @@ IN_SNAPSHOT: Final = 0  # stands for the term of an entry that a member got only
 
 @dataclass(frozen=True, slots=True)
 class LogChange:
-    """Says that a member keeps its first `kept` entries, and that entries of `terms` follow."""
+    """Says that a member keeps its first `kept` entries, and that entries of `terms` follow
+    in place of `dropped` others."""
 
     at_ns: int
     member: int
     kept: int
     terms: tuple[int, ...]
     commit_index: int
+    dropped: int
 
 
 @dataclass(frozen=True, slots=True)
-class AppliedEntry:
-    """Holds a committed entry of the job store, and what applying it gave."""
+class CommittedEntry:
+    """Holds an entry, with the time at which the first member committed it."""
 
     at_ns: int
     entry: Entry
-    outcome: ApplyResult
+
+
+class Ordered(Protocol):
+    """Describes a job that a client has asked for. `ids` gets its id when it is committed."""
+
+    ids: list[str]
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +65,15 @@ class Facts:
 
     def __init__(self, now: Callable[[], int]) -> None:
         self.log_changes: list[LogChange] = []
-        self.applied: list[AppliedEntry] = []
+        self.committed: list[CommittedEntry] = []
+        self.stores: dict[int, bytes] = {}  # the job store before a position of `committed`; b"" is empty
+        self.orders: Mapping[bytes, Ordered] = {}  # by the arguments of the job
+        self.homes: dict[str, str] = {}  # the member in whose process a client lives, by their lanes
         self.torn_writes: list[TornWrite] = []
         self.probes: list[list[str]] = []  # for each probe, the list that will get its job's id
         self.given_up: set[int] = set()  # the tokens of leases that their holders took to be over
         self._now = now
+        self._commit_index = 1  # Every log begins with one entry, in a snapshot.
         self._terms: dict[int, list[int]] = {}  # for each member, the term of each entry
         self._commits: dict[int, int] = {}
 
@@ -71,8 +82,14 @@ class Facts:
         """Return the ids of the jobs with which the simulator tests the recovery."""
         return {job_id for ids in self.probes for job_id in ids}
 
-    def on_log(self, raft: Raft) -> None:
-        """Record how a member's log differs from the last call. Compacted entries stay known."""
+    def begin_log(self, store: JobStore) -> None:
+        """Record that the next entries apply to this store, of a new or a restored cluster."""
+        self.stores[len(self.committed)] = b"".join(store.snapshot().chunks()) if store.applied_index else b""
+        self._commit_index = max(1, store.applied_index)
+
+    def on_log(self, raft: Raft) -> LogChange | None:
+        """Record and return how a member's log differs from the last call. Compacted entries stay
+        known."""
         log, known = raft.log, self._terms.setdefault(raft.node_id, [])
         snapshot, kept = log.first_index - 1, min(len(known), raft.last_index)
         while kept > snapshot and known[kept - 1] != log.term_at(kept):
@@ -80,9 +97,16 @@ class Facts:
         terms = tuple(entry.term for entry in log.entries(max(kept, snapshot) + 1, raft.last_index + 1))
         if kept < snapshot or (kept and known[kept - 1] not in (IN_SNAPSHOT, log.term_at(kept))):
             kept, terms = 0, snapshot * (IN_SNAPSHOT,) + terms
-        if terms or kept < len(known) or raft.commit_index != self._commits.get(raft.node_id):
-            known[kept:], self._commits[raft.node_id] = terms, raft.commit_index
-            self.log_changes.append(LogChange(self._now(), raft.node_id, kept, terms, raft.commit_index))
+        if not terms and kept == len(known) and raft.commit_index == self._commits.get(raft.node_id):
+            return None
+        change = LogChange(self._now(), raft.node_id, kept, terms, raft.commit_index, len(known) - kept)
+        known[kept:], self._commits[raft.node_id] = terms, raft.commit_index
+        self.log_changes.append(change)
+        if snapshot <= self._commit_index < raft.commit_index <= raft.last_index:
+            entries = log.entries(self._commit_index + 1, raft.commit_index + 1)
+            self.committed += [CommittedEntry(self._now(), entry) for entry in entries]
+            self._commit_index = raft.commit_index
+        return change
 
     def log_at(self, member: int, at_ns: int) -> tuple[list[int], int]:
         """Return the term of each entry that a member had at an instant, and its commit index."""
@@ -91,9 +115,6 @@ class Facts:
             if change.member == member and change.at_ns <= at_ns:
                 terms[change.kept :], commit_index = change.terms, change.commit_index
         return terms, commit_index
-
-    def on_applied(self, entry: Entry, outcome: ApplyResult) -> None:
-        self.applied.append(AppliedEntry(self._now(), entry, outcome))
 
     def on_disk_crashed(
         self,

@@ -146,22 +146,36 @@ class Questions(ABC):
         return [{"at_ms": at / MS, "member": member, "term": term} for (member, term), at in firsts.items()]
 
     def leases(self) -> Rows:
-        """Return a table of the periods in which a scenario's client believed that it held a job or
-        a lock, with the columns `client`, `what`, `token`, `from_ms` and `to_ms`. The columns
-        `story_what` and `story_token` have the story's names, such as "job A" and 1."""
+        """Return a table of the periods in which a scenario's client believed that it held a job,
+        a fetch or a lock, with the columns `client`, `what`, `token`, `from_ms` and `to_ms`. The
+        columns `story_what` and `story_token` have the story's names, such as "job A" and 1.
+
+        Some operations take a fetch or a lock with a `ttl`, and keep no track of it. Their rows
+        have the period for which the store has granted it.
+        """
         story = self.story
+        holds = [(span, story[span.number].details) for span in spans_of(story) if span.kind == "hold"]
+        periods = {
+            int(str(held["token"])): (span.from_ns, span.to_ns, int(span.lane[1:]), str(held["what"]))
+            for span, held in holds
+        }
+        if ledger := story.ledger:
+            probes = story.facts.probe_jobs
+            for each in ledger.leases.values():
+                if each.is_timed and each.subject not in probes:
+                    to_ns, client = each.to_ns or story.events[-1].at_ns, ledger.worker(each.session)
+                    periods.setdefault(each.token, (each.from_ns, to_ns, client, each.what))
         return [
             {
-                "client": int(span.lane[1:]),
-                "what": story[span.number].details["what"],
-                "token": story[span.number].details["token"],
-                "from_ms": span.from_ns / MS,
-                "to_ms": span.to_ns / MS,
-                "story_what": story.names.renamed(str(story[span.number].details["what"])),
-                "story_token": story.names.token(int(str(story[span.number].details["token"]))),
+                "client": client,
+                "what": what,
+                "token": token,
+                "from_ms": from_ns / MS,
+                "to_ms": to_ns / MS,
+                "story_what": story.names.renamed(what),
+                "story_token": story.names.token(token),
             }
-            for span in spans_of(story)
-            if span.kind == "hold" and story[span.number].details["what"] not in story.facts.probe_jobs
+            for token, (from_ns, to_ns, client, what) in sorted(periods.items(), key=lambda each: each[1][0])
         ]
 
     def explain(self, limit: int = EVENTS_MAX) -> str:

@@ -28,10 +28,12 @@ class StorySpan:
 
 
 def spans_of(story: Story) -> list[StorySpan]:
-    """Return all spans, by their start."""
+    """Return all spans, by their start. Those of the jobs that only test the recovery are left out."""
+    probes = story.facts.probe_jobs
     spans = _Spans(story.events[-1].at_ns if story.events else 0)
     for event in story.events:
-        spans.take(event)
+        if event.details.get("what") not in probes:
+            spans.take(event)
     spans.end_all()
     return sorted(spans.done, key=lambda span: (span.from_ns, span.number, span.kind))
 

@@ -15,6 +15,7 @@ from typing import Final, ParamSpec, TypeAlias, TypeVar
 
 from quorker_sim.stories.calls import CallRecord
 from quorker_sim.stories.facts import Facts
+from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.names import Names
 from quorker_sim.world.phrases import time_words
 from quorker_sim.world.violation import plain_name
@@ -112,6 +113,7 @@ class Story:
         self.marks: list[StoryEvent] = []  # rare situations; each has the number of the event before it
         self.calls: list[CallRecord] = []
         self.names = Names()
+        self.ledger: Ledger | None = None  # set when a scenario is narrated
         self.is_of_programs = False
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
         self.cause = NOTHING

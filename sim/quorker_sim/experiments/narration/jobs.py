@@ -1,5 +1,5 @@
-"""Follows the committed log with a job store of its own, and tells what happens to each job.
-It leaves out the jobs with which the simulator tests the recovery.
+"""Tells what the committed entries do to each job, fetch and lock. It leaves out the jobs with which
+the simulator tests the recovery.
 
 Job ids and tokens are too long to compare at a glance. So jobs are named A, B, C, and tokens are
 numbered 1, 2, 3 in their true order.
@@ -7,26 +7,58 @@ numbered 1, 2, 3 in their true order.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container
-from contextlib import suppress
+from collections import deque
 from dataclasses import dataclass
+from itertools import islice
 from string import ascii_uppercase
+from typing import Final, Protocol
 
-from quorker_core.jobs.commands import catalogue as c
-from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group
-from quorker_core.jobs.commands.bounds import BadCommand
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Notice
-from quorker_core.jobs.store import JobStore
-from quorker_core.member.log_time import batch_in, founding_in, level_in
+from quorker_core.jobs.records.jobs import Job
 from quorker_core.raft.messages import Entry
-from quorker_sim.oracles.job_checks import Order, name_in
+from quorker_sim.oracles.job_checks import name_in
+from quorker_sim.stories.facts import Facts
+from quorker_sim.stories.ledger import Changes, Ending, Lease, Ledger, Report
 from quorker_sim.stories.names import Names
+
+GRANTS: Final = {
+    "job": "Job {name} is leased to worker {worker} with token {token}.",
+    "fetch": "Worker {worker} fetches job {name} with token {token}.",
+    "lock": "Worker {worker} gets the lock on {name} with token {token}.",
+}
+TAKEOVER: Final = "Worker {worker} takes over the lock on {name} with token {token}."
+ACCEPTED: Final = {
+    ("job", "failure"): ("Job {name} fails on worker {worker}.", "warn"),
+    ("job", "release"): ("Worker {worker} gives job {name} back, so it must run again.", "warn"),
+    ("fetch", "acknowledgement"): ("Worker {worker} acknowledges job {name}.", "ok"),
+    ("fetch", "requeue"): ("Worker {worker} requeues job {name}.", "warn"),
+    ("fetch", "renewal"): ("Worker {worker} renews its fetch of job {name}.", ""),
+    ("lock", "renewal"): ("Worker {worker} renews the lock on {name}.", ""),
+    ("lock", "release"): ("Worker {worker} releases the lock on {name}.", ""),
+}
+"""Tells the reports that the store accepts."""
+JOB_ENDINGS: Final = {
+    Ending.EXPIRED: "The lease of worker {worker} has expired, so job {name} must run again.",
+    Ending.SESSION_ENDED: "The lease of worker {worker} has ended with its session, so job {name} must run again.",
+    Ending.NOT_RENEWED: "The fetch of worker {worker} has reached the invisibility timeout, so job {name} is requeued.",
+    Ending.TAKEN_BACK: "Job {name} is taken from worker {worker}: {reason}.",
+}
+LOCK_ENDINGS: Final = {
+    Ending.EXPIRED: "The session of worker {worker} has expired, so it loses the lock on {name}.",
+    Ending.SESSION_ENDED: "The session of worker {worker} has ended, so it loses the lock on {name}.",
+    Ending.NOT_RENEWED: "The lock of worker {worker} on {name} expires.",
+}
+
+
+class Say(Protocol):
+    """Adds a `Sentence` to the story."""
+
+    def __call__(self, text: str, tone: str = "", *, is_minor: bool = False, subject: str = "") -> None: ...
 
 
 @dataclass(slots=True)
 class ShownJob:
     """Holds what is known about one job. `entry` created it, and is None before its commit.
-    `worker` and `token` belong to its latest start."""
+    `worker`, `token` and `lease` belong to its latest start."""
 
     name: str
     id: str = ""
@@ -35,147 +67,118 @@ class ShownJob:
     deliveries: int = 0
     worker: int = 0
     token: int = 0
-    session: int = 0  # the session that holds the job now
+    lease: Lease | None = None
+
+    @property
+    def session(self) -> int:
+        """Return the session that holds the job now, or 0."""
+        return self.lease.session if self.lease and self.lease.to_ns is None else 0
 
 
 class JobBoard:
-    """Keeps a row for each job that a client has asked for."""
+    """Keeps a row for each job. Enqueued jobs are named in the order in which clients asked for
+    them, so a job has the same name on both engines, even if only one commits an earlier job."""
 
-    def __init__(
-        self, orders: dict[bytes, Order], tell: Callable[[str, str], None], probes: Container[str] = ()
-    ) -> None:
-        self.store = JobStore()
-        self.store.history.assume_empty()
-        self.rows: dict[bytes, ShownJob] = {}  # by the arguments of the job
+    def __init__(self, facts: Facts, ledger: Ledger, say: Say) -> None:
+        self.rows: list[ShownJob] = []
         self.by_id: dict[str, ShownJob] = {}
-        self._orders = orders
-        self._tell = tell
-        self._probes = probes
-        self._locks: dict[str, tuple[int, int]] = {}  # the session and the worker that hold each lock
-        self.lost_locks: set[str] = set()  # those whose last holder lost them with its session
+        self.ordered: dict[bytes, ShownJob | None] = {}  # by the arguments of the job; None for a probe
         self.names = Names()
-        self._reports: set[tuple[str, int]] = set()
-
-    def row(self, arguments: bytes) -> ShownJob:
-        """Return the row of the job with these arguments, which is added if necessary."""
-        rounds, letter = divmod(len(self.rows), len(ascii_uppercase))
-        return self.rows.setdefault(name_in(arguments), ShownJob(f"{ascii_uppercase[letter]}{rounds or ''}"))
+        self._facts, self._ledger, self._say = facts, ledger, say
+        self._unnamed = deque[bytes]()  # the next orders
+        self._lost_locks: set[str] = set()  # those that their last holder did not release
 
     def token(self, token: int) -> int:
-        """Return the small number that the page shows instead of this lease token."""
+        """Return the small number that stands for a token."""
         return self.names.tokens.setdefault(token, len(self.names.tokens) + 1)
 
-    def follow(self, committed: list[Entry]) -> None:
-        """Add the jobs that clients have asked for, and apply newly committed entries."""
-        for arguments in self._orders:
-            if arguments not in self.rows:
-                self.row(arguments)
-        for entry in committed:
-            if level := level_in(entry):
-                self.store.raise_level(entry.index, level, founding_in(entry))
-            elif batch := batch_in(entry):
-                self._follow_entry(entry, self.store.apply(entry.index, batch))
+    def add_orders(self, last: bytes | None = None) -> None:
+        """Add the jobs that clients have asked for, up to the job with the arguments `last`."""
+        orders = self._facts.orders
+        while len(self.ordered) < len(orders) and last not in self.ordered:
+            self._unnamed = self._unnamed or deque(islice(orders, len(self.ordered), None))
+            arguments = self._unnamed.popleft()
+            is_probe = any(orders[arguments].ids is ids for ids in self._facts.probes)
+            self.ordered[arguments] = None if is_probe else self._new_row()
 
-    def _follow_entry(self, entry: Entry, outcome: ApplyResult) -> None:
-        for job in self.store.jobs.values():
-            if job.id not in self.by_id and job.id not in self._probes:
-                row = self.by_id[job.id] = self.row(job.spec.args or job.id.encode())
-                row.id, row.entry = job.id, entry
-                self.names.jobs[job.id] = row.name
-                self._tell(f"Job {row.name} is committed at index {entry.index}, and so acknowledged.", "")
-        for command in commands_in(entry):
-            if isinstance(command, c.CompleteJob):
-                self._on_report(command, is_accepted=command.job_id in outcome.finished)
-            elif isinstance(command, c.ReleaseJob | c.FailJob):
-                self._on_given_up(command)
-        for notice in outcome.notices:
-            self._on_notice(notice)
-        for row in self.by_id.values():
-            self._update(row)
-        self._locks = {
-            resource: (number, int(session.name[1:]))
-            for number, session in self.store.sessions.items()
-            for resource in session.locks.values()
-        }
+    def _new_row(self) -> ShownJob:
+        rounds, letter = divmod(len(self.rows), len(ascii_uppercase))
+        self.rows.append(ShownJob(f"{ascii_uppercase[letter]}{rounds or ''}"))
+        return self.rows[-1]
 
-    def _on_report(self, report: c.CompleteJob, *, is_accepted: bool) -> None:
-        row, token = self.by_id.get(report.job_id), self.token(report.token)
-        if row is None or (row.id, token) in self._reports:  # a client may repeat its command
+    def follow(self, changes: Changes) -> None:
+        for job in changes.jobs:
+            if job.id not in self.by_id:
+                self._on_created(job, changes.committed.entry)
+        for lease, report in changes.reports:
+            self._on_report(lease, report)
+        for lease in changes.lost:
+            self._on_lost(lease)
+        for job in changes.jobs:
+            if job.id in self.by_id:
+                self._on_changed(self.by_id[job.id], job)
+        for lease in changes.granted:
+            self._on_granted(lease)
+
+    def tell(self, lease: Lease, words: str, tone: str = "", *, is_minor: bool = False) -> None:
+        """Fill in the words about a lease and say them, unless the lease is of a probe."""
+        if lease.kind == "lock" or lease.subject in self.by_id:
+            name, worker = self.names.job(lease.subject), self._ledger.worker(lease.session)
+            text = words.format(name=name, worker=worker, token=self.token(lease.token), reason=lease.reason)
+            subject = lease.what if lease.kind == "lock" else f"job {name}"
+            self._say(text, tone, is_minor=is_minor, subject=subject)
+
+    def _on_created(self, job: Job, entry: Entry) -> None:
+        if (arguments := name_in(job.spec.args)) in self._facts.orders:
+            self.add_orders(arguments)
+            row = self.ordered[arguments]
+        else:
+            row = self._new_row()
+        if row is None:
+            self._facts.probes.append([job.id])  # After a restore, no oracle fills in the ids.
             return
-        self._reports.add((row.id, token))
-        if not is_accepted:
-            self._tell(
-                f"The store refuses the result of job {row.name}: token {token} is out of date.", "warn"
-            )
-        elif token != row.token:
-            self._tell(f"The store accepts the result of job {row.name} with the old token {token}.", "bad")
+        how, tone = "and so acknowledged", ""
+        if row.id:
+            how, tone, row = f"as a second copy of job {row.name}", "bad", self._new_row()
+        self.by_id[job.id], self.names.jobs[job.id] = row, row.name
+        row.id, row.entry = job.id, entry
+        self._say(
+            f"Job {row.name} is committed at index {entry.index}, {how}.", tone, subject=f"job {row.name}"
+        )
 
-    def _on_given_up(self, report: c.ReleaseJob | c.FailJob) -> None:
-        row = self.by_id.get(report.job_id)
-        if row is not None and row.session and self.token(report.token) == row.token:
-            row.session = 0
-            failed = f"Job {row.name} fails on worker {row.worker}."
-            released = f"Worker {row.worker} gives job {row.name} back, so it must run again."
-            self._tell(failed if isinstance(report, c.FailJob) else released, "warn")
-
-    def _on_notice(self, notice: Notice) -> None:
-        match notice.payload:
-            case c.JobGrant() as grant if grant.job_id in self.by_id:
-                self._on_leased(self.by_id[grant.job_id], notice.session, grant.token)
-            case Cancellation(_, job_id, reason) if job_id in self.by_id:
-                row = self.by_id[job_id]
-                self._tell(f"Job {row.name} is taken from worker {row.worker}: {reason}.", "warn")
-            case str() as reason:
-                for row in [row for row in self.by_id.values() if row.session == notice.session]:
-                    self._on_lease_ended(row, reason)
-                self._on_locks_lost(notice.session, reason)
-            case _:
-                pass
-
-    def _on_leased(self, row: ShownJob, session_id: int, token: int) -> None:
-        session = self.store.sessions.get(session_id)
-        row.session, row.token = session_id, self.token(token)
-        row.worker = int(session.name[1:]) if session else 0
-        self._tell(f"Job {row.name} is leased to worker {row.worker} with token {row.token}.", "")
-
-    def _on_lease_ended(self, row: ShownJob, reason: str) -> None:
-        why = "has expired" if reason == "expired" else "has ended with its session"
-        row.session = 0
-        self._tell(f"The lease of worker {row.worker} {why}, so job {row.name} must run again.", "warn")
-
-    def _on_locks_lost(self, session_id: int, reason: str) -> None:
-        for resource, (holder, worker) in self._locks.items():
-            if holder == session_id:
-                self.lost_locks.add(resource)
-                why = "expired" if reason == "expired" else "ended"
-                self._tell(
-                    f"The session of worker {worker} has {why}, so it loses the lock on {resource}.", "warn"
-                )
-
-    def _update(self, row: ShownJob) -> None:
-        job = self.store.jobs.get(row.id)
-        if job is None:
-            return
-        if job.token not in self.store.leases:
-            self._tell_end(row, job.state)
-            row.session = 0
-        elif self.token(job.token) != row.token:  # A worker that fetches a job gets no notice.
-            self._on_leased(row, self.store.leases[job.token].session, job.token)
+    def _on_changed(self, row: ShownJob, job: Job) -> None:
+        if job.state == "Succeeded" != row.state:
+            self._say(f"Job {row.name} has succeeded.", "ok", subject=f"job {row.name}")
+        elif job.state in ("Failed", "Deleted", "Quarantined") and job.state != row.state:
+            self._say(f"Job {row.name} ends in the state {job.state}.", "warn", subject=f"job {row.name}")
         row.state, row.deliveries = job.state, job.deliveries
 
-    def _tell_end(self, row: ShownJob, state: str) -> None:
-        if state == row.state:
+    def _on_granted(self, lease: Lease) -> None:
+        if lease.subject in self._lost_locks:
+            self._lost_locks.remove(lease.subject)
+            self.tell(lease, TAKEOVER)
+        else:
+            self.tell(lease, GRANTS[lease.kind])
+        if row := self.by_id.get(lease.subject):
+            row.lease, row.worker = lease, self._ledger.worker(lease.session)
+            row.token = self.token(lease.token)
+
+    def _on_report(self, lease: Lease, report: Report) -> None:
+        what = f"the {report.what} of {'worker {worker}' if lease.kind == 'lock' else 'job {name}'}"
+        is_over = lease.to_ns is not None and lease.to_ns <= report.at_ns
+        if report.refusal and is_over:
+            words = f"The store refuses {what}: token {{token}} is out of date."
+            self.tell(lease, words, "warn", is_minor=report.what in ("release", "requeue"))
+        elif report.refusal:  # The command does not suit the lease, or another precondition fails.
             return
-        if state == "Succeeded":
-            self._tell(f"Job {row.name} has succeeded.", "ok")
-        elif state in ("Failed", "Deleted", "Quarantined"):
-            self._tell(f"Job {row.name} ends in the state {state}.", "warn")
+        elif is_over and lease.to_ns != report.at_ns:
+            self.tell(lease, f"The store accepts {what} with the old token {{token}}.", "bad")
+        elif (lease.kind, report.what) in ACCEPTED:
+            words, tone = ACCEPTED[lease.kind, report.what]
+            self.tell(lease, words, tone, is_minor=report.what == "renewal")
 
-
-def commands_in(entry: Entry) -> list[c.Command]:
-    """Return the commands for the job store in an entry, without malformed ones."""
-    commands: list[c.Command] = []
-    with suppress(BadEntry, BadCommand):
-        for group in decode_entry(batch_in(entry)).groups:
-            commands += [c.decode(wire) for _, wire in decode_group(group).commands]
-    return commands
+    def _on_lost(self, lease: Lease) -> None:
+        if lease.kind == "lock":
+            self._lost_locks.add(lease.subject)
+        if lease.ending:
+            self.tell(lease, (LOCK_ENDINGS if lease.kind == "lock" else JOB_ENDINGS)[lease.ending], "warn")

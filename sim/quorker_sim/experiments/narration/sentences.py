@@ -4,18 +4,18 @@ of the messages in flight."""
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from itertools import takewhile
 from typing import Final, NamedTuple
 
-from quorker_core.raft.messages import Entry
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.oracle_names import LOSSES, ORACLES
+from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.experiments.narration.clients import ClientNews
 from quorker_sim.experiments.narration.jobs import JobBoard
-from quorker_sim.oracles.checks import FIRST, Violation
-from quorker_sim.runs.jobs_cluster import JobsCluster
-from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.explain import PROBE
+from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed
@@ -48,6 +48,7 @@ class Sentence(NamedTuple):
     tone: str
     is_minor: bool = False
     event: int = 0  # the number of the event at which it is told, if there is one
+    subject: str = ""  # such as "job A" or "lock resource 0", if it is a step of their leases
 
 
 def sentence_of(words: str) -> str:
@@ -61,24 +62,22 @@ def sentence_of(words: str) -> str:
 
 
 class Narration:
-    """Describes the events of one run in sentences. Without a `cluster`, as on the real stack, it
-    tells nothing about jobs. `own_instants` has the times of the visitor's actions, which the
-    playground describes itself."""
+    """Describes the events of one run of either engine in sentences. `own_instants` has the times
+    of the visitor's actions, which the playground describes itself."""
 
-    def __init__(
-        self, case: Case, story: Story, cluster: AnyPhases | None, own_instants: Container[int] = ()
-    ) -> None:
+    def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
-        orders = cluster.jobs.orders if isinstance(cluster, JobsCluster) else {}
-        self.board = JobBoard(orders, self._say, story.facts.probe_jobs)
-        self.has_jobs = isinstance(cluster, JobsCluster)
+        self.ledger = Ledger(story.facts)
+        self.board = JobBoard(story.facts, self.ledger, self._say)
+        self.clients = ClientNews(self.ledger, self.board, self._say)
+        self.has_jobs = case.jobs is not None
+        self.election_ms = (timing_of(case) if case.real else case.raft).election_ms
         self._case, self._story, self._own_instants = case, story, own_instants
-        self._committed: Sequence[Entry] = () if cluster is None else cluster.world.oracles.committed
         self._events = self._deliveries = self._at_ns = self._number = 0
-        self._index = FIRST  # the last committed entry that was told
         self._roles: dict[str, str] = {}
-        self._index_at: dict[int, int] = {}  # the value of `_index` when each fault began
+        self._terms: dict[str, object] = {}  # in which each member took its role
+        self._committed_at: dict[int, int] = {}  # how many entries were committed when each fault began
         self._configurations: set[str] = set()
         self._restarted: list[str] = []  # the members that the last sentence says have started
 
@@ -90,8 +89,8 @@ class Narration:
     def tell(self, text: str, tone: str = "") -> None:
         self.sentences.append(Sentence(self._story.now(), text, tone))
 
-    def _say(self, text: str, tone: str = "", *, is_minor: bool = False) -> None:
-        self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number))
+    def _say(self, text: str, tone: str = "", *, is_minor: bool = False, subject: str = "") -> None:
+        self.sentences.append(Sentence(self._at_ns, text, tone, is_minor, self._number, subject))
         self._restarted = []
 
     def follow(self, last: int | None = None) -> None:
@@ -101,13 +100,15 @@ class Narration:
             self._at_ns, self._number = event.at_ns, event.number
             if event.kind is EventKind.CRASH:
                 self._roles.pop(event.lane, None)
+                self.clients.on_crash(event.lane)
             if event.kind in (EventKind.SEND, EventKind.DELIVER):
                 self._follow_message(event)
             elif event.kind is EventKind.COMMIT:
                 self._on_commit(event)
             elif event.at_ns and event.at_ns not in self._own_instants and not PROBE.fullmatch(event.lane):
                 self._follow_event(event)
-        self._follow_log(FIRST + len(self._committed))
+        self._follow_log(len(self._story.facts.committed) - self.ledger.position)
+        self.board.add_orders()
         gone_ns = self._story.now() - self._case.network.median_ns
         self.in_flight = {
             number: event
@@ -122,22 +123,27 @@ class Narration:
             f"This guarantee is broken: “{sentence_of(ORACLES.get(violation.oracle, str(violation)))}”", "bad"
         )
 
-    def _follow_log(self, index: int) -> None:
-        if self.has_jobs:
-            self.board.follow([*self._committed[self._index - FIRST : index - FIRST]])
-        self._index = max(self._index, index)
+    def _follow_log(self, count: int) -> None:
+        for _ in range(count):
+            changes = self.ledger.apply_next()
+            self.board.follow(changes)
+            self.clients.follow(changes)
 
     def _on_commit(self, event: StoryEvent) -> None:
-        index = int(str(event.details["last"]))
-        new = self._committed[self._index - FIRST : index - FIRST]
+        committed, index = self._story.facts.committed, int(str(event.details["last"]))
+        untold = map(committed.__getitem__, range(self.ledger.position, len(committed)))
+        due = takewhile(lambda each: each.entry.index <= index and each.at_ns <= event.at_ns, untold)
+        new = [each.entry for each in due]
         if older := [entry for entry in new if entry.term < new[-1].term]:
             own = f"Member {event.lane[1:]} commits an entry of its term {new[-1].term}"
             self._say(f"{own}, and with it the older {_entries_words(older[0].index, older[-1].index)}.")
-        self._follow_log(max(index, self._index))
+        self._follow_log(len(new))
 
     def _follow_message(self, event: StoryEvent) -> None:
         if event.kind is EventKind.DELIVER:
-            self._deliveries += self.in_flight.pop(int(str(event.details["sent"])), None) is not None
+            sent = int(str(event.details["sent"]))
+            self._deliveries += self.in_flight.pop(sent, None) is not None
+            self.clients.on_delivered(self._story[sent], event.lane)
         elif event.lane[0] == "n" == str(event.details["to"])[0]:
             self.in_flight[event.number] = event
             answer = event.text.partition(": ")[2].partition("  ")[0]
@@ -155,12 +161,10 @@ class Narration:
                 self._say(sentence_of(f"{event.lane} {verb}"), "warn")
             case EventKind.START:
                 self._on_start(event)
-            case EventKind.HOLD:
-                self._on_hold(event)
             case EventKind.LET_GO:
                 self._on_let_go(event)
-            case EventKind.NOTE if event.text.startswith("loses its session"):
-                self._say(f"Worker {event.lane[1:]} learns that its session has ended, and opens a new one.")
+            case EventKind.READ if "about" in event.details:
+                self.clients.on_read(event)
             case _:
                 if words := self._words_of_member(event):
                     self._say(sentence_of(words), "warn", is_minor="crashes again" in words)
@@ -192,18 +196,14 @@ class Narration:
         if "missed" in event.details:
             self._say(f"The planned fault `{event.details['fault']}` has no effect.", "warn")
         elif event.kind is EventKind.FAULT:
-            self._index_at[event.number] = self._index
+            self._committed_at[event.number] = self.ledger.position
             self._say(sentence_of(words or event.text), "action")
         elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
             began = self._start_of(event)
-            count = self._index - self._index_at.get(began.number, self._index)
-            is_long = event.at_ns - began.at_ns >= self._case.raft.election_ms * MS
+            count = self.ledger.position - self._committed_at.get(began.number, self.ledger.position)
+            is_long = event.at_ns - began.at_ns >= self.election_ms * MS
             meanwhile = f" Meanwhile, the cluster committed {counted(count, 'entry', 'entries')}."
-            self._say(
-                sentence_of(words) + meanwhile * (is_long and bool(self._committed)),
-                "action",
-                is_minor=not is_long,
-            )
+            self._say(sentence_of(words) + meanwhile * is_long, "action", is_minor=not is_long)
         elif event.kind is EventKind.PHASE:
             self._say(sentence_of(event.text), "action")
 
@@ -232,27 +232,20 @@ class Narration:
         self._say(sentence_of(f"{listed(lanes)} {'start' if together else 'starts'} again"))
         self._restarted = lanes
 
-    def _on_hold(self, event: StoryEvent) -> None:
-        if resource := _lock_in(event):
-            token, lost = self.board.token(int(str(event.details["token"]))), self.board.lost_locks
-            verb = "takes over" if resource in lost else "gets"
-            text = f"Worker {event.lane[1:]} {verb} the lock on {resource} with token {token}."
-            self._say(text, is_minor=resource not in lost)
-            lost.discard(resource)
-
     def _on_let_go(self, event: StoryEvent) -> None:
         """Add a sentence if a worker gives up a job or a lock that it still wanted."""
-        row, resource = self.board.by_id.get(str(event.details["what"])), _lock_in(event)
-        if event.details["token"] in self._story.facts.given_up and (row or resource):
-            what = f"job {row.name}" if row else f"using the lock on {resource}"
-            self._say(f"Worker {event.lane[1:]} stops {what}, because its lease may be over.", "warn")
+        lease = self.ledger.leases.get(int(str(event.details["token"])))
+        if lease and lease.token in self._story.facts.given_up:
+            what = "using the lock on {name}" if lease.kind == "lock" else "job {name}"
+            self.board.tell(lease, f"Worker {{worker}} stops {what}, because its lease may be over.", "warn")
 
     def _on_role(self, event: StoryEvent) -> None:
         role, term, number = str(event.details["role"]), event.details["term"], event.lane[1:]
         before, self._roles[event.lane] = self._roles.get(event.lane), role
         if before == "leader" != role:
             self._say(f"Member {number} steps down as the leader{self._why_it_steps_down(event)}.", "warn")
-        if role in ROLES and (role != before or role == "candidate"):
+        is_new_term, self._terms[event.lane] = term != self._terms.get(event.lane), term
+        if role in ROLES and (role != before or (role == "candidate" and is_new_term)):
             text, tone = ROLES[role]
             self._say(text.format(number, term), tone, is_minor=not tone)
 
@@ -261,7 +254,7 @@ class Narration:
             if mark.at_ns == event.at_ns and mark.text in STEPS_DOWN:
                 return f", because {STEPS_DOWN[mark.text]}"
         earlier = self._story.events[: event.number]
-        since_ns = event.at_ns - self._case.raft.election_ms * MS
+        since_ns = event.at_ns - self.election_ms * MS
         recent = takewhile(lambda each: each.at_ns >= since_ns, reversed(earlier))
         heard = {
             each.text.split()[1] for each in recent if each.lane == event.lane and _ANSWER.match(each.text)
@@ -271,11 +264,6 @@ class Narration:
         if is_newer:
             return f", because it hears of term {event.details['term']}"
         return ", because it hears no majority" if len(heard) < self._case.voters // 2 else ""
-
-
-def _lock_in(event: StoryEvent) -> str:
-    """Return the resource of the lock that an event holds or lets go, or "" for a job."""
-    return str(event.details["what"]).partition("lock ")[2]
 
 
 def _entries_words(first: int, last: int) -> str:

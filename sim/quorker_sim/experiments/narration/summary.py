@@ -1,8 +1,9 @@
 """Tells a finished run on about one screen: the faults, what the cluster did, and what the
 clients experienced.
 
-Of many jobs, it follows the first two that a fault has hit. Of a long run, it tells the beginning
-in full, and after that only the first sentence of each sort. Short logs are shown side by side.
+Of many jobs and locks, it follows the two that faults have hit most. Of a long run, it tells the
+beginning in full, and after that only the first sentence of each sort. Short logs are shown side by
+side.
 
 A fault is told with its true duration if the end of the chaos phase, a crash or a restart has cut
 it short. The jobs with which the simulator probes the recovery are left out.
@@ -18,26 +19,28 @@ from itertools import groupby
 from string import ascii_lowercase
 from typing import Final
 
+from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.doubts import idle_guarantees
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario, unreached
 from quorker_sim.cases.sizes import resized
 from quorker_sim.experiments.narration.sentences import Narration, Sentence, sentence_of
-from quorker_sim.runs.cluster import build, run_case
-from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
-from quorker_sim.stories.explain import OUTLINE_MAX, outlined
+from quorker_sim.stories.explain import OUTLINE_MAX, PROBE, outlined
 from quorker_sim.stories.logs import logs_at
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import EventKind, Story
-from quorker_sim.stories.trace import Trace
+from quorker_sim.stories.words import shortened
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed, time_words
 from quorker_sim.world.violation import plain_name
 
 SENTENCES_MAX: Final = 26
-JOBS_FOLLOWED: Final = 2
+FEW_SUBJECTS: Final = 3  # So few jobs and locks are all followed.
+SUBJECTS_FOLLOWED: Final = 2  # of more
 SHORT_LOG: Final = 6  # entries
 PANELS_MAX: Final = 6
 REPEATS_MAX: Final = 4  # of one sort of sentence, in a run that is too long to tell in full
@@ -45,7 +48,6 @@ SITUATIONS: Final = {
     "answer lost with its line": "A connection breaks, and a client never gets the answer to its command.",
     "batch succeeded after it had failed": "A failed job of a batch is retried, and the batch succeeds.",
     "callback of a batch granted": "All jobs of a batch have ended, so its callback starts.",
-    "client gives up on a member": "A client gets no answer, and connects to another member.",
     "crashed while joint": "That crash happens between the old and the new configuration.",
     "crashed while saving a snapshot": "A member dies while it writes its snapshot.",
     "duplicate of AppendEntries": "The network delivers an append twice.",
@@ -56,39 +58,36 @@ SITUATIONS: Final = {
     "lock granted to one who had given up": "A client gets a lock after it has stopped waiting, and releases it.",
     "missed slots made up for": "A recurring job makes up for the slots that it has missed.",
     "pre-vote rejected": "A member asks who would vote for it, and is refused.",
-    "retry applied once": "A client has repeated a command. It is in the log twice, and takes effect once.",
     "slot fired by the next leader": "The new leader fires the next slot of a recurring job.",
     "snapshot saved": "A member saves a snapshot, and deletes the entries that it covers.",
     "strange command refused": "All members refuse a malformed command, with the same reason.",
     "vote split": "The votes of a term were split, so it has no leader.",
 }
 """Tells the situations that a scenario can be about, unless other sentences tell them."""
-_JOB: Final = re.compile(r"\b[Jj]ob ([A-Z]\d*)\b")
 _PROBE: Final = re.compile(r"\b[Ww]orker \d{3}\b")
-_TROUBLE: Final = re.compile("lease of|old token|out of date|taken from|stops job|Quarantined")
+_TROUBLE: Final = re.compile(
+    "lease of|timeout|loses|old token|out of date|taken from|stops|second copy|Quarantined"
+)
 _PARTICULARS: Final = re.compile(
-    r"\b[Jj]ob [A-Z]\d*|[Mm]embers?|entr\w+|\(\d+ times\)|\b(?:no|and|to|m?s)\b|[\d., ]"
+    r"\b[Jj]ob [A-Z]\d*|`[A-Z]\w+`|reads .*,|[Mm]embers?|entr\w+|\(\d+ times\)|\b(?:no|and|to|m?s|min)\b|[\d., ]"
 )
 
 
 def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
     """Run a case, and record its events, names and sentences in `story`. A run of a simulation or
     of a store alone has no narration."""
-    clusters = list[AnyPhases]()
-
-    def build_and_keep(case: Case, trace: Trace) -> AnyPhases:
-        clusters.append(build(case, trace))
-        return clusters[0]
-
-    report = run_case(case, story=story, build=build_and_keep)
+    report = run_case(case, story=story)
     if case.simulation or case.store:
         return report, None
-    narration = Narration(case, story, clusters[0] if clusters else None)
+    narration = Narration(case, story)
     with resized(case.sizes), suppress(*BUGS if report.violation else ()):  # A store with a bug may raise.
         narration.follow(_last_event(story))
-    story.names = narration.board.names
+    story.names, story.ledger = narration.board.names, narration.ledger
+    story.facts.homes = {
+        f"c{each}": f"n{each}" for each in case.nodes if case.jobs and each <= case.jobs.colocated
+    }
     major = [each for each in narration.sentences if not each.is_minor]
-    shown = _about_few_jobs(major) if len(major) > OUTLINE_MAX else major
+    shown = _about_few(major) if len(major) > OUTLINE_MAX else major
     story.sentences = [(each.event, _PROBE.sub(_as_extra_worker, each.text)) for each in shown]
     return report, narration
 
@@ -102,20 +101,62 @@ def run_and_tell(scenario: Scenario, case: Case, remedy: str, *, full: bool) -> 
     """Like `summary`, but also return the report of the run."""
     story = Story()
     report, narration = narrated(case, story)
+    what_ran = [_what_ran(case, narration)] if narration else []
     if full or narration is None:
         lines = full_outline(story) if full else outline(story, remedy)
-        return report, [*lines, *experience(story.calls), *_guarantees(scenario, report)]
-    told = [*narration.sentences, *_situations(scenario, story), *_first_failures(story)]
+        return report, [*what_ran, *lines, *experience(story.calls), *_guarantees(scenario, report)]
+    told = [
+        *_connections(story, narration),
+        *narration.sentences,
+        *_situations(scenario, story),
+        *_first_failures(story),
+    ]
     sentences = sorted(told, key=lambda each: each.at_ns)
     panels = _panels(story)
     return report, [
-        *_timeline(_about_few_jobs(sentences), list(panels), is_failure=report.violation is not None),
+        *what_ran,
+        *_timeline(_about_few(sentences), list(panels), is_failure=report.violation is not None),
         *_logs(list(panels.values())),
         "",
         *experience(story.calls),
+        *_stale_reads(narration.clients.stale_ns),
         *_outcome(narration, report),
         *_guarantees(scenario, report),
     ]
+
+
+def _what_ran(case: Case, narration: Narration) -> str:
+    """Return the first line of a story: its engine, and the timeouts on which its times depend."""
+    ledger, usual = narration.ledger, TIMINGS["default"]
+    engine = "production code in simulated time" if case.real else "the simulator's twins"
+    times, defaults = (
+        [f"an election timeout of {time_words(narration.election_ms * MS)}"],
+        [usual.election_ms],
+    )
+    if case.jobs is not None:
+        clients = range(1, case.jobs.clients + 1)
+        ttls = {opened.ttl_ms for each, opened in ledger.sessions.items() if ledger.worker(each) in clients}
+        times.append(
+            f"a lease of {' or '.join(time_words(ms * MS) for ms in sorted(ttls or [case.jobs.ttl_ms]))}"
+        )
+        defaults.append(usual.session_ttl_ms)
+    in_production = (
+        "" if case.timing else f" (production: {listed([time_words(ms * MS) for ms in defaults])})"
+    )
+    return f"This run uses {engine}, with {listed(times)}{in_production}."
+
+
+def _connections(story: Story, narration: Narration) -> Iterator[Sentence]:
+    """Tell which member each remote client uses first."""
+    firsts = narration.clients.first_members.items()
+    remote = [each for each in firsts if each[0] not in story.facts.homes and not PROBE.fullmatch(each[0])]
+    if pairs := [f"{client} uses {member}" for client, member in sorted(remote)]:
+        yield Sentence(0, sentence_of(f"at first, {shortened(pairs)}"), "")
+
+
+def _stale_reads(ages_ns: Sequence[int]) -> Iterator[str]:
+    if len(ages_ns) > 1:
+        yield f"{len(ages_ns)} reads were stale, by up to {time_words(max(ages_ns))}."
 
 
 def _last_event(story: Story) -> int:
@@ -158,26 +199,20 @@ def _failure_words(call: CallRecord) -> str:
     return f"{name} {'fails' if call.outcome == FAILED else 'ends with an unknown outcome'} {when}"
 
 
-def _about_few_jobs(sentences: Sequence[Sentence]) -> list[Sentence]:
-    """Leave out all jobs but the few that have had the most kinds of trouble with their leases."""
-    troubles = {
-        (job, _sort_of(each)): None
-        for each in sentences
-        if (job := _job_in(each)) and _TROUBLE.search(each.text)
-    }
-    followed = ["", *(job for job, _ in Counter(job for job, _ in troubles).most_common(JOBS_FOLLOWED))]
-    shown = [each for each in sentences if _job_in(each) in followed]
+def _about_few(sentences: Sequence[Sentence]) -> list[Sentence]:
+    """Of many jobs and locks, keep only those that have had the most kinds of trouble."""
+    steps = [each for each in sentences if each.subject]
+    followed = {each.subject for each in steps}
+    if len(followed) > FEW_SUBJECTS:
+        troubles = {(each.subject, _sort_of(each)): None for each in steps if _TROUBLE.search(each.text)}
+        followed = {*dict(Counter(subject for subject, _ in troubles).most_common(SUBJECTS_FOLLOWED))}
+    shown = [each for each in sentences if not each.subject or each.subject in followed]
     return [each._replace(text=_PROBE.sub(_as_extra_worker, each.text)) for each in shown]
 
 
 def _as_extra_worker(found: re.Match[str]) -> str:
     """Name one of the workers that the recovery starts, which may take jobs of the scenario."""
     return "An extra worker" if found[0][0] == "W" else "an extra worker"
-
-
-def _job_in(sentence: Sentence) -> str:
-    found = _JOB.search(sentence.text)
-    return found[1] if found else ""
 
 
 def _sort_of(sentence: Sentence) -> str:
@@ -212,7 +247,7 @@ def _fitting(sentences: Sequence[Sentence], *, is_failure: bool) -> Sequence[int
     """Return the positions of the sentences to show. Of a failure, these are the last ones."""
     if is_failure or len(sentences) <= SENTENCES_MAX:
         return range(len(sentences))[-SENTENCES_MAX:]
-    kept = {*{(_sort_of(each), _job_in(each)): at for at, each in reversed([*enumerate(sentences)])}.values()}
+    kept = {*{(_sort_of(each), each.subject): at for at, each in reversed([*enumerate(sentences)])}.values()}
     sorts = Counter[str]()
     for position, sentence in enumerate(sentences):
         sorts[_sort_of(sentence)] += 1

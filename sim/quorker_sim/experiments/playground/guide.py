@@ -127,7 +127,7 @@ class Guide:
 
     def job(self) -> ShownJob:
         """Return the newest job, or an empty row if there is none."""
-        return next(reversed(self.playground.narration.board.rows.values()), ShownJob(""))
+        return next(reversed(self.playground.narration.board.rows), ShownJob(""))
 
     def waited(self, seconds: float) -> bool:
         """Return whether `seconds` have passed since the visitor's last action."""
@@ -136,7 +136,7 @@ class Guide:
     @property
     def is_ready(self) -> bool:
         """Return whether there is a leader, and every worker has subscribed to jobs."""
-        sessions = self.playground.narration.board.store.sessions.values()
+        sessions = self.playground.narration.ledger.store.sessions.values()
         return sum(session.slots > 0 for session in sessions) == self.playground.case.voters
 
     @property

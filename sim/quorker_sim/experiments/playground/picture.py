@@ -10,7 +10,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.raft.messages import NORMAL, Entry
-from quorker_sim.experiments.narration.jobs import ShownJob, commands_in
+from quorker_sim.experiments.narration.jobs import ShownJob
 from quorker_sim.experiments.narration.sentences import Narration
 from quorker_sim.experiments.playground.controls import SENTENCES
 from quorker_sim.experiments.views import DOWN, NodeView, view_of
@@ -18,6 +18,7 @@ from quorker_sim.members.host import MemberHost, leader_of
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.oracles.checks import has_quorum
 from quorker_sim.runs.phases import AnyPhases
+from quorker_sim.stories.ledger import commands_in
 from quorker_sim.stories.names import Names
 from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
@@ -39,8 +40,11 @@ MESSAGES: Final = {
     "RequestVote": "vote",
     "VoteResponse": "vote reply",
 }
-# This is cached, because successive redraws of the page mostly show the same entries.
-_commands_in = lru_cache(maxsize=256)(commands_in)
+
+
+@lru_cache(maxsize=256)  # Successive redraws of the page mostly show the same entries.
+def _commands_in(entry: Entry) -> list[c.Command]:
+    return [command for _, _, command in commands_in(entry)]
 
 
 def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
@@ -71,7 +75,7 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
         "messages": [
             _message(event, now_ns, network.knobs.median_ns, narration.board.names) for event in flights
         ],
-        "jobs": [_job(row, cluster, narration, views) for row in list(narration.board.rows.values())[-ROWS:]],
+        "jobs": [_job(row, cluster, narration, views) for row in narration.board.rows[-ROWS:]],
         "events": [sentence._asdict() for sentence in narration.sentences[-ROWS:]],
     }
 
@@ -122,7 +126,7 @@ def _running(host: MemberHost, narration: Narration) -> list[str]:
     board = narration.board
     clients: list[Any] = host.colocated if isinstance(host, ReplicaNode) else []
     grants = [grant for client in clients for grant in client.in_hand]
-    return [f"job {board.row(grant.args).name}, token {board.token(grant.token)}" for grant in grants]
+    return [f"job {board.names.job(grant.job_id)}, token {board.token(grant.token)}" for grant in grants]
 
 
 def _cell(view: NodeView, index: int, narration: Narration) -> Data | None:
@@ -145,9 +149,8 @@ def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
         return "", "begins a term"
     board = narration.board
     commands = _commands_in(entry) if narration.has_jobs else []
-    made = [
-        board.row(job.args).name for each in commands if isinstance(each, c.EnqueueJobs) for job in each.jobs
-    ]
+    asked = [job.args for each in commands if isinstance(each, c.EnqueueJobs) for job in each.jobs]
+    made = [row.name for row in map(board.ordered.get, asked) if row]
     ids = [each.job_id for each in commands if isinstance(each, c.CompleteJob)]
     done = [board.by_id[job_id].name for job_id in ids if job_id in board.by_id]
     if made:
@@ -182,7 +185,7 @@ def _message(event: StoryEvent, now_ns: int, latency_ns: int, names: Names) -> D
 def _job(row: ShownJob, cluster: AnyPhases, narration: Narration, views: list[NodeView]) -> Data:
     """Describe a job. It is lost if the newest leader lacks the entry that created it."""
     leader: ReplicaNode | None = leader_of(cluster.nodes)
-    store = narration.board.store
+    store = narration.ledger.store
     job: Data = {name: getattr(row, name) for name in ("name", "state", "deliveries", "worker", "token")}
     if leader is not None and row.entry is not None and _lacks(views[leader.id - 1], row.entry, views):
         return job | {"state": "Lost"}

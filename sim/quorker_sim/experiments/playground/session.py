@@ -107,7 +107,7 @@ class Playground:
         with self._running():
             self.cluster = build(self.case, Trace(self.story))
             self.controls = Controls(self.cluster)
-            self.narration = Narration(self.case, self.story, self.cluster, self.controls.instants)
+            self.narration = Narration(self.case, self.story, self.controls.instants)
             self.cluster.start()
             self._perform_due()
 

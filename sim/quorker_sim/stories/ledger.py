@@ -1,0 +1,249 @@
+"""Follows who holds each job, fetch and lock, for the story, the tables and the pictures of a run.
+
+Both engines record the entries that their members commit. The ledger applies those to a job store
+of its own, and compares the store's leases and locks after each entry. So it repeats none of the
+store's rules. Commands and notices only say why a lease has ended.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import StrEnum
+from operator import attrgetter
+from typing import Final, NamedTuple
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, decode_numbered
+from quorker_core.jobs.commands.bounds import BadCommand
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, Reply
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.records.sessions import LeaseKind
+from quorker_core.jobs.store import JobStore
+from quorker_core.member.log_time import batch_in, founding_in, level_in
+from quorker_core.packing import Decoded
+from quorker_core.raft.messages import Entry
+from quorker_sim.stories.facts import CommittedEntry, Facts
+
+REPORTS: Final[dict[type, str]] = {
+    c.CompleteJob: "result",
+    c.FailJob: "failure",
+    c.ReleaseJob: "release",
+    c.AckFetched: "acknowledgement",
+    c.RequeueFetched: "requeue",
+    c.RenewFetched: "renewal",
+    c.ReleaseLock: "release",
+}
+"""Names the commands that a holder sends with its token."""
+KEEPING: Final = ("renewal", "write")  # All other reports end a lease.
+
+
+class Ending(StrEnum):
+    """Says why a lease has ended without a report of its holder."""
+
+    EXPIRED = "lease expires"
+    SESSION_ENDED = "session ends"
+    NOT_RENEWED = "not renewed in time"
+    TAKEN_BACK = "taken back"
+
+
+class Report(NamedTuple):
+    at_ns: int
+    what: str
+    refusal: str  # empty if the store has accepted the report
+
+
+@dataclass(slots=True)
+class Lease:
+    """Describes one grant. Its `kind` is "job", "fetch" or "lock", and its `subject` the job's id or
+    the lock's resource. A timed lease has a deadline of its own, beside that of its session."""
+
+    kind: str
+    subject: str
+    token: int
+    session: int
+    from_ns: int
+    is_timed: bool
+    to_ns: int | None = None
+    ending: Ending | None = None
+    reason: str = ""  # for which it was taken back
+    reports: list[Report] = field(default_factory=list[Report])
+
+    @property
+    def what(self) -> str:
+        """Return the name under which its holder's events have the lease."""
+        return {"fetch": "the fetch of ", "lock": "lock "}.get(self.kind, "") + self.subject
+
+
+class Answered(NamedTuple):
+    """Holds a client's command, or one call of its transaction, with the value or the refusal."""
+
+    session: int
+    command: c.Command
+    value: Decoded
+    refusal: str
+
+
+@dataclass(slots=True)
+class Changes:
+    """Lists what one entry has done. `jobs` has the new, the changed and the running jobs.
+    `repeats` has the commands that the store had already applied, and did not apply again."""
+
+    committed: CommittedEntry
+    jobs: list[Job] = field(default_factory=list[Job])
+    commands: list[Answered] = field(default_factory=list[Answered])
+    repeats: list[Answered] = field(default_factory=list[Answered])
+    reports: list[tuple[Lease, Report]] = field(default_factory=list[tuple[Lease, Report]])
+    lost: list[Lease] = field(default_factory=list[Lease])
+    granted: list[Lease] = field(default_factory=list[Lease])
+
+
+class Ledger:
+    """Applies the committed entries of a run, and keeps each lease by its token."""
+
+    def __init__(self, facts: Facts) -> None:
+        self.store = JobStore()
+        self.leases: dict[int, Lease] = {}
+        self.sessions: dict[int, c.OpenSession] = {}  # also those that have ended
+        self.expired: set[int] = set()  # sessions
+        self.position = 0  # in `facts.committed`
+        self._facts = facts
+        self._held: set[int] = set()
+        self._tokens: dict[object, int] = {}  # of locks, by their ticket or by their resource and owner
+        self._replies: dict[tuple[int, int], Reply] = {}  # by session and sequence number
+
+    def holder(self, session: int) -> str:
+        """Return the name of a session."""
+        return self.sessions[session].name if session in self.sessions else ""
+
+    def worker(self, session: int) -> int:
+        """Return the number of the scenario's client that has a session, or 0. A client in the
+        process of a real member uses the session of that member, which has the same number."""
+        found = re.fullmatch(r"(?:c|node-)(\d+)", self.holder(session))
+        return int(found[1]) if found else 0
+
+    def apply_all(self) -> Ledger:
+        while self.position < len(self._facts.committed):
+            self.apply_next()
+        return self
+
+    def apply_next(self) -> Changes:
+        """Apply the entry at `position`. It changes nothing in a run without a job store."""
+        changes = Changes(self._facts.committed[self.position])
+        if (snapshot := self._facts.stores.get(self.position)) is not None:
+            self.store = JobStore.restore([snapshot]) if snapshot else JobStore()
+            self.store.history.assume_empty()
+        self.position += 1
+        entry = changes.committed.entry
+        if not self._facts.stores:
+            return changes
+        if level := level_in(entry):
+            self.store.raise_level(entry.index, level, founding_in(entry))
+        elif batch := batch_in(entry):
+            outcome = self.store.apply(entry.index, batch)
+            changes.jobs = sorted(self.store.jobs.recent.values(), key=attrgetter("created"))
+            self.store.jobs.pack()  # Only the running jobs stay recent.
+            self.expired.update(each.session for each in outcome.notices if each.payload == "expired")
+            self._read_commands(changes, outcome)
+            self._read_reports(changes)
+            self._compare(changes, outcome)
+        return changes
+
+    def _read_commands(self, changes: Changes, outcome: ApplyResult) -> None:
+        replies = {(session, seq): reply for session, seq, reply in reversed(outcome.replies)}
+        for session, seq, command in commands_in(changes.committed.entry):
+            if (reply := replies.get((session, seq))) is None:  # It waits for a job from the history.
+                continue
+            if isinstance(command, c.OpenSession) and not reply[0]:
+                self.sessions[reply[1]] = command
+            elif not session:
+                continue
+            first = self._replies.get((session, seq))
+            if first is None or (not reply[0] and reply != first):
+                self._replies[session, seq] = reply
+                changes.commands += _with_calls(session, command, reply)
+            elif not first[0]:
+                changes.repeats.append(Answered(session, command, first[1], ""))
+
+    def _read_reports(self, changes: Changes) -> None:
+        for answered in changes.commands:
+            for token, what, refusal in self._reports_in(answered):
+                if lease := self.leases.get(token):
+                    lease.reports.append(Report(changes.committed.at_ns, what, refusal))
+                    changes.reports.append((lease, lease.reports[-1]))
+
+    def _reports_in(self, answered: Answered) -> Iterator[tuple[int, str, str]]:
+        _, command, value, refusal = answered
+        refusal = refusal or ("lease_lost" if value is False else "")
+        match command:
+            case c.CompleteJobs():
+                for each in command.tokens:
+                    yield command.base + each, "result", refusal or ("lease_lost" if each in value else "")
+            case c.Transaction():
+                fences = [each for each in command.preconditions if isinstance(each, c.LockHeld)]
+                yield from ((each.token, "write", refusal) for each in fences)
+            case c.TryLock() if value:
+                yield value, "renewal", ""
+            case c.Unlock():
+                yield self._tokens.get((command.resource, command.owner), 0), "release", refusal
+            case _:
+                if what := REPORTS.get(type(command)):
+                    token = getattr(command, "token", 0)
+                    yield self._tokens.get(token, token), what, refusal
+
+    def _compare(self, changes: Changes, outcome: ApplyResult) -> None:
+        """Find the leases that the entry has ended and granted."""
+        at_ns, locks = changes.committed.at_ns, {lock.token: lock for lock in self.store.locks.values()}
+        before, self._held = self._held, {*self.store.leases, *locks}
+        for lease in map(self.leases.__getitem__, sorted(before - self._held)):
+            lease.to_ns = at_ns
+            if all(each.refusal or each.what in KEEPING for each in lease.reports):
+                lease.ending, lease.reason = self._ending(lease, outcome)
+                changes.lost.append(lease)
+        # The store does not keep the session of a lock that has an owner.
+        askers = {each.value: each.session for each in changes.commands if type(each.command) is c.TryLock}
+        for token in sorted(self._held - before):
+            if lock := locks.get(token):
+                self._tokens[lock.ticket or (lock.resource, lock.owner)] = token
+                session = askers.get(token, lock.session)
+                lease = Lease("lock", lock.resource, token, session, at_ns, lock.expires_lt > 0)
+            else:
+                held = self.store.leases[token]
+                is_fetch = held.kind is LeaseKind.FETCHED
+                lease = Lease(
+                    "fetch" if is_fetch else "job", held.job_id, token, held.session, at_ns, is_fetch
+                )
+            self.leases[token] = lease
+            changes.granted.append(lease)
+
+    def _ending(self, lease: Lease, outcome: ApplyResult) -> tuple[Ending | None, str]:
+        """Return why a lease has ended, or None if another command has moved its job."""
+        if lease.kind == "lock" and lease.is_timed:
+            return Ending.NOT_RENEWED, ""
+        for session, _, news in outcome.notices:
+            if isinstance(news, Cancellation) and news.token == lease.token:
+                return Ending.TAKEN_BACK, news.reason
+            if isinstance(news, str) and session == lease.session:
+                return Ending.EXPIRED if news == "expired" else Ending.SESSION_ENDED, ""
+        is_lost = any(job.id == lease.subject for job, _ in self.store.failed_attempts)
+        return Ending.NOT_RENEWED if lease.is_timed and is_lost else None, ""
+
+
+def _with_calls(session: int, command: c.Command, reply: Reply) -> Iterator[Answered]:
+    """Yield a command with its answer, and then each call in it."""
+    value: Decoded = None if reply[0] else reply[1]
+    refusal = reply[1] if reply[0] else ""
+    yield Answered(session, command, value, refusal)
+    for position, call in enumerate(command.ops if isinstance(command, c.Transaction) else ()):
+        yield Answered(session, call, None if refusal else value[position], refusal)
+
+
+def commands_in(entry: Entry) -> Iterator[tuple[int, int, c.Command]]:
+    """Yield each well-formed command of an entry, after its session and its sequence number."""
+    with suppress(BadEntry):
+        for group in map(decode_group, decode_entry(batch_in(entry)).groups):
+            for seq, wire in decode_numbered(group.commands):
+                with suppress(BadCommand):
+                    yield group.session, seq, c.decode(wire)

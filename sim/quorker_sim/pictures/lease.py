@@ -73,7 +73,7 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
         _draw_bar(axes, lease, row + 0.38, last_ns, char_ms, is_last=lease is leases[-1])
         _draw_reports(axes, lease, row + 0.38, char_ms)
         if lease.token in work:
-            texts = ["the worker believes that it holds it", "believed"]
+            texts = ["uses the lock", "uses"] if lease.kind == "lock" else ["runs the job", "runs"]
             _draw_span(axes, work[lease.token], row + 0.62, window, char_ms, texts=texts, color=c.BLUE)
         for span in _troubles(story, spans, story.facts.homes.get(lane, lane)):
             texts = [f"the worker is {span.kind}", span.kind]

@@ -84,9 +84,10 @@ class CommittedLog:
             return
         core, conf_state = self._told.get(raft.node_id, (None, None))
         self._told[raft.node_id] = raft, raft.conf_state
-        story.observe(raft.node_id, raft.term, raft.commit_index)
         if core is not raft:  # What a crash has lost is no step of the new process.
+            story.observe_start(raft.node_id, raft.term, raft.commit_index)
             return
+        story.observe(raft.node_id, raft.term, raft.commit_index)
         if change and change.terms[:1] == (IN_SNAPSHOT,):
             site.tell(lane, EventKind.SNAPSHOT, f"installs a snapshot to {raft.log.first_index - 1}")
         elif change and change.dropped:

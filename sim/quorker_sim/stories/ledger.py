@@ -57,8 +57,8 @@ class Report(NamedTuple):
 
 @dataclass(slots=True)
 class Lease:
-    """Describes one grant. Its `kind` is "job", "fetch" or "lock", and its `subject` the job's id or
-    the lock's resource. A timed lease has a deadline of its own, beside that of its session."""
+    """Describes one grant. Its `kind` is "job", "fetch" or "lock", and its `subject` the job's id
+    or the lock's resource. A timed lease has a deadline of its own, beside that of its session."""
 
     kind: str
     subject: str

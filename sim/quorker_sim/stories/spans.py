@@ -28,7 +28,7 @@ class StorySpan:
 
 
 def spans_of(story: Story) -> list[StorySpan]:
-    """Return all spans, by their start. Those of the jobs that only test the recovery are left out."""
+    """Return all spans, by their start, except those of the jobs that only test the recovery."""
     probes = story.facts.probe_jobs
     spans = _Spans(story.events[-1].at_ns if story.events else 0)
     for event in story.events:

@@ -273,9 +273,12 @@ class Story:
 
     def recovered(self, node_id: int, text: str, term: int, commit_index: int) -> None:
         """Record that a member starts from its disk."""
-        lane = f"n{node_id}"
-        self._terms[lane], self._commits[lane] = term, commit_index
-        self.started(lane, text, term=term)
+        self.observe_start(node_id, term, commit_index)
+        self.started(f"n{node_id}", text, term=term)
+
+    def observe_start(self, node_id: int, term: int, commit_index: int) -> None:
+        """Note the term and the commit index of a new process, which are no events."""
+        self._terms[f"n{node_id}"], self._commits[f"n{node_id}"] = term, commit_index
 
     def started(self, lane: str, text: str, **details: Detail) -> None:
         """Record that a process starts, perhaps after a crash."""

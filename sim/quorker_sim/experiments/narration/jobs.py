@@ -1,5 +1,5 @@
-"""Tells what the committed entries do to each job, fetch and lock. It leaves out the jobs with which
-the simulator tests the recovery.
+"""Tells what the committed entries do to each job, fetch and lock. It leaves out the jobs with
+which the simulator tests the recovery.
 
 Job ids and tokens are too long to compare at a glance. So jobs are named A, B, C, and tokens are
 numbered 1, 2, 3 in their true order.

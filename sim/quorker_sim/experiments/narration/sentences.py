@@ -17,6 +17,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.explain import PROBE
 from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
+from quorker_sim.stories.words import lanes_named
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed
 
@@ -35,6 +36,7 @@ STEPS_DOWN: Final = {
     "leader left the configuration": "it is no longer a voter",
 }
 """Says why a leader steps down, by the situation that the run marks at that moment."""
+KILLS: Final = ("crash", "silent-crash", "client-crash", "power-cut")
 _ANSWER: Final = re.compile(r"<- n\d+ (?:Append|Heartbeat)Response")
 _MEMBERS: Final = re.compile(r"\bn\d+(?:(?:,| and) n\d+)*\b")
 
@@ -78,6 +80,7 @@ class Narration:
         self._roles: dict[str, str] = {}
         self._terms: dict[str, object] = {}  # in which each member took its role
         self._committed_at: dict[int, int] = {}  # how many entries were committed when each fault began
+        self._kills: dict[str, StoryEvent] = {}  # for each real process, the told event that will end it
         self._configurations: set[str] = set()
         self._restarted: list[str] = []  # the members that the last sentence says have started
 
@@ -157,8 +160,7 @@ class Narration:
             case EventKind.FAULT | EventKind.FAULT_END | EventKind.PHASE:
                 self._on_fault(event)
             case EventKind.CRASH if not any(self._is_told_crash(cause) for cause in event.causes):
-                verb = "stops" if event.text.startswith(("stops", "ends")) else "crashes"
-                self._say(sentence_of(f"{event.lane} {verb}"), "warn")
+                self._on_crash(event)
             case EventKind.START:
                 self._on_start(event)
             case EventKind.LET_GO:
@@ -197,6 +199,8 @@ class Narration:
             self._say(f"The planned fault `{event.details['fault']}` has no effect.", "warn")
         elif event.kind is EventKind.FAULT:
             self._committed_at[event.number] = self.ledger.position
+            if self._case.real and event.details["fault"] in KILLS:
+                self._kills.update(dict.fromkeys(lanes_named(words) or self._roles, event))
             self._say(sentence_of(words or event.text), "action")
         elif event.kind is EventKind.FAULT_END and self._start_of(event).details.get("ends"):
             began = self._start_of(event)
@@ -218,6 +222,17 @@ class Narration:
         return event.at_ns == self._at_ns and bool(
             re.search("killed|crashes|lose power|fails|dies in", event.text)
         )
+
+    def _on_crash(self, event: StoryEvent) -> None:
+        """Tell of a crash, unless its fault has just done so."""
+        fault = self._kills.pop(event.lane, None)
+        if fault is None:
+            verb = "stops" if event.text.startswith(("stops", "ends")) else "crashes"
+            self._say(sentence_of(f"{event.lane} {verb}"), "warn")
+        elif fault.at_ns < event.at_ns:
+            what = "power cut" if fault.details["fault"] == "power-cut" else f"crash of {event.lane}"
+            self._say(sentence_of(f"the {what} takes effect now, after waiting for a disk write"), "warn")
+            self._kills = {lane: event if each is fault else each for lane, each in self._kills.items()}
 
     def _on_start(self, event: StoryEvent) -> None:
         """Tell of a restart. Members that start together share one sentence."""

@@ -33,14 +33,12 @@ from quorker_sim.stories.explain import OUTLINE_MAX, PROBE, outlined
 from quorker_sim.stories.logs import logs_at
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import EventKind, Story
-from quorker_sim.stories.words import shortened
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.phrases import counted, listed, time_words
 from quorker_sim.world.violation import plain_name
 
 SENTENCES_MAX: Final = 26
-FEW_SUBJECTS: Final = 3  # So few jobs and locks are all followed.
-SUBJECTS_FOLLOWED: Final = 2  # of more
+SUBJECTS_FOLLOWED: Final = 2
 SHORT_LOG: Final = 6  # entries
 PANELS_MAX: Final = 6
 REPEATS_MAX: Final = 4  # of one sort of sentence, in a run that is too long to tell in full
@@ -150,8 +148,10 @@ def _connections(story: Story, narration: Narration) -> Iterator[Sentence]:
     """Tell which member each remote client uses first."""
     firsts = narration.clients.first_members.items()
     remote = [each for each in firsts if each[0] not in story.facts.homes and not PROBE.fullmatch(each[0])]
-    if pairs := [f"{client} uses {member}" for client, member in sorted(remote)]:
-        yield Sentence(0, sentence_of(f"at first, {shortened(pairs)}"), "")
+    if pairs := [
+        f"{client} uses {member}" for client, member in sorted(remote, key=lambda each: int(each[0][1:]))
+    ]:
+        yield Sentence(0, sentence_of(f"at first, {listed(pairs)}"), "")
 
 
 def _stale_reads(ages_ns: Sequence[int]) -> Iterator[str]:
@@ -200,10 +200,10 @@ def _failure_words(call: CallRecord) -> str:
 
 
 def _about_few(sentences: Sequence[Sentence]) -> list[Sentence]:
-    """Of many jobs and locks, keep only those that have had the most kinds of trouble."""
+    """If not all jobs and locks fit, keep only those that have had the most kinds of trouble."""
     steps = [each for each in sentences if each.subject]
     followed = {each.subject for each in steps}
-    if len(followed) > FEW_SUBJECTS:
+    if len(followed) > SUBJECTS_FOLLOWED and sum(not each.is_minor for each in sentences) > SENTENCES_MAX:
         troubles = {(each.subject, _sort_of(each)): None for each in steps if _TROUBLE.search(each.text)}
         followed = {*dict(Counter(subject for subject, _ in troubles).most_common(SUBJECTS_FOLLOWED))}
     shown = [each for each in sentences if not each.subject or each.subject in followed]

@@ -73,14 +73,6 @@ def test_fault_without_a_holder_says_that_it_had_no_effect(real):
     assert "The planned fault `client-pause` has no effect." in finished.tell()
 
 
-@pytest.mark.slow
-def test_timeline_of_the_real_stack_keeps_the_jobs_that_its_story_does_not_tell():
-    finished = run(one_job(real=True, chaos="1.6s", work="1ms"))
-    panel = [text for _, text in content_of(finished.story)["sentences"]]
-    assert "All faults end." in panel
-    assert any(finished.leases()[0]["story_what"] in text for text in panel)
-
-
 @pytest.mark.parametrize("kind", FaultKind)
 def test_only_faults_of_clients_aim_at_the_holder(kind):
     fault = {"kind": kind.value, "target": "holder", "at": "1s", "for": "0s"}

@@ -9,8 +9,8 @@ from typing import Final
 
 from quorker.admin.search import JobSearch, search_page
 from quorker.client.operations import ConnectionHost, run_operation
+from quorker.demo.story import SETTLE_SECONDS, wait_settled
 from quorker.demo.story import read_jobs as read_records
-from quorker.demo.story import wait_settled
 from quorker.demo.verdict import JobRecord
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -42,11 +42,12 @@ def judge_calls(asked: CallOutcomes, records: Mapping[str, JobRecord]) -> tuple[
     return sum(count > 1 for count in made.values()), ghosts + swapped
 
 
-async def settled_jobs(addresses: Iterable[str]) -> dict[str, JobRecord]:
-    """Wait until the cluster has finished its jobs, and return all of them."""
+async def settled_jobs(addresses: Iterable[str], work_seconds: float = 0) -> dict[str, JobRecord]:
+    """Wait until the cluster has finished its jobs, and return all of them. `work_seconds` is how
+    long they may need by themselves."""
     async with open_client([*addresses], name="judge") as connection:
         await connection.query("clock", {}, consistency="linearizable")
-        await wait_settled(connection)
+        await wait_settled(connection, SETTLE_SECONDS + work_seconds)
         return await read_jobs(connection)
 
 

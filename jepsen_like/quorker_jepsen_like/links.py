@@ -129,7 +129,8 @@ class Proxy:
 
 class Proxies:
     """Holds all proxies of a cluster. `between` has one for each direction between two members, and
-    `fronts` has the one through which clients reach each member."""
+    `fronts` has the one through which clients reach each member. For a client that can be cut off,
+    `lines` has one more proxy before each front."""
 
     def __init__(self, addresses: Mapping[int, str]) -> None:
         self.nodes = list(addresses)
@@ -140,9 +141,15 @@ class Proxies:
             if one != other
         }
         self.fronts = {node: Proxy(address) for node, address in addresses.items()}
+        self.lines: dict[int, dict[int, Proxy]] = {}
 
     async def open(self, nursery: trio.Nursery) -> None:
         for link in (*self.between.values(), *self.fronts.values()):
+            await link.open(nursery)
+
+    async def open_lines(self, client: int, nursery: trio.Nursery) -> None:
+        self.lines[client] = {node: Proxy(front.address) for node, front in self.fronts.items()}
+        for link in self.lines[client].values():
             await link.open(nursery)
 
     def seen_by(self, node: int, own: str) -> dict[int, str]:

@@ -73,6 +73,7 @@ class Observations:
     comparison: list[tuple[str, str, str]] = field(default_factory=list[tuple[str, str, str]])
     differences: list[str] = field(default_factory=list[str])
     story: str = ""
+    events: list[str] = field(default_factory=list[str])  # the story of the real run
     voters: int = 3
 
 
@@ -171,6 +172,11 @@ def write_report(directory: Path, title: str, seen: Observations) -> Path:
         "<h2>Latency of all calls</h2>",
         _table(("Call", "Acknowledged", "Failed", "Unknown", "p50 (ms)", "p99 (ms)", "Max (ms)"), latencies),
         "<h2>Checks</h2><pre>" + escape("\n".join(seen.details)) + "</pre>",
+        *(
+            ["<h2>The story of the real run</h2><pre>" + escape("\n".join(seen.events)) + "</pre>"]
+            if seen.events
+            else []
+        ),
         *([f"<h2>The story of the simulated run</h2><pre>{escape(seen.story)}</pre>"] if seen.story else []),
         "<h2>Files</h2>" + ", ".join(f'<a href="{name}">{name}</a>' for name in files),
     ]

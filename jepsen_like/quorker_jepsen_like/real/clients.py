@@ -16,6 +16,7 @@ from typing import Final
 
 import trio
 
+from quorker.demo.ledger import Execution
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import (
     AcquireLock,
@@ -28,15 +29,16 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_core.jobs.commands.new_job import NewJob
 from quorker_core.packing import Decoded
+from quorker_core.session_terms import Resolve
 from quorker_jepsen_like.enqueues import CallOutcomes
 from quorker_jepsen_like.links import Proxies
 from quorker_jepsen_like.real.pace import Stopwatch, TimeScale
 from quorker_jepsen_like.recorded_tasks import recorded_app
 from quorker_sim.cases.case import Case, Op, OpKind
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP, timing_of
 from quorker_sim.clients.ordering import RETRIES
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
-from quorker_sim.stories.calls import FAILED, OK, UNKNOWN, CallRecord
+from quorker_sim.stories.calls import FAILED, OK, SKIPPED, UNKNOWN, CallRecord
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Connection
@@ -57,8 +59,8 @@ class ScenarioClient:
     """Runs a client that reconnects to one of its addresses until its nursery is cancelled. The
     client reads the clocks of `machine`."""
 
-    def __init__(self, name: str, addresses: Sequence[str]) -> None:
-        self.name = name
+    def __init__(self, name: str, addresses: Sequence[str], lease: float = SESSION_SECONDS) -> None:
+        self.name, self._lease = name, lease
         self.machine = REAL
         self.known_jobs: list[str] = []
         self.known_batches: list[str] = []
@@ -81,7 +83,7 @@ class ScenarioClient:
 
     async def _live(self) -> None:
         try:
-            async with open_client(self._addresses, name=self.name, session_ttl=SESSION_SECONDS) as opened:
+            async with open_client(self._addresses, name=self.name, session_ttl=self._lease) as opened:
                 self._connection = opened
                 changed, self._changed = self._changed, trio.Event()
                 changed.set()
@@ -116,7 +118,8 @@ class CallLog:
     check, in which each call counts as a separate process. `timed` has the same items and the
     enqueue calls, each with its time.
 
-    The other fields hold what `verdict.py` needs to know of the operations in `requests.py`."""
+    The other fields hold what `verdict.py` needs to know of the operations in `requests.py` and
+    `scripts.py`."""
 
     asked: CallOutcomes = field(default_factory=CallOutcomes)
     lines: list[HistoryLine] = field(default_factory=list[HistoryLine])
@@ -130,6 +133,11 @@ class CallLog:
     )  # with their batch's jobs
     schedules: dict[str, set[Op]] = field(default_factory=dict[str, set[Op]])  # what was asked of each
     malformed: Counter[bool] = field(default_factory=Counter[bool])  # by whether they were refused
+    holds: dict[int, Execution] = field(default_factory=dict[int, Execution])  # of fetches and locks
+    settled: set[str] = field(default_factory=set[str])  # fetched jobs that were acknowledged
+    miscounted: int = 0
+    skipped: list[tuple[float, str, str]] = field(default_factory=list[tuple[float, str, str]])
+    told: list[tuple[float, str]] = field(default_factory=list[tuple[float, str]])
     _numbers: count[int] = field(default_factory=lambda: count(1))
 
     def number(self) -> int:
@@ -144,7 +152,28 @@ class CallLog:
                 calls[line.process] = CallRecord("", line.function, str(line.value), at_ns)
             else:
                 calls[line.process].end(at_ns, OUTCOMES[line.kind], str(line.value))
-        return [*calls.values()]
+        skipped = (
+            CallRecord("", kind, "", round((moment - began) * SECOND), outcome=SKIPPED, result=why)
+            for moment, kind, why in self.skipped
+        )
+        return [*calls.values(), *skipped]
+
+    def tell(self, sentence: str) -> None:
+        self.told.append((trio.current_time(), sentence))
+
+    def begin(self, function: str) -> Resolve:
+        """Record a call only in `timed`, and return the function that records its answer."""
+        process = self.number()
+
+        def note(kind: LineKind, value: Decoded) -> None:
+            self.timed.append((trio.current_time(), HistoryLine(process, kind, function, value)))
+
+        def resolve(value: Decoded, error: QuorkerError | None) -> None:
+            failure = LineKind.INFO if isinstance(error, Unknown) else LineKind.FAIL
+            note(failure if error else LineKind.OK, value)
+
+        note(LineKind.INVOKE, None)
+        return resolve
 
     async def call(
         self, function: str, argument: object, key: Hashable, answer: Callable[[], Awaitable[object]]
@@ -182,8 +211,10 @@ class ScenarioWorkload:
         self._pace = pace
         self._tasks = recorded_app().tasks
         self._proposals = count()
+        lease = timing_of(case).session_ttl_ms / 1000 if case.timing else SESSION_SECONDS
         self.clients = {
-            number: ScenarioClient(f"c{number}", self._homes(number, links)) for number in self._numbers()
+            number: ScenarioClient(f"c{number}", self._homes(number, links), lease)
+            for number in self._numbers()
         }
 
     def _numbers(self) -> range:
@@ -200,17 +231,22 @@ class ScenarioWorkload:
     async def run(self, started: float, nursery: trio.Nursery) -> None:
         """Perform the case's operations, and wait until every call has returned. The clients keep
         running in `nursery`."""
-        for client in self.clients.values():
-            nursery.start_soon(client.run)
+        self._connect(nursery)
         async with trio.open_nursery() as calls:
             for op in self._case.ops:
                 if op.kind not in OF_MEMBERSHIP:  # The nemesis changes the membership.
                     calls.start_soon(self.perform, op, started)
 
+    def _connect(self, nursery: trio.Nursery) -> None:
+        for client in self.clients.values():
+            nursery.start_soon(client.run)
+
     async def perform(self, op: Op, started: float) -> None:
         """Perform an operation at its time, which counts from `started`."""
         await self._stopwatch.sleep_until(started + self._pace.seconds(op.at_ns))
-        client = self.clients[op.node]
+        await self._perform_now(op, self.clients[op.node])
+
+    async def _perform_now(self, op: Op, client: ScenarioClient) -> None:
         await client.ask(partial(self._ask, op, client))
 
     async def _ask(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
@@ -281,8 +317,7 @@ class ScenarioWorkload:
 
     def _new_job(self, op: Op) -> NewJob:
         """Return a job whose tag is a new number."""
-        jobs = self._case.jobs
-        work_ms = BARE_JOB_MS if jobs is None else jobs.work_ms
+        work_ms = op.work_ms or (self._case.jobs.work_ms if self._case.jobs else BARE_JOB_MS)
         task = self._tasks["poison" if op.poison else "deliver"].using(tags=[str(self.record.number())])
         job = task.new_job(self._pace.seconds(work_ms * MS), b"")
         return job._replace(

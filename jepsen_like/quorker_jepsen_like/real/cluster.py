@@ -5,9 +5,10 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Mapping, Sequence
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Final
 
 import trio
@@ -20,7 +21,7 @@ from quorker_jepsen_like.processes import ProcessCluster
 from quorker_jepsen_like.real.machine import POWER_CUT, PROGRAM, SETTINGS, Controls
 from quorker_jepsen_like.real.pace import Stopwatch
 from quorker_jepsen_like.waiting import poll, wait_until
-from quorker_sim.cases.case import QUEUES
+from quorker_sim.cases.case import QUEUES, JobsKnobs
 from quorker_transport.client.client import open_client
 from quorker_transport.connection import Status
 
@@ -38,60 +39,90 @@ class LinkedCluster(ProcessCluster):
     `damaged` do so if they refuse to start otherwise, as their error tells operators to.
 
     `config` has values for fields of `NodeConfig`. `client_controls` has the clocks of the clients
-    that have their own.
+    that have their own. `knobs` is set if the clients make their calls in their own processes. A
+    killed process is started `lead_seconds` early, and waits, so that it returns on time.
     """
 
     def __init__(self, directory: Path, voters: int, spares: int = 0, seed: int = 0) -> None:
         super().__init__(directory, voters + spares, options=("--queues", ",".join(QUEUES)))
         self._seed = seed
         self._log_level = "info"
-        self._all = self.addresses
-        self._founders = {node: self._all[node] for node in range(1, voters + 1)}
+        self.all_addresses = self.addresses
+        self._founders = {node: self.all_addresses[node] for node in range(1, voters + 1)}
         self.addresses = dict(self._founders)
-        self.links = Proxies(self._all)
-        self.controls = {node: Controls(directory / f"n{node}.orders") for node in self._all}
+        self.links = Proxies(self.all_addresses)
+        self.controls = {node: Controls(directory / f"n{node}.orders") for node in self.all_addresses}
         self.client_controls: dict[int, Controls] = {}
-        self.working = set(self._all)
+        self.working = set(self.all_addresses)
         self.forgetful: set[int] = set()
         self.damaged: set[int] = set()
-        self.config: dict[str, int] = {}
+        self.config: dict[str, object] = {}
+        self.knobs: JobsKnobs | None = None
+        self.lead_seconds = 0.0
         self.stopwatch = Stopwatch()
         self._held: Counter[int] = Counter()
-        self._locks = {node: trio.Lock() for node in self._all}
+        self._locks = {node: trio.Lock() for node in self.all_addresses}
 
     def seen_by(self, node: int) -> Mapping[int, str]:
         return self._founders
 
     def arguments(self, node: int) -> list[str]:
-        arguments = [*super().arguments(node), "--workers", SLOTS if node in self.working else "0"]
+        work = self.work_options(node) if node in self.working else ("--workers", "0")
+        arguments = [*super().arguments(node), *work]
         if node not in self._founders:
             position = arguments.index("--members")
             others = [address for each, address in self.addresses.items() if each != node]
             arguments[position : position + 2] = "--join", ",".join(others)
         return [*arguments, "--rejoin"] if node in self.forgetful else arguments
 
+    def work_options(self, client: int) -> Sequence[str]:
+        if (knobs := self.knobs) is None:
+            return "--workers", SLOTS
+        slots = knobs.slots if knobs.clients - client >= knobs.visitors else 0
+        return "--workers", str(slots), "--shutdown-timeout", str(knobs.grace_ms / 1000)
+
+    def agent_path(self, client: int) -> Path:
+        return Path(self._sockets, f"c{client}")
+
+    def routes(self, seen: Mapping[int, str]) -> dict[str, str]:
+        """Return the proxy in `seen` for the port of each member."""
+        return {address.rpartition(":")[2]: seen[node] for node, address in self.all_addresses.items()}
+
     def program(self, node: int) -> Sequence[str]:
         return PROGRAM
 
     def environment(self, node: int) -> Mapping[str, str]:
-        seen = self.links.seen_by(node, self._all[node])
-        routes = {address.rpartition(":")[2]: seen[other] for other, address in self._all.items()}
-        devices = {"seed": f"{self._seed} {node}", "address": self._all[node], "routes": routes}
+        routes = self.routes(self.links.seen_by(node, self.all_addresses[node]))
+        devices = {"seed": f"{self._seed} {node}", "address": self.all_addresses[node], "routes": routes}
         settings = {"controls": str(self.controls[node].path), "devices": devices, "config": self.config}
+        if self.knobs and node in self.working:
+            settings["agent"] = str(self.agent_path(node))
         return {**super().environment(node), SETTINGS: json.dumps(settings)}
 
     @asynccontextmanager
     async def network(self) -> AsyncGenerator[None]:
         """Run the proxies during the block. `background` takes more tasks that last as long."""
-        async with trio.open_nursery() as self.background:
-            await self.links.open(self.background)
-            yield
-            self.background.cancel_scope.cancel()
+        with TemporaryDirectory() as self._sockets:  # private, and with a short path
+            async with trio.open_nursery() as self.background:
+                await self.links.open(self.background)
+                yield
+                self.background.cancel_scope.cancel()
 
     # ------------------------------------------------------------------ processes
 
-    async def start(self, node: int) -> None:
-        with self.stopwatch.held():
+    @contextmanager
+    def starting(self, controls: Controls, due: float) -> Generator[None]:
+        """Keep the process that starts in the block off until `due`, and hold the stopwatch for as
+        long as it is late."""
+        controls.stay_off(max(0, due - trio.current_time()))
+        self.background.start_soon(self.stopwatch.hold_between, due, started := trio.Event())
+        try:
+            yield
+        finally:
+            started.set()
+
+    async def start(self, node: int, due: float = -math.inf) -> None:
+        with self.starting(self.controls[node], due):
             try:
                 await super().start(node)
             except MemberNotStarted as error:
@@ -101,19 +132,27 @@ class LinkedCluster(ProcessCluster):
                 await super().start(node)
         self.forgetful.discard(node)
 
-    async def crash(self, node: int, seconds: float, meanwhile: Callable[[], object] = lambda: None) -> None:
-        """Kill a member, call `meanwhile`, and restart the member when all its overlapping crashes
-        are over."""
+    async def crash(
+        self,
+        node: int,
+        seconds: float,
+        meanwhile: Callable[[], object] = lambda: None,
+        *,
+        gently: bool = False,
+    ) -> None:
+        """Kill or `gently` stop a member, call `meanwhile`, and restart the member when all its
+        overlapping crashes are over."""
         self._held[node] += 1
+        due = trio.current_time() + seconds
         async with self._locks[node]:
             if node in self._processes:
-                await self.kill(node)
+                await (self.stop(node) if gently else self.kill(node))
             meanwhile()
-        await trio.sleep(seconds)
+        await trio.sleep_until(due - self.lead_seconds)
         self._held[node] -= 1
         async with self._locks[node]:
             if not self._held[node] and node in self.addresses and node not in self._processes:
-                await self.start(node)
+                await self.start(node, due)
 
     async def freeze_in_sync(self, nodes: Sequence[int], seconds: float) -> int:
         """Wait until one of these members has frozen in the middle of a sync, at most for
@@ -152,9 +191,9 @@ class LinkedCluster(ProcessCluster):
     async def add(self, node: int, *, stays_learner: bool = False) -> None:
         """Start a spare, and add it to the cluster. Raises `Rejected` if its id was used before."""
         if node not in self._founders and not self.log_path(node).exists():
-            self.addresses[node] = self._all[node]
+            self.addresses[node] = self.all_addresses[node]
             await self.start(node)
-        change = MemberChange(Action.ADD, node, self._all[node], stays_learner)
+        change = MemberChange(Action.ADD, node, self.all_addresses[node], stays_learner)
         await self.change(
             change, lambda status: node in (status.learners if stays_learner else status.members)
         )

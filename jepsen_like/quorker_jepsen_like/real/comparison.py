@@ -6,12 +6,13 @@ import math
 from collections import Counter
 from collections.abc import Sequence
 from itertools import groupby
+from typing import Final
 
-from quorker_jepsen_like.real.pace import LEASE_SECONDS, TIMING, TimeScale
+from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.verdict import RealVerdict
 from quorker_jepsen_like.report import NO_EFFECT, Observations
 from quorker_sim.cases.case import Case, OpKind
-from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.cases.real_stack import OF_MEMBERSHIP, timing_of
 from quorker_sim.experiments.experiment import Run
 from quorker_sim.stories.calls import (
     FAILED,
@@ -23,6 +24,29 @@ from quorker_sim.stories.calls import (
     longest_wait_ns,
 )
 from quorker_sim.world.phrases import time_words
+
+WITH_TIMING: Final = (
+    (
+        "The real cluster has its leader and its sessions before the scenario begins. So leases are renewed "
+        "at other moments, and another worker may get a job."
+    ),
+    "An election starts after a random time of one to two election timeouts, and may have another winner.",
+    "The scenario's time stands still while a real process returns late, or a fault waits for its target.",
+)
+WITHOUT_TIMING: Final = (
+    (
+        "The real cluster has a leader before the scenario begins. It may be another member than in the "
+        "simulator, so a fault may hit other clients."
+    ),
+    (
+        "A real client waits for a connection before it makes a call. Only its calls that create jobs, "
+        "take locks or use registers are counted."
+    ),
+    (
+        "The scenario's time stands still while a real process starts, or while a fault waits for its "
+        "target. So a crash lasts longer than planned, and clients begin no calls in that extra time."
+    ),
+)
 
 
 def compare(
@@ -81,27 +105,19 @@ def _duration(ns: float, stretch: float, endless: str) -> str:
     return time_words(int(ns)) + scaled
 
 
+def timing_words(case: Case, pace: TimeScale) -> str:
+    timing = timing_of(case)
+    scale = "not scaled" if pace.stretch == 1 else f"multiplied by {pace.stretch:.2f}"
+    return (
+        f"The scenario's times are {scale}. Real members have an election timeout of "
+        f"{timing.election_ms} ms, and workers have leases of {timing.session_ttl_ms / 1000:g} s."
+    )
+
+
 def differences(case: Case, pace: TimeScale) -> list[str]:
     """Return the reasons why the two runs of this case may have other counts."""
-    found = [
-        (
-            f"The scenario's times are multiplied by {pace.stretch:.2f}. Real members have an election timeout "
-            f"of {TIMING.election_ms} ms, and their workers have leases of {LEASE_SECONDS:g} s."
-        ),
-        (
-            "The real cluster has a leader before the scenario begins. It may be another member than in the "
-            "simulator, so a fault may hit other clients."
-        ),
-        (
-            "A real client waits for a connection before it makes a call. Only its calls that create jobs, "
-            "take locks or use registers are counted."
-        ),
-        (
-            "The scenario's time stands still while a real process starts, or while a fault waits for its "
-            "target. So a crash lasts longer than planned, and clients begin no calls in that extra time."
-        ),
-        "After the faults, each real member gets one more job, which only the checks count.",
-    ]
+    found = [timing_words(case, pace), *(WITH_TIMING if case.timing and case.jobs else WITHOUT_TIMING)]
+    found.append("After the faults, each real member gets one more job, which only the checks count.")
     if any(op.kind in (OpKind.PROPOSE, OpKind.READ) for op in case.ops):
         found.append(
             "A simulated proposal or read is tried once, inside a member. Real clients enqueue jobs and use "

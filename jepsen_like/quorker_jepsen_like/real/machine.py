@@ -12,14 +12,17 @@ from __future__ import annotations
 
 import errno
 import json
+import math
 import os
 import signal
 import socket
 import sys
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from importlib import import_module
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -28,10 +31,13 @@ from unittest.mock import patch
 
 import trio
 
-from quorker import application
-from quorker.connection_context import open_member
+from quorker import application, connection_context
+from quorker.connection_context import attach, open_member
 from quorker.members.local_members import run_member
+from quorker.values import checks
 from quorker_core.disk.filesystem import SECTOR_BYTES, TEMPORARY, DiskFull, FileSystem
+from quorker_jepsen_like.real.agent import serving
+from quorker_transport.connection import Connection
 from quorker_transport.directory.disk import lock_directory
 from quorker_transport.machine import REAL, LockedDirectory, Machine, running_on
 from quorker_transport.member.config import NodeConfig
@@ -42,6 +48,7 @@ PROGRAM: Final = (sys.executable, "-c", f"from {__name__} import run; raise Syst
 SETTINGS: Final = "QUORKER_CHAOS_MACHINE"
 POWER_CUT: Final = "power-cut"
 STALL_POLL_SECONDS: Final = 0.01
+PRELOADED: Final = ("cyclopts", "quorker.worker.worker", "quorker_transport.member.shared_member")
 
 
 class Drift(NamedTuple):
@@ -68,6 +75,7 @@ class Orders(NamedTuple):
     disk: str = ""
     amount: float = 0
     loses_power: bool = False
+    off_until_ns: int = 0  # A new process waits for this true monotonic time before it connects.
 
 
 class Controls:
@@ -106,6 +114,9 @@ class Controls:
     def cut_power(self, *, soon: bool) -> None:
         self._effect_path(POWER_CUT).unlink(missing_ok=True)
         self._give(loses_power=soon)
+
+    def stay_off(self, seconds: float) -> None:
+        self._give(off_until_ns=REAL.monotonic_ns() + round(seconds * 1e9))
 
     def effect(self, fault: str) -> int:
         """Return 0 until a fault has hit the disk, and then 1 or the bytes that are lost."""
@@ -184,7 +195,8 @@ def run() -> int:
     """Run a member or a worker. This is the entry point of its process.
 
     The settings of a member have `devices`, and in `config` the fields of `NodeConfig` that no
-    option of `quorker node` sets.
+    option of `quorker node` sets. A process that makes the calls of a client has `agent`, which is
+    the path of a socket.
     """
     settings = json.loads(os.environ[SETTINGS])
     controls = Controls(Path(settings["controls"]))
@@ -193,9 +205,25 @@ def run() -> int:
     def open_configured(app: application.App, config: NodeConfig, *more: Any) -> object:
         return open_member(app, replace(config, **settings["config"]), *more)
 
+    @asynccontextmanager
+    async def attach_agent(
+        app: application.App, connection: Connection, *more: Any, **named: Any
+    ) -> AsyncGenerator[object]:
+        async with (
+            attach(app, connection, *more, **named) as opened,
+            serving(connection, Path(settings["agent"])),
+        ):
+            yield opened
+
+    if controls.orders.off_until_ns > REAL.monotonic_ns():
+        for name in PRELOADED:
+            import_module(name)
+        time.sleep(max(0, controls.orders.off_until_ns - REAL.monotonic_ns()) / 1e9)
     with (
         running_on(replace(controls.machine(), devices=devices)),
         patch.object(application, "open_member", open_configured),
+        patch.object(connection_context, "attach", attach_agent if "agent" in settings else attach),
+        patch.object(checks, "LEASE_SECONDS", (0, math.inf)),  # The runner warns of a short lease.
     ):
         return run_member()
 

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Final, TypeAlias
 
 import trio
 
+from quorker.demo.ledger import Execution
 from quorker_core.errors import Rejected
 from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.links import Proxy
@@ -26,8 +27,8 @@ from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
 from quorker_jepsen_like.report import NO_EFFECT, Injected
 from quorker_jepsen_like.waiting import poll
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, by_time
-from quorker_sim.cases.fault_rules import length_of
-from quorker_sim.cases.fault_table import OF_NO_MEMBER
+from quorker_sim.cases.fault_rules import length_of, struck_client
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.world.clock import STOPPED_PPM
@@ -47,7 +48,8 @@ class RealNemesis:
     """Injects the faults of a plan, and makes the changes of the membership.
 
     `struck` counts by kind those that took effect, and `missed` those that did not, such as the
-    freeze of a process that was down. `log` has each of them with its times.
+    freeze of a process that was down. `log` has each of them with its times. `holds` is a live view
+    of the fetches and locks that clients have held.
     """
 
     def __init__(
@@ -57,6 +59,7 @@ class RealNemesis:
         workers: Mapping[int, SupervisedWorker],
         case: Case,
         pace: TimeScale,
+        holds: Iterable[Execution] = (),
     ) -> None:
         self.struck: Counter[str] = Counter()
         self.missed: Counter[str] = Counter()
@@ -68,6 +71,7 @@ class RealNemesis:
         self._workers = workers
         self._case = case
         self._pace = pace
+        self._holds = holds
         self._power = trio.Lock()
         self.handlers = self._handlers()
 
@@ -86,8 +90,11 @@ class RealNemesis:
             if not fault.client:
                 self.missed[fault.kind] += 1
                 return
+        elif fault.kind in OF_CLIENTS and self._cluster.knobs:
+            fault = replace(fault, client=struck_client(fault, self._cluster.knobs))
         is_in_member = self._case.jobs is not None and 0 < fault.client <= self._case.jobs.colocated
-        kind = K(fault.kind.removeprefix("client-")) if is_in_member else fault.kind
+        is_of_member = is_in_member and fault.kind is not K.CLIENT_ISOLATE
+        kind = K(fault.kind.removeprefix("client-")) if is_of_member else fault.kind
         target = fault.client or await self._target(fault)
         role = "client" if kind.startswith("client-") else "member"
         is_everywhere = role == "member" and kind in OF_NO_MEMBER
@@ -124,7 +131,7 @@ class RealNemesis:
         simulated one."""
 
         async def ask() -> int | None:
-            return await trio.to_thread.run_sync(job_holder, self._cluster.ledger)
+            return await trio.to_thread.run_sync(job_holder, self._cluster.ledger, [*self._holds])
 
         with self._cluster.stopwatch.held(), trio.move_on_after(ELECTION_SECONDS):
             return await poll(ask, "a worker runs a job", math.inf)
@@ -135,12 +142,14 @@ class RealNemesis:
         of_members, of_clients = self._cluster.controls, self._cluster.client_controls
         return {
             K.CRASH: lambda node, fault: self._cluster.crash(node, self._length(fault)),
+            K.STOP: lambda node, fault: self._cluster.crash(node, self._length(fault), gently=True),
             K.POWER_CUT: self._power_cut,
             K.PAUSE: lambda node, fault: self._pause(node, self._length(fault)),
             K.SLOW_NODE: self._slow_node,
             K.TRANSFER: self._transfer,
             K.CLIENT_CRASH: self._client_crash,
             K.CLIENT_PAUSE: self._client_pause,
+            K.CLIENT_ISOLATE: self._client_isolate,
             **dict.fromkeys(PARTITIONS, self._cut),
             K.FLAPPING: self._flapping,
             K.CLOG: lambda node, fault: self._clog(links.of(links.around(node)), self._length(fault)),
@@ -245,6 +254,13 @@ class RealNemesis:
     async def _cut(self, node: int, fault: Fault) -> None:
         pairs = links_cut_by(fault, node, self._links.nodes, self._case.seed)
         await self._cut_for(self._links.of(pairs), self._length(fault))
+
+    async def _client_isolate(self, number: int, fault: Fault) -> None:
+        links = self._links
+        if number in links.lines:
+            await self._cut_for([*links.lines[number].values()], self._length(fault))
+        else:
+            await self._cut_for([*links.of(links.around(number)), links.fronts[number]], self._length(fault))
 
     async def _cut_for(self, links: list[Proxy], seconds: float) -> None:
         for link in links:

@@ -12,6 +12,7 @@ import trio
 
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case
+from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.world.kernel import MS
 
 CHAOS_SECONDS_MAX: Final = 10.0
@@ -35,7 +36,10 @@ class TimeScale:
 def pace_of(case: Case, chaos_seconds_max: float | None = None) -> TimeScale:
     """Return the time scale at which a real run lasts as many election timeouts as the simulated
     one, but at most `CHAOS_SECONDS_MAX`. If a fault outlasts a lease in the simulator, the scale
-    lets it outlast a real lease too. `chaos_seconds_max` limits every run."""
+    lets it outlast a real lease too. `chaos_seconds_max` limits every run. Apart from that, a case
+    with `timing` is not scaled."""
+    if case.timing:
+        return TimeScale(min(1, (chaos_seconds_max or math.inf) * 1e9 / case.chaos_ns))
     stretch = TIMING.election_ms / case.raft.election_ms
     if lease_stretch := stretch_for_leases(case):
         stretch = max(stretch, lease_stretch)
@@ -51,7 +55,7 @@ def stretch_for_leases(case: Case) -> float:
     jobs = case.jobs
     if jobs is None or all(fault.for_ns < jobs.ttl_ms * MS for fault in case.plan):
         return 0
-    return TIMING.session_ttl_ms / jobs.ttl_ms
+    return timing_of(case).session_ttl_ms / jobs.ttl_ms
 
 
 class Stopwatch:
@@ -82,6 +86,13 @@ class Stopwatch:
             if not self._holders:
                 self._behind += trio.current_time() - self._held_at
                 self._released.set()
+
+    async def hold_between(self, moment: float, end: trio.Event) -> None:
+        """Hold the stopwatch from this time of trio's clock until `end`, unless that is earlier."""
+        with trio.move_on_at(moment):
+            await end.wait()
+        with self.held():
+            await end.wait()
 
     async def sleep_until(self, moment: float) -> None:
         await trio.lowlevel.checkpoint()

@@ -3,6 +3,7 @@ commands. `verdict.py` checks their outcomes."""
 
 from __future__ import annotations
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
 from itertools import count
@@ -37,7 +38,7 @@ class FullWorkload(ScenarioWorkload):
     ) -> None:
         super().__init__(case, links, pace, stopwatch)
         self._strange = count()
-        self._requests = {
+        self._requests: dict[OpKind, Callable[[Op, ScenarioClient, Connection], Awaitable[None]]] = {
             K.BRIEF: self._brief,
             K.BATCH: self._batch,
             K.JOIN: self._join,

@@ -1,5 +1,6 @@
 """Runs scenarios of the simulator on real processes, sockets, disks and clocks.
 
+    quorker sim run partition-leader --processes
     python -m quorker_jepsen_like.real.run partition-leader [--seed 7] [--report runs]
     python -m quorker_jepsen_like.real.run --all
 
@@ -15,35 +16,45 @@ import sys
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property, partial
 from pathlib import Path
+from typing import Final, cast
 
 import trio
 
 from quorker.demo.ledger import read_ledger
+from quorker.values.checks import LEASE_SECONDS
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.jobs.commands.catalogue import SetLimits
 from quorker_core.jobs.records.limits import StoreLimits
+from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.enqueues import settled_jobs
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, ScenarioWorkload
 from quorker_jepsen_like.real.cluster import LinkedCluster
-from quorker_jepsen_like.real.comparison import compare, differences
+from quorker_jepsen_like.real.comparison import compare, differences, timing_words
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.nemesis import RealNemesis
 from quorker_jepsen_like.real.pace import CHAOS_SECONDS_MAX, TimeScale, pace_of, stretch_for_leases
 from quorker_jepsen_like.real.requests import FullWorkload
+from quorker_jepsen_like.real.scripts import ScriptedWorkload
+from quorker_jepsen_like.real.story import story_of
 from quorker_jepsen_like.real.verdict import RealVerdict, judge
 from quorker_jepsen_like.real.workers import SupervisedWorker, separate_workers
 from quorker_jepsen_like.report import Observations, new_directory, prepare_reports, reported, watch_leader
 from quorker_jepsen_like.runner import Say, exit_on_windows, in_new_directory, run_plan
-from quorker_sim.cases.case import Case, FaultKind, Op, OpKind
+from quorker_sim.cases.case import Case, FaultKind, Op, OpKind, with_jobs
 from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.real_processes import left_out, require_possible
+from quorker_sim.cases.real_processes import NEEDS_TIMING, left_out, require_possible
+from quorker_sim.cases.real_stack import profile_of, removes_members, timing_of
 from quorker_sim.cases.scenario import Scenario, load, shipped
 from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.faults.damage import UNNOTICED
 from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord, experience
+from quorker_sim.world.kernel import MS
 from quorker_sim.world.warning import printed_warnings
 from quorker_transport.client.client import open_client
+
+LEAD_SECONDS: Final = 2.0  # Python needs less than this to start, unless the machine is busy.
+LINES_TOLD: Final = 60
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,12 +70,17 @@ class RealRun:
     missed: dict[str, int] = field(default_factory=dict[str, int])
     torn_bytes: int = 0
     calls: list[CallRecord] = field(default_factory=list[CallRecord])
+    story: list[str] = field(default_factory=list[str])
 
 
 def cluster_for(case: Case, directory: Path) -> LinkedCluster:
     """Return the members of a case, with its settings and the initial errors of its clocks."""
     cluster, workers = LinkedCluster(directory, case.voters, case.spares, case.seed), separate_workers(case)
-    if workers:
+    if case.timing:
+        timing, cluster.knobs, cluster.lead_seconds = timing_of(case), case.jobs, LEAD_SECONDS
+        cluster.config["profile"], cluster.config["lease"] = profile_of(case), timing.session_ttl_ms / 1000
+        cluster.config["election_timeout"] = timing.election_ms / 1000
+    if workers or cluster.knobs:
         cluster.working = set(range(1, workers.start))
         cluster.client_controls = {
             each: Controls(directory / f"c{each}.orders") for each in range(1, workers.stop)
@@ -81,9 +97,17 @@ def cluster_for(case: Case, directory: Path) -> LinkedCluster:
     return cluster
 
 
+def first_leader(case: Case, seed: int) -> int | None:
+    """Return the member that the simulator elects first, if the case had no faults."""
+    chaos_ns = min(case.chaos_ns, 3 * timing_of(case).election_ms * MS)
+    start = replace(case, seed=seed % (1 << 63), plan=(), ops=(), chaos_ns=chaos_ns, restores=False)
+    leaders = simulate(Scenario("start", start)).leaders()
+    return cast("int", leaders[0]["member"]) if leaders else None
+
+
 class ScenarioPlan:
     """Runs the operations and faults of a scenario. Raises `InvalidInput` if it needs the
-    simulator. `seen` is filled for a report."""
+    simulator. `seen` is filled for a report. The member `leader` leads at the start."""
 
     def __init__(
         self,
@@ -92,10 +116,15 @@ class ScenarioPlan:
         seed: int,
         chaos_seconds_max: float | None,
         seen: Observations | None = None,
+        leader: int | None = None,
     ) -> None:
         require_possible(scenario)
-        self._seen = seen
-        self._case = replace(scenario.case, seed=seed)
+        self._case = case = replace(scenario.case, seed=seed)
+        if case.timing and case.jobs and removes_members(case):  # A client would end with its member.
+            self._case = with_jobs(case, colocated=0)
+        self._seen = seen or (Observations() if case.timing else None)
+        self._leader = leader
+        self.story: list[str] = []
         self._pace = pace_of(self._case, chaos_seconds_max)
         self._started = 0.0  # by the cluster's stopwatch
         self.cluster = cluster_for(self._case, directory)
@@ -107,16 +136,36 @@ class ScenarioPlan:
     def _workload(self) -> FullWorkload:
         """Return the scenario's clients. They are created on first use, because the links have no
         addresses until they are open."""
-        workload = FullWorkload(self._case, self.cluster.links, self._pace, self.cluster.stopwatch)
+        workload = (
+            ScriptedWorkload(self._case, self.cluster, self._pace, self._trouble_of)
+            if self.cluster.knobs
+            else FullWorkload(self._case, self.cluster.links, self._pace, self.cluster.stopwatch)
+        )
         for number, controls in self.cluster.client_controls.items():
             workload.clients[number].machine = controls.machine()
         return workload
 
+    def _trouble_of(self, client: int) -> str:
+        if client in self._workers:
+            return self._workers[client].trouble
+        return (
+            "down"
+            if client not in self.cluster.running
+            else "frozen"
+            if client in self.cluster.paused
+            else ""
+        )
+
     @cached_property
     def nemesis(self) -> RealNemesis:
-        return RealNemesis(self.cluster, self._workload.clients, self._workers, self._case, self._pace)
+        clients, holds = self._workload.clients, self._workload.record.holds.values()
+        return RealNemesis(self.cluster, clients, self._workers, self._case, self._pace, holds)
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
+        if leader := self._leader:
+            await self.cluster.change(
+                MemberChange(Action.LEAD, leader), lambda status: status.leader == leader
+            )
         await self._set_limits()
         async with trio.open_nursery() as starting:
             for worker in self._workers.values():
@@ -141,6 +190,8 @@ class ScenarioPlan:
         if self._case.jobs is None:
             return
         limits = {"max_lost_deliveries": self._case.jobs.max_lost_deliveries}
+        if self._case.timing:
+            limits["invisibility_ms"] = self._case.jobs.invisibility_ms
         async with open_client([*self.cluster.addresses.values()], name="operator") as connection:
             await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))
 
@@ -151,9 +202,23 @@ class ScenarioPlan:
     async def judge(self) -> RealVerdict:
         async with open_client([*self.cluster.addresses.values()], name="operator") as connection:
             await self._workload.wind_up(connection)
-        verdict = await judge_cluster(self.cluster, self._workload)
+        record, known = self._workload.record, {*self._workload.record.asked.acknowledged}
+        verdict = await judge_cluster(self.cluster, self._workload, self._work_seconds())
+        if self._seen and self.cluster.knobs:
+            probes = record.asked.acknowledged.keys() - known
+            runs = [run for run in read_ledger(self.cluster.ledger) if run.job_id not in probes]
+            self.story = self._seen.events = story_of(self._seen, record, runs)
         self.applied = await self.cluster.wait_applied_equally()
         return verdict
+
+    def _work_seconds(self) -> float:
+        """Return how long the jobs may need after the faults, if they run one at a time."""
+        if (knobs := self.cluster.knobs) is None:
+            return 0
+        asked, delay_ms = self._workload.record.asked, max((op.delay_ms for op in self._case.ops), default=0)
+        return (
+            delay_ms + 2 * knobs.ttl_ms + knobs.work_ms * (len(asked.acknowledged) + len(asked.unknown))
+        ) / 1000
 
 
 async def run_real(
@@ -162,28 +227,37 @@ async def run_real(
     directory: Path,
     chaos_seconds_max: float | None = None,
     seen: Observations | None = None,
+    leader: int | None = None,
 ) -> RealRun:
     """Run the whole scenario in `directory`."""
-    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max, seen)
+    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max, seen, leader)
     verdict, nemesis = await run_plan(plan), plan.nemesis
     return RealRun(
-        dict(nemesis.struck), plan.applied, verdict, dict(nemesis.missed), nemesis.torn_bytes, plan.calls
+        dict(nemesis.struck),
+        plan.applied,
+        verdict,
+        dict(nemesis.missed),
+        nemesis.torn_bytes,
+        plan.calls,
+        plan.story,
     )
 
 
-async def judge_cluster(cluster: LinkedCluster, workload: ScenarioWorkload) -> RealVerdict:
+async def judge_cluster(
+    cluster: LinkedCluster, workload: ScenarioWorkload, work_seconds: float = 0
+) -> RealVerdict:
     """Check that every member answers and every job finishes, and return the verdict."""
     async with trio.open_nursery() as nursery:
         for node in cluster.addresses:
             nursery.start_soon(_probe, cluster, node, workload)
-    records = await settled_jobs(cluster.addresses.values())
+    records = await settled_jobs(cluster.addresses.values(), work_seconds)
     return judge(workload.record, records, read_ledger(cluster.ledger))
 
 
 async def _probe(cluster: LinkedCluster, node: int, workload: ScenarioWorkload) -> None:
     """Enqueues a job through this member."""
     async with open_client([cluster.addresses[node]], name=f"probe{node}") as connection:
-        await workload.enqueue([], connection, Op(0, OpKind.ENQUEUE, node), DEFINITE_SECONDS)
+        await workload.enqueue([], connection, Op(0, OpKind.ENQUEUE, node, work_ms=1), DEFINITE_SECONDS)
 
 
 # ---------------------------------------------------------------------- the command
@@ -196,13 +270,17 @@ def run_one(
     of fault in the plan has had an effect. With `reports`, the run keeps its files and its report
     in a new directory there."""
     pace = pace_of(scenario.case, chaos_seconds_max)
-    say(f"{scenario.name}, seed {seed}: times are multiplied by {pace.stretch:.2f}")
+    say(
+        f"{scenario.name}, seed {seed}, on real processes for at least {pace.seconds(scenario.case.chaos_ns):.0f} s"
+    )
+    say(f"  {timing_words(scenario.case, pace)}")
     for warning in _warnings(scenario, pace):
         say(f"  warning: {warning}")
     untested: list[str] = []
+    leader = first_leader(scenario.case, seed) if scenario.case.timing else None
 
     async def run(directory: Path) -> RealVerdict:
-        found = await run_real(scenario, seed, directory, chaos_seconds_max)
+        found = await run_real(scenario, seed, directory, chaos_seconds_max, leader=leader)
         _say_counts(found, say)
         untested.extend(_untested(scenario, found))
         return found.verdict
@@ -210,14 +288,19 @@ def run_one(
     if reports is None:
         wrong = trio.run(in_new_directory, run, say).broken or untested
     else:
-        wrong = _run_with_report(scenario, seed, chaos_seconds_max, say, reports)
+        wrong = _run_with_report(scenario, seed, chaos_seconds_max, say, reports, leader)
     held = "all hold, without the keys in the warning" if left_out(scenario) else "all hold"
     say(f"  {'guarantees':<60}{'; '.join(wrong) or held}")
     return not wrong
 
 
 def _run_with_report(
-    scenario: Scenario, seed: int, chaos_seconds_max: float | None, say: Say, reports: Path
+    scenario: Scenario,
+    seed: int,
+    chaos_seconds_max: float | None,
+    say: Say,
+    reports: Path,
+    leader: int | None,
 ) -> list[str]:
     """Run the scenario in the simulator and then on real processes, and return what went wrong on
     real processes."""
@@ -228,7 +311,7 @@ def _run_with_report(
         simulated = simulate(scenario, seed)
         simulated.save_timeline(directory / "simulated-timeline.html")
         seen.differences, seen.story = differences(scenario.case, pace), simulated.tell()
-        found = trio.run(run_real, scenario, seed, directory, chaos_seconds_max, seen)
+        found = trio.run(run_real, scenario, seed, directory, chaos_seconds_max, seen, leader)
         _say_counts(found, say)
         seen.comparison = compare(simulated, found.calls, found.verdict, seen, pace)
         seen.broken, seen.details = found.verdict.broken or _untested(scenario, found), found.verdict.lines()
@@ -247,7 +330,11 @@ def _warnings(scenario: Scenario, pace: TimeScale) -> list[str]:
         found.append(f"real processes do not act on these keys: {', '.join(unused)}")
     if pace.stretch < stretch_for_leases(case):
         found.append("with so few --seconds, the faults may end before a lease expires")
-    lockers = {op.node for op in case.ops if op.kind is OpKind.LOCK}
+    if case.timing and case.jobs and case.jobs.ttl_ms < LEASE_SECONDS[0] * 1000:
+        found.append(f"outside of a scenario, workers refuse a lease below {LEASE_SECONDS[0]} s")
+    if not case.timing and "jobs.ttl" in unused:
+        found.append(f"to use jobs.ttl and unscaled times, {NEEDS_TIMING}")
+    lockers = {op.node for op in case.ops if op.kind is OpKind.LOCK and not case.timing}
     frozen = {fault.client for fault in case.plan if fault.kind is FaultKind.CLIENT_PAUSE}
     if lockers & frozen or (lockers and 0 in frozen):  # 0 is the holder of a job
         found.append("client-pause freezes only a client's worker, so that client keeps its locks")
@@ -260,6 +347,10 @@ def _warnings(scenario: Scenario, pace: TimeScale) -> list[str]:
 
 
 def _say_counts(found: RealRun, say: Say) -> None:
+    for line in found.story[:LINES_TOLD]:
+        say(line)
+    if len(found.story) > LINES_TOLD:
+        say(f"  The report of a run with --report has all {len(found.story)} lines of this story.")
     for line in experience(found.calls):
         say(f"  {line}")
     rows = {
@@ -304,7 +395,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument(
         "--seconds",
         type=float,
-        help=f"maximum duration of the faults; default: {CHAOS_SECONDS_MAX:g}, or enough for leases to expire",
+        help=f"maximum duration of the faults; without `timing`, the default is {CHAOS_SECONDS_MAX:g}, or enough for leases to expire",
     )
     parser.add_argument(
         "--report",

@@ -4,6 +4,7 @@ with the runs that the workers recorded."""
 from __future__ import annotations
 
 import math
+from collections import Counter
 from collections.abc import Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
@@ -42,6 +43,7 @@ class RealVerdict(RunVerdict):
     wrong_slots: int = counted("slots fired twice, or were not made up for", wrong=True)
     malformed: int = counted("malformed commands were refused")
     accepted: int = counted("malformed commands were accepted", wrong=True)
+    miscounted: int = counted("reads of counters were wrong", wrong=True)
     calls: int = counted("calls to locks and registers")
     locks: Judgement = counted("locks")
     registers: Judgement = counted("registers")
@@ -71,6 +73,7 @@ def judge(
     by_job: dict[str, list[Execution]] = {}
     for execution in executions:
         by_job.setdefault(execution.job_id, []).append(execution)
+    fetchers = Counter(what for what, _ in {(each.job_id, each.node) for each in record.holds.values()})
     requested = record.asked
     doubled, ghosts = judge_calls(requested, records)
     kept = {*requested.acknowledged, *record.offered} - record.brief.keys()
@@ -80,14 +83,15 @@ def judge(
         unknown=len(requested.unknown),
         refused=len(requested.refused),
         lost=sum(is_lost(records.get(job), by_job.get(job, [])) for job in kept)
-        + sum(job not in by_job and job not in record.deleted for job in record.brief),
+        + sum(job not in by_job and job not in record.deleted for job in record.brief)
+        + sum(not completions(records.get(job)) for job in record.settled),
         stuck=sum(is_stuck(job) for job in records.values() if job.state),
         completed_twice=sum(
             completions(details) > 1 + record.requeued[job] for job, details in records.items()
         ),
         doubled=doubled,
         ghosts=ghosts,
-        taken_over=sum(len(_workers_of(job)) > 1 for job in records.values()),
+        taken_over=sum(len(_workers_of(job)) > 1 or fetchers[name] > 1 for name, job in records.items()),
         quarantined=sum(job.state == QUARANTINED for job in records.values()),
         stale=sum(map(_has_stale_result, records.values())),
         early=sum(
@@ -98,6 +102,7 @@ def judge(
         wrong_slots=sum(_wrong_slots(slots[name], asked) for name, asked in record.schedules.items()),
         malformed=record.malformed[True],
         accepted=record.malformed[False],
+        miscounted=record.miscounted,
         locks=_judge_locks(_of(record.lines, OF_LOCKS)),
         registers=linearizability.judge(_of(record.lines, OF_REGISTERS), TextMap()),
         calls=len(operations(record.lines)),
@@ -148,9 +153,9 @@ def _of(lines: Iterable[HistoryLine], functions: frozenset[str]) -> list[Operati
 
 
 def _judge_locks(history: Sequence[Operation]) -> Judgement:
-    """Return the judgement on whether the lock history is linearizable. A lock that was never
-    released may become free at any time, because a crashed client's session ends at an unknown
-    time."""
+    """Return the judgement on whether the lock history is linearizable. A lock without a confirmed
+    release may become free at any time, because its session may have ended at an unknown time."""
+    history = [each for each in history if each.function != "release" or each.returned is not None]
     released = {each.argument for each in history if each.function == "release"}
     ends = [
         replace(each, function="release", argument=each.result, returned=None)

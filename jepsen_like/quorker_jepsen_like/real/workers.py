@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import math
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
 import trio
 
-from quorker.demo.ledger import ledger_environment, read_ledger
+from quorker.demo.ledger import Execution, ledger_environment, read_ledger
 from quorker.members.local_members import MemberProcess
-from quorker_jepsen_like.real.cluster import SLOTS, LinkedCluster
+from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.machine import PROGRAM, SETTINGS
 from quorker_jepsen_like.real.pace import LEASE_SECONDS
 from quorker_jepsen_like.recorded_tasks import MORTAL, RECORDED_APP
@@ -23,20 +25,22 @@ LEDGER_OFFSET: Final = 100  # In the ledger, the worker of client 1 has the numb
 
 
 def separate_workers(case: Case) -> range:
-    """Return the clients that need a worker process, because the case does something to clients.
-    In other cases, the members run all jobs."""
+    """Return the clients that need a worker process, because the case has `timing`, or does
+    something to clients. In other cases, the members run all jobs."""
     is_hit = any(fault.kind in OF_CLIENTS for fault in case.plan) or any(op.poison for op in case.ops)
-    if case.jobs is None or not (is_hit or len(case.clocks) > len(case.nodes)):
+    if case.jobs is None or not (case.timing or is_hit or len(case.clocks) > len(case.nodes)):
         return range(0)
     return range(case.jobs.colocated + 1, case.jobs.clients + 1)
 
 
-def job_holder(ledger: Path) -> int | None:
-    """Return the client that has last started a job which has neither ended nor been taken over.
-    A client inside a member has the number of that member."""
-    newest = {run.job_id: run for run in read_ledger(ledger)}
-    running = [run for run in newest.values() if not run.ending]
-    return max(running, key=lambda run: run.fence).node % LEDGER_OFFSET if running else None
+def job_holder(ledger: Path, holds: Iterable[Execution] = ()) -> int | None:
+    """Return the client that has last started or fetched a job which has neither ended nor been
+    taken over, or else the holder of a lock. A client inside a member has that member's number."""
+    newest = {run.job_id: run for run in (*read_ledger(ledger), *holds)}
+    running = [
+        (not what.startswith("lock "), run.fence, run.node) for what, run in newest.items() if not run.ended
+    ]
+    return max(running)[2] % LEDGER_OFFSET if running else None
 
 
 class SupervisedWorker:
@@ -46,9 +50,16 @@ class SupervisedWorker:
         self._cluster = cluster
         self._number = number
         self._process: MemberProcess | None = None
-        self._down_seconds = 0.0
+        self._due = -math.inf  # when the worker is to return
+        self._freezes = 0
+
+    @property
+    def trouble(self) -> str:
+        return "down" if self._process is None else "frozen" if self._freezes else ""
 
     async def run(self, task_status: trio.TaskStatus[None]) -> None:
+        if self._cluster.knobs:
+            await self._cluster.links.open_lines(self._number, self._cluster.background)
         process = await self._start()
         task_status.started()
         while True:
@@ -57,23 +68,30 @@ class SupervisedWorker:
             finally:
                 self._process = None
                 await process.destroy()
-            await trio.sleep(self._down_seconds)
-            self._down_seconds = 0.0
+            await trio.sleep_until(self._due - self._cluster.lead_seconds)
             process = await self._start()
 
     async def _start(self) -> MemberProcess:
-        cluster = self._cluster
+        cluster, controls = self._cluster, self._cluster.client_controls[self._number]
+        settings: dict[str, object] = {"controls": str(controls.path)}
+        addresses, lease = [front.address for front in cluster.links.fronts.values()], LEASE_SECONDS
+        if cluster.knobs:
+            # A client follows the leader only if it was given the members' own addresses.
+            addresses, lease = [*cluster.all_addresses.values()], cluster.knobs.ttl_ms / 1000
+            lines = {node: line.address for node, line in cluster.links.lines[self._number].items()}
+            settings["devices"] = {"seed": "", "address": "", "routes": cluster.routes(lines)}
+            settings["agent"] = str(cluster.agent_path(self._number))
         arguments = (
-            *(RECORDED_APP, "--address", ",".join(front.address for front in cluster.links.fronts.values())),
-            *("--workers", SLOTS, "--queues", ",".join(QUEUES), "--lease", str(LEASE_SECONDS)),
+            *(RECORDED_APP, "--address", ",".join(addresses), *cluster.work_options(self._number)),
+            *("--queues", ",".join(QUEUES), "--lease", str(lease)),
         )
         environment = {
             **ledger_environment(cluster.ledger, LEDGER_OFFSET + self._number),
-            SETTINGS: json.dumps({"controls": str(cluster.client_controls[self._number].path)}),
+            SETTINGS: json.dumps(settings),
             MORTAL: "1",
         }
         log = cluster.directory / f"c{self._number}.log"
-        with cluster.stopwatch.held():
+        with cluster.starting(controls, self._due):
             self._process = await MemberProcess.start(arguments, log, environment, PROGRAM, "worker")
         return self._process
 
@@ -81,7 +99,7 @@ class SupervisedWorker:
         """Kill the worker for `seconds`. Return False if it is down."""
         if self._process is None:
             return False
-        self._down_seconds = seconds
+        self._due = trio.current_time() + seconds
         self._process.kill()
         return True
 
@@ -89,7 +107,10 @@ class SupervisedWorker:
         """Freeze the worker for `seconds`. Return False if it is down."""
         if (process := self._process) is None:
             return False
+        self._freezes += 1
         process.pause()
         await trio.sleep(seconds)
-        process.resume()
+        self._freezes -= 1
+        if not self._freezes and self._process:
+            self._process.resume()
         return True

@@ -84,7 +84,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.STOP: FaultRule(
         "the process shuts down gracefully, and starts again after `for`",
         "{who} is stopped by an operator for {time}",
-        on=On.FAST | On.MACHINE | On.APP | On.PROGRAMS,
+        on=On.FAST | On.MACHINE | On.APP | On.PROGRAMS | On.PROCESSES,
         of="sessions",
     ),
     K.POWER_CUT: FaultRule(
@@ -479,7 +479,7 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         "a client neither sends nor receives",
         "{who} is cut off from everybody for {time}",
         LINKS_WORK,
-        on=On.APP | On.PROGRAMS,
+        on=On.APP | On.PROGRAMS | On.PROCESSES,
         strikes=Strikes.CLIENT,
         of="clients",
     ),

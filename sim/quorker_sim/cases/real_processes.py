@@ -17,6 +17,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Fault, FaultKind, Op, OpKind
 from quorker_sim.cases.data import slots_of
 from quorker_sim.cases.fault_table import On, kinds_on
+from quorker_sim.cases.real_stack import unused_settings
 from quorker_sim.cases.scenario import Heading, Scenario, Seeds
 
 F, K = FaultKind, OpKind
@@ -42,6 +43,13 @@ OPS: Final = {
     **dict.fromkeys((K.ADD_VOTER, K.ADD_MEMBER, K.ADD_LEARNER, K.REMOVE), ""),
 }
 """Lists the operations that real processes perform, each with the keys that they read."""
+OPS_WITH_TIMING: Final = {
+    K.LOCK: "wait_for",
+    K.FETCH: "wait_for work renew then",
+    K.INCREMENT: "counter patience",
+    **dict.fromkeys((K.READ_LOCAL, K.READ_LINEAR), "counter"),
+}
+"""Lists the further operations and keys of clients that have their own processes and leases."""
 
 _ON_TCP: Final = "TCP does not lose, repeat or reorder single messages"
 _IN_THE_CORE: Final = "nothing outside a member can time its snapshots or slow its state machine"
@@ -59,6 +67,7 @@ REASONS: Final[dict[str, str]] = {
 }
 """Says why only the simulator has these keys, faults and operations."""
 NOT_BUILT: Final = "the runner does not support this"
+NEEDS_TIMING: Final = 'add timing = "default" or "fast"'
 
 
 def _keys(table: str, names: str) -> list[str]:
@@ -67,8 +76,8 @@ def _keys(table: str, names: str) -> list[str]:
 
 HONOURED: Final = frozenset(
     [
-        *_keys("", "name description seed voters spares chaos clocks plan ops"),
-        *_keys("raft", "election heartbeat"),  # all times are scaled to the real timeouts
+        *_keys("", "name description seed voters spares chaos clocks plan ops timing"),
+        *_keys("raft", "election heartbeat"),  # without `timing`, all times are scaled to the real timeouts
         *_keys("disk", "files segment_bytes"),
         *_keys("machine", "snapshot_every keep_entries"),
         *_keys("jobs", "clients colocated work max_lost_deliveries"),
@@ -79,6 +88,17 @@ HONOURED: Final = frozenset(
             for key in _keys(f"plan.{kind}", "at kind for target node amount peer client")
         ),
         *(key for kind, names in OPS.items() for key in _keys(f"ops.{kind}", f"at kind node {names}")),
+    ]
+)
+HONOURED_WITH_TIMING: Final = frozenset(
+    [
+        "real",
+        *_keys("jobs", "ttl timing slots visitors invisibility grace"),
+        *(
+            key
+            for kind, names in OPS_WITH_TIMING.items()
+            for key in _keys(f"ops.{kind}", f"at kind node {names}")
+        ),
     ]
 )
 LEFT_OUT: Final = frozenset(
@@ -107,14 +127,20 @@ def obstacles(scenario: Scenario) -> dict[str, str]:
     case = scenario.case
     if case.simulation:  # Its other keys belong to that simulation.
         return {"the key simulation": REASONS["simulation"]}
-    faults = [fault.kind for fault in case.plan if fault.kind not in FAULTS]
-    ops = [op.kind for op in case.ops if op.kind not in OPS]
+    timed = {
+        F.CLIENT_ISOLATE,
+        *OPS_WITH_TIMING.keys() - OPS.keys(),
+        *HONOURED_WITH_TIMING - HONOURED - LEFT_OUT,
+    }
+    possible = {*FAULTS, *OPS, *HONOURED, *LEFT_OUT}
+    possible = possible | timed if case.timing else possible - timed
+    faults = [fault.kind for fault in case.plan if fault.kind not in possible]
+    ops = [op.kind for op in case.ops if op.kind not in possible]
     of_these = (*(f"plan.{kind}." for kind in faults), *(f"ops.{kind}." for kind in ops))
-    keys = [
-        key for key in keys_of(scenario) if key not in HONOURED | LEFT_OUT and not key.startswith(of_these)
-    ]
+    keys = [key for key in keys_of(scenario) if key not in possible and not key.startswith(of_these)]
     parts: dict[str, Sequence[str]] = {"fault": faults, "operation": ops, "key": keys}
-    return {f"the {what} {name}": REASONS.get(name, NOT_BUILT) for what in parts for name in parts[what]}
+    reasons = REASONS | dict.fromkeys(timed, NEEDS_TIMING)
+    return {f"the {what} {name}": reasons.get(name, NOT_BUILT) for what in parts for name in parts[what]}
 
 
 def require_possible(scenario: Scenario) -> None:
@@ -130,7 +156,12 @@ def require_possible(scenario: Scenario) -> None:
 
 def left_out(scenario: Scenario) -> list[str]:
     """Return the keys of the scenario that real processes accept, but do not act on."""
-    return [key for key in keys_of(scenario) if key in LEFT_OUT]
+    case, unused = scenario.case, LEFT_OUT
+    if case.timing:
+        unused = (unused - HONOURED_WITH_TIMING) | {
+            key for key in unused_settings(case) if key.startswith("raft.")
+        }
+    return [key for key in keys_of(scenario) if key in unused]
 
 
 def keys_of(scenario: Scenario) -> list[str]:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import re
+import subprocess
 import sys
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 from functools import partial
+from pathlib import Path
 from typing import Annotated, Final
 
 from quorker.cli.output import Format, print_json, print_note, print_result, print_table
@@ -56,7 +58,12 @@ def run(
     file: Annotated[str, option("A scenario file, or the name of a shipped scenario.")],
     *,
     seed: Annotated[int | None, option("Run only this seed.")] = None,
-    real: Annotated[bool, option("Run it on the real members, clients and workers.", negative="")] = False,
+    real: Annotated[bool, option("Simulate the real members, clients and workers.", negative="")] = False,
+    processes: Annotated[bool, option("Run one seed on real processes, in real time.", negative="")] = False,
+    report: Annotated[
+        Path | None, option("With --processes: keep the run and a report in this directory.")
+    ] = None,
+    seconds: Annotated[float | None, option("With --processes: squeeze the faults into this time.")] = None,
     mutant: Bug = "",
     trace: Trace = False,
     counts: Counts = False,
@@ -68,13 +75,21 @@ def run(
 
     It tells the first run that goes wrong, or else the one that reaches most of `sometimes`.
 
-    With `--real`, the conversion keeps every fault and operation, and stretches their times if the
-    scenario's election timeout is far below the real 400 ms. Proposals become enqueues. Each run
-    must pass, regardless of `expect` and `sometimes`. Settings that real members or TCP lack, such
-    as `[raft]` or `network.loss`, are left out and named. A fault, an operation or a trap that
-    cannot happen there is refused with the reason. With `real = true` in the file, nothing is
+    With `--real`, the conversion keeps every fault and operation, and `timing`. Without `timing`,
+    it stretches their times if the election timeout is far below the real 400 ms. Proposals become
+    enqueues. Each run must pass, regardless of `expect` and `sometimes`. Settings that real members
+    or TCP lack, such as `network.loss`, are left out and named. A fault, an operation or a trap
+    that cannot happen there is refused with the reason. With `real = true` in the file, nothing is
     converted, and those settings are refused too.
+
+    With `--processes`, exit code 1 means a broken guarantee, or a kind of fault without an effect.
     """
+    if processes:
+        if mutant or output != "table":
+            raise InvalidInput("only the simulator has --mutant and --output: leave them or --processes out")
+        warn_unused("nothing is simulated", real=real, trace=trace, counts=counts)
+        return _run_on_processes(file, seed=seed, report=report, seconds=seconds)
+    warn_unused("it needs --processes", report=report, seconds=seconds)
     scenario = _for_real_stack(load(file)) if real else load(file)
     if scenario.expect.mutant:
         mutant_named(scenario.expect.mutant, f"{file}.expect.mutant")
@@ -91,6 +106,13 @@ def run(
     else:
         _print_runs(scenario, runs, missed, counts=counts or trace)
     return EXIT_REFUSED if missed else exit_code_of(runs)
+
+
+def _run_on_processes(file: str, **options: object) -> int:
+    """Start the runner as a program, because its package imports this one."""
+    given = [f"--{name}={value}" for name, value in options.items() if value is not None]
+    command = [sys.executable, "-P", "-m", "quorker_jepsen_like.real.run", *given, "--", file]
+    return subprocess.run(command, check=False).returncode
 
 
 def _print_runs(scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str], *, counts: bool) -> None:

@@ -1,0 +1,167 @@
+"""Makes the calls of a scenario's client inside its own process, which is a worker or a member.
+
+The calls so share the session, the connection and the fate of that process, as in the simulator.
+For each call, the runner connects to a Unix socket in a private directory, and names a method of
+`Agent`. The process answers with any number of notes, and then with the result.
+"""
+
+from __future__ import annotations
+
+import math
+import pickle
+import socket
+from collections.abc import AsyncGenerator, Callable
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Any, TypeAlias
+
+import trio
+
+from quorker.client.lock_requests import Hold, LockRequest, hold_lock
+from quorker.errors import LockTimeout
+from quorker_core.errors import NotApplied, QuorkerError, Unknown
+from quorker_core.jobs.commands.catalogue import Command
+from quorker_core.packing import Decoded
+from quorker_core.session_terms import Resolve
+from quorker_sim.cases.case import Op
+from quorker_sim.real.fetches import hold_fetch
+from quorker_transport.connection import Connection, Consistency, QueryResult
+from quorker_transport.hangfire_api.transaction import LeasedJob
+from quorker_transport.lease_watch import why_lost
+
+Releases: TypeAlias = dict[int, Callable[[], None]]
+
+
+class Agent:
+    """Performs one call. `note` takes the name and the arguments of a method of the runner's
+    `LeaseWatcher`. `locks` can release each lock of the process, by its token."""
+
+    def __init__(self, connection: Connection, locks: Releases, note: Callable[..., None]) -> None:
+        self._connection, self._locks, self._note = connection, locks, note
+
+    async def submit(self, command: Command, seconds: float | None) -> Decoded:
+        return await self._connection.submit(command, timeout=seconds)
+
+    async def query(self, name: str, arguments: dict[str, Any], consistency: Consistency) -> QueryResult:
+        return await self._connection.query(name, arguments, consistency=consistency)
+
+    async def lock(self, request: LockRequest) -> bool:
+        """Hold a lock until `unlock`. Return whether the store confirms that it lasted so long."""
+
+        def on_granted(_: object) -> None:
+            held = hold.granted.result()
+            self._locks[held.token] = release
+            resolve(held.token, None)
+            self._note("on_lock", held.token)
+            if not why_lost(self._connection, held):
+                self._note("on_held", f"lock {request.resource}", held.token)
+
+        def release() -> None:
+            is_lost = why_lost(self._connection, hold.granted.result())
+            self._note("on_left", "stopped" if is_lost else "finished")
+            hold.release.set()
+
+        resolve = self.begin_call("lock", "AcquireLock")
+        hold = Hold(request, lambda _: self._note("on_left", "stopped"))
+        hold.granted.add_done_callback(on_granted)
+        try:
+            return not await hold_lock(self._connection, hold)
+        except QuorkerError as error:
+            resolve(None, NotApplied(str(error)) if isinstance(error, LockTimeout) else error)
+            self._note("on_lock", None)
+            return False
+
+    async def unlock(self, token: int) -> None:
+        if release := self._locks.pop(token, None):
+            release()
+
+    async def fetch(self, op: Op, work_ms: int) -> None:
+        await hold_fetch(self._connection, op, work_ms, self)
+
+    def begin_call(self, kind: str, request: str) -> Resolve:
+        self._note("on_call", kind)
+        return partial(self._note, "on_answer")
+
+    def on_fetch_held(self, op: Op, job: LeasedJob) -> None:
+        self._note("on_held", job.job_id, job.token)
+
+    def on_fetch_left(self, job: LeasedJob, *, is_lost: bool) -> None:
+        self._note("on_left", "stopped" if is_lost else "finished")
+
+
+@asynccontextmanager
+async def serving(connection: Connection, path: Path) -> AsyncGenerator[None]:
+    """Take the runner's calls during the block."""
+    await trio.Path(path).unlink(missing_ok=True)
+    server = socket.create_server(str(path), family=socket.AF_UNIX, backlog=socket.SOMAXCONN)
+    listener = trio.SocketListener(trio.socket.from_stdlib_socket(server))
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(trio.serve_listeners, partial(_serve, connection, {}), [listener])
+        yield
+        nursery.cancel_scope.cancel()
+
+
+async def _serve(connection: Connection, locks: Releases, stream: trio.SocketStream) -> None:
+    sender, receiver = trio.open_memory_channel[object](math.inf)
+    agent = Agent(connection, locks, lambda *note: sender.send_nowait(note))
+
+    async def perform(name: str, *arguments: object) -> None:
+        with sender:
+            try:
+                sender.send_nowait(("return", await getattr(agent, name)(*arguments)))
+            except Exception as error:  # noqa: BLE001  # The runner raises it.
+                sender.send_nowait(("raise", error))
+
+    async with trio.open_nursery() as nursery:
+        with suppress(EOFError, trio.BrokenResourceError):
+            nursery.start_soon(perform, *await _receive(stream))
+            async for message in receiver:
+                await _send(stream, message)
+
+
+class RemoteAgent:
+    """Calls the `Agent` at `path`. It can stand in for a connection that submits and queries."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+
+    async def submit(self, command: Command, *, timeout: float | None = None) -> Decoded:
+        return await self.call("submit", command, timeout)
+
+    async def query(self, name: str, arguments: dict[str, Any], *, consistency: Consistency) -> QueryResult:
+        return await self.call("query", name, arguments, consistency)
+
+    async def call(self, *request: object, watcher: object = None) -> Any:
+        try:
+            stream = await trio.open_unix_socket(self._path)
+        except OSError:
+            raise NotApplied("the client is down") from None
+        async with stream:
+            with suppress(EOFError, trio.BrokenResourceError):
+                await _send(stream, request)
+                while True:
+                    name, *values = await _receive(stream)
+                    if name == "return":
+                        return values[0]
+                    if name == "raise":
+                        raise values[0]
+                    getattr(watcher, name)(*values)
+        raise Unknown("the client has ended")
+
+
+async def _send(stream: trio.SocketStream, message: object) -> None:
+    data = pickle.dumps(message)
+    await stream.send_all(len(data).to_bytes(4) + data)
+
+
+async def _receive(stream: trio.SocketStream) -> Any:
+    async def read(size: int) -> bytes:
+        data = b""
+        while len(data) < size:
+            if not (more := await stream.receive_some(size - len(data))):
+                raise EOFError
+            data += more
+        return data
+
+    return pickle.loads(await read(int.from_bytes(await read(4))))

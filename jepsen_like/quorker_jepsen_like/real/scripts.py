@@ -1,0 +1,190 @@
+"""Performs the operations of a scenario with `timing`, each in the process of its client."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Generator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from typing import cast
+
+import trio
+
+from quorker.client.lock_requests import LockRequest
+from quorker.demo.ledger import Ending, Execution
+from quorker_core.errors import OperationError, QuorkerError
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.packing import Decoded
+from quorker_core.session_terms import Resolve
+from quorker_jepsen_like.real.agent import RemoteAgent
+from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, CallLog, ScenarioClient
+from quorker_jepsen_like.real.cluster import LinkedCluster
+from quorker_jepsen_like.real.pace import TimeScale
+from quorker_jepsen_like.real.requests import FullWorkload
+from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.clients.requests import counter_of
+from quorker_sim.clients.scripts import CREATE, enqueueing
+from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import time_words
+from quorker_transport.connection import Connection
+from quorker_transport.machine import running_on
+
+K = OpKind
+
+
+class LeaseWatcher:
+    """Records the notes of an `Agent` about one fetch or lock of a client."""
+
+    def __init__(self, record: CallLog, client: int) -> None:
+        self._record, self._client = record, client
+        self._held: Execution | None = None
+        self._kind = ""
+        self._resolve: Resolve
+        self.on_lock: Callable[[int | None], None]
+
+    def on_call(self, kind: str) -> None:
+        self._kind, self._resolve = kind, self._record.begin(kind)
+
+    def on_answer(self, value: Decoded, error: QuorkerError | None) -> None:
+        self._resolve(value, error)
+        if error:
+            self._record.tell(f"The `{self._kind}` of client {self._client} does not succeed: {error}.")
+        elif self._held:
+            self._record.tell(f"The store accepts the `{self._kind}` of client {self._client}.")
+            if self._kind == "acknowledge":
+                self._record.settled.add(self._held.job_id)
+        elif not value:
+            self._record.tell(f"Client {self._client} finds no job to fetch.")
+
+    def on_held(self, what: str, token: int) -> None:
+        self._held = self._record.holds[token] = Execution(what, token, 0, self._client, time.time(), 0, "")
+
+    def on_left(self, ending: Ending) -> None:
+        if (held := self._held) and not held.ended:
+            self._held = self._record.holds[held.fence] = held._replace(ended=time.time(), ending=ending)
+
+
+class ScriptedWorkload(FullWorkload):
+    """Adds the operations of `OPS_WITH_TIMING`. `trouble_of` says whether a client is "down" or
+    "frozen". Its operations are then skipped, as in the simulator."""
+
+    def __init__(
+        self, case: Case, cluster: LinkedCluster, pace: TimeScale, trouble_of: Callable[[int], str]
+    ) -> None:
+        super().__init__(case, cluster.links, pace, cluster.stopwatch)
+        self._knobs, self._trouble_of = case.jobs or JobsKnobs(), trouble_of
+        self._agents = {number: RemoteAgent(cluster.agent_path(number)) for number in self.clients}
+        self._created: list[str] = []
+        self._bounds: dict[str, list[int]] = {}  # the lowest and highest possible value of each counter
+        self._requests |= {
+            K.INCREMENT: self._increment,
+            K.READ_LOCAL: self._count,
+            K.READ_LINEAR: self._count,
+        }
+        if self._knobs.reliable:
+            self._requests |= {K.OFFER: self._offer_to_fetches, K.FETCH: self._hold_fetch}
+
+    def _connect(self, nursery: trio.Nursery) -> None:
+        """Do nothing, because the clients' processes have the connections."""
+
+    async def _perform_now(self, op: Op, client: ScenarioClient) -> None:
+        if trouble := self._trouble_of(op.node):
+            self.record.skipped.append((trio.current_time(), op.kind, f"the client was {trouble}"))
+            return
+        with running_on(client.machine), suppress(OperationError):  # The error is in the record.
+            await self._ask(op, client, cast("Connection", self._agents[op.node]))
+
+    async def wind_up(self, connection: Connection) -> None:
+        """Also check the counters, and delete the offered jobs, which nobody fetches any more."""
+        await super().wind_up(connection)
+        for name, (lowest, highest) in self._bounds.items():
+            answer = await connection.query("counter", {"key": name}, consistency="linearizable")
+            self.record.miscounted += not lowest <= answer.value <= highest
+        for job_id in self._created:
+            await connection.submit(c.DeleteJob(job_id))
+
+    async def _submit(self, op: Op, command: c.Command, seconds: float) -> Decoded:
+        resolve = self.record.begin(op.kind)
+        try:
+            value = await self._agents[op.node].submit(command, timeout=seconds)
+        except OperationError as error:
+            resolve(None, error)
+            raise
+        resolve(value, None)
+        return value
+
+    # ------------------------------------------------------------------ counters
+
+    async def _increment(self, op: Op, *_: object) -> None:
+        bounds = self._bounds.setdefault(counter_of(op), [0, 0])
+        bounds[1] += 1
+        await self._submit(op, c.IncrementCounter(counter_of(op), 1), op.patience_ms / 1000)
+        bounds[0] += 1
+
+    async def _count(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
+        name, is_linear = counter_of(op), op.kind is K.READ_LINEAR
+        bounds = self._bounds.setdefault(name, [0, 0])
+        lowest, resolve = bounds[0], self.record.begin(op.kind)
+        try:
+            answer = await connection.query(
+                "counter", {"key": name}, consistency="linearizable" if is_linear else "local"
+            )
+        except OperationError as error:
+            resolve(None, error)
+            return
+        resolve(answer.value, None)
+        self.record.miscounted += not (lowest if is_linear else 0) <= answer.value <= bounds[1]
+        age = time_words(answer.age_ms * MS) if answer.age_ms >= 0 else "unknown"
+        stale = (
+            f", although it is at least {lowest}. Its stated age is {age}" if answer.value < lowest else ""
+        )
+        self.record.tell(f"Client {op.node} reads {answer.value} from the counter {name}{stale}.")
+
+    # ------------------------------------------------------------------ fetches and locks
+
+    async def _offer_to_fetches(self, op: Op, *_: object) -> None:
+        self._created.append(job_id := await self._submit(op, CREATE, op.patience_ms / 1000))
+        await self._submit(op, enqueueing(job_id), DEFINITE_SECONDS)
+        self.record.offered.add(job_id)
+
+    @contextmanager
+    def _watching(self, op: Op) -> Generator[LeaseWatcher]:
+        watcher = LeaseWatcher(self.record, op.node)
+        try:
+            yield watcher
+        finally:
+            watcher.on_left("")
+
+    async def _hold_fetch(self, op: Op, *_: object) -> None:
+        ms = self._pace.ms
+        scaled = replace(op, wait_for_ms=ms(op.wait_for_ms), work_ms=ms(op.work_ms))
+        with self._watching(op) as watcher:
+            await self._agents[op.node].call("fetch", scaled, ms(self._knobs.work_ms), watcher=watcher)
+
+    async def _lock(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
+        """Hold a lock. The runner orders the release, so that the history has it in time."""
+        agent, key, lines = self._agents[op.node], f"resource {op.resource}", self.record.lines
+        wait_ms = op.wait_for_ms or (op.hold_ms if op.wait else 0)
+        request = LockRequest(key, 0, self._pace.seconds(wait_ms * MS))
+        acquire, release = (partial(HistoryLine, self.record.number(), key=key) for _ in range(2))
+
+        async def release_later(token: int) -> None:
+            await trio.sleep(self._pace.seconds(op.hold_ms * MS))
+            lines.append(release(LineKind.INVOKE, "release", token))
+            with suppress(OperationError):
+                await agent.call("unlock", token)
+
+        def on_lock(token: int | None) -> None:
+            lines.append(acquire(LineKind.OK if token else LineKind.FAIL, "acquire", token))
+            if token:
+                nursery.start_soon(release_later, token)
+
+        lines.append(acquire(LineKind.INVOKE, "acquire", None))
+        async with trio.open_nursery() as nursery:
+            with self._watching(op) as watcher, suppress(OperationError):
+                watcher.on_lock = on_lock
+                if await agent.call("lock", request, watcher=watcher):
+                    lines.append(release(LineKind.OK, "release", True))
+            nursery.cancel_scope.cancel()

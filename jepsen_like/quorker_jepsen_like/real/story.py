@@ -1,0 +1,45 @@
+"""Tells the faults, leaders, leases and reads of a run on real processes."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from itertools import groupby
+from typing import Final
+
+import trio
+
+from quorker.demo.ledger import Execution
+from quorker_jepsen_like.real.clients import CallLog
+from quorker_jepsen_like.real.workers import LEDGER_OFFSET
+from quorker_jepsen_like.report import Observations
+
+JOBS_TOLD: Final = 6  # Of more jobs, only those that ran more than once are told.
+ENDINGS: Final = {"finished": "is done with", "stopped": "gives up", "failed": "fails"}
+
+
+def story_of(seen: Observations, record: CallLog, runs: Sequence[Execution]) -> list[str]:
+    """Return lines that each begin with the time since the start of the scenario."""
+    counts = Counter(run.job_id for run in runs)
+    told = [run for run in runs if counts[run.job_id] > 1 or len(counts) <= JOBS_TOLD]
+    events = [*_of_cluster(seen), *_of_leases([*told, *record.holds.values()]), *record.told]
+    return [f"{at - seen.began:8.2f} s  {text}" for at, text in sorted(events)]
+
+
+def _of_cluster(seen: Observations) -> Iterator[tuple[float, str]]:
+    for member, samples in groupby(seen.leaders, key=lambda each: each[1]):
+        yield next(samples)[0], f"Member {member} is seen to lead."
+    for fault in seen.faults:
+        length = fault.detail or f"for {fault.ended - fault.began:.1f} s"
+        yield fault.began, f"Fault `{fault.kind}` on {', '.join(fault.targets)}, {length}."
+
+
+def _of_leases(leases: Sequence[Execution]) -> Iterator[tuple[float, str]]:
+    offset = trio.current_time() - time.time()
+    for each in leases:
+        who = f"Client {each.node % LEDGER_OFFSET}"
+        what = each.job_id if each.job_id.startswith("lock ") else f"job {each.job_id}"
+        yield each.started + offset, f"{who} gets {what} with token {each.fence}."
+        if each.ending:
+            yield each.ended + offset, f"{who} {ENDINGS[each.ending]} {what}."

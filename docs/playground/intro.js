@@ -28,7 +28,9 @@ function showLesson({ lesson, setup }, following) {
 }
 
 export function showIntro(view, following) {
-  const { lesson, scenario, setup } = view;
+  const { lesson, scenario, setup, notes } = view;
+  setText(byId("notes"), notes.join("\n"));
+  byId("notes").hidden = !notes.length;
   byId("guide").hidden = !lesson;
   byId("intro").dataset.outcome = lesson?.is_guided ? lesson.outcome : "";
   if (lesson) return showLesson(view, following);

@@ -30,13 +30,17 @@ async function loadPage() {
   }
 }
 
+function showError(text = "") {
+  Object.assign(byId("error"), { textContent: text, hidden: !text });
+  if (!text) return;
+  isPlaying = false;
+  byId("error").scrollIntoView({ block: "nearest" });
+}
+
 /** Call a method of `PlaygroundPage`, show the new view, and return the method's result. */
 function ask(...request) {
   const answer = JSON.parse(page.answer(JSON.stringify(request)));
-  if (request[0] !== "play" && request[0] !== "catch_up") {
-    byId("error").textContent = answer.error ?? "";
-    byId("error").hidden = !answer.error;
-  }
+  if (answer.error || (request[0] !== "play" && request[0] !== "catch_up")) showError(answer.error);
   const before = view;
   view = answer.view;
   if (view.session !== before?.session) beginSession();
@@ -179,11 +183,14 @@ document.onkeydown = (event) => {
   else if (event.key.toLowerCase() in KEYS) document.querySelector(KEYS[event.key.toLowerCase()]).click();
 };
 onresize = () => show(view);
-onerror = () => {
-  isPlaying = false;
-  byId("error").textContent = "The playground has a bug, which the browser's console shows. Start a new session.";
-  byId("error").hidden = false;
-};
+
+function showFailure(error) {
+  byId("setup").close();
+  const lastLine = String(error).trim().split("\n").at(-1);
+  showError(`The playground has failed: ${lastLine}. The browser's console has the details. Start a new session.`);
+}
+onerror = showFailure;
+onunhandledrejection = ({ reason }) => showFailure(reason); // A file is loaded in an async function.
 
 // ---------------------------------------------------------------------- lessons and sessions
 

@@ -251,6 +251,10 @@ def link_of(data):
         (["start_scenario", ""], "is empty"),
         (["start_scenario", "votres = 3"], "unknown key 'votres'"),
         (["start_scenario", "real = true\n[jobs]"], "use `quorker sim run`"),
+        (
+            ["start_scenario", 'real = true\ntiming = "fast"\nrestores = true\n[jobs]'],
+            "this file: scenario.restores",
+        ),
     ],
 )
 def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
@@ -261,6 +265,15 @@ def test_bad_input_is_explained_and_keeps_the_session(request_, complaint):
     assert answer["view"] == before
 
 
+def test_file_for_the_real_stack_keeps_its_timing_and_shows_its_warnings():
+    page, text = PlaygroundPage(), 'timing = "default"\nchaos = "6m"\njobs = { ttl = "7s" }'
+    twins, length = ask(page, "start_scenario", f"real = true\n{text}")["notes"]
+    assert "twins" in twins
+    assert "first 300 s" in length
+    assert page.playground.case == parse(text).case
+    assert ask(page, "start")["notes"] == []
+
+
 def test_playground_imports_only_packages_that_its_web_page_loads():
     script = """
 import runpy, sys
@@ -268,6 +281,7 @@ sys.modules["quorker"] = None  # as on the page, where an import of it fails
 known = {*sys.modules, *runpy.run_path(sys.argv[1])["PACKAGES"], *sys.stdlib_module_names}
 from quorker_sim.experiments.playground.page import PlaygroundPage
 PlaygroundPage().start_lesson("lease", False)
+PlaygroundPage().start_scenario('real = true\\ntiming = "default"\\n[jobs]')
 print(*{name.partition(".")[0] for name in sys.modules} - known, end="")
 """
     builder = Path(__file__).parents[3] / "docs/make_playground.py"

@@ -150,3 +150,31 @@ async def test_session_played_with_mouse_and_keyboard_can_be_shared_and_exported
     case = parse(exported).case
     assert [fault.kind for fault in case.plan] == [*5 * ["link"], "crash"]
     run(case).check()
+
+
+async def choose_file(page, content):
+    await click(page, "#open-setup")
+    await page.run(f"""{{
+        const chosen = new DataTransfer();
+        chosen.items.add(new File([{json.dumps(content)}], "mine.toml"));
+        file.files = chosen.files;
+        file.dispatchEvent(new Event("change"));
+    }}""")
+    await page.wait_for("!setup.open")
+
+
+@pytest.mark.sim_self_test
+async def test_scenario_of_the_manual_plays_and_every_error_of_a_file_shows(address, open_chromium):
+    example = (DOCS / "simulate/scenarios.md").read_text().split("```toml\n")[1].split("```")[0]
+    async with open_chromium() as page:
+        await load(page, address)
+        await choose_file(page, example)
+        await page.wait_for("verdict.textContent.startsWith('All guarantees held')")
+        assert "twins" in await text(page, "#notes")
+        assert await accessibility_faults(page) == []
+        await choose_file(page, 'timing = "<b>"')
+        assert "'<b>' is not allowed" in await text(page, "#error")
+        assert page.errors == []
+        await page.run("File.prototype.text = () => Promise.reject(new Error('unreadable'))")
+        await choose_file(page, example)
+        assert "unreadable" in await text(page, "#error")

@@ -3,21 +3,40 @@
 from __future__ import annotations
 
 import json
+import tomllib
 from typing import Final
+from warnings import catch_warnings
 
 from quorker_core.errors import InvalidInput
+from quorker_core.text_files import checked_toml
 from quorker_sim.cases.scenario import Scenario, parse, shipped
 from quorker_sim.cases.scenario import find as find_scenario
 from quorker_sim.experiments.playground.guide import Guide
 from quorker_sim.experiments.playground.lessons import LESSONS
 from quorker_sim.experiments.playground.links import Setup, decode_link, encode_link
-from quorker_sim.experiments.playground.session import Playground, VisitorAction
+from quorker_sim.experiments.playground.session import NO_REAL_STACK, SESSION_MS, Playground, VisitorAction
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.warning import SimulationWarning, warn
 
 REAL_ELECTION_MS: Final = 3_000
 """At normal speed, the election timeout of any case takes this long on the screen."""
 WORK_MAX: Final = 200
 """Python shares the thread of the page, so one request replays about this many events and ticks.
 The page then draws its progress, and calls `catch_up` for the next part."""
+
+
+def _playable(text: str) -> Scenario:
+    """Return the scenario for the twins, and warn of what the page does otherwise than the file."""
+    scenario = parse(text, name="Your scenario")
+    if scenario.case.real and scenario.case.timing:
+        try:
+            scenario = parse(tomllib.loads(checked_toml(text)) | {"real": False}, name=scenario.name)
+        except InvalidInput as error:
+            raise InvalidInput(f"{NO_REAL_STACK}. The twins cannot run this file: {error}") from None
+        warn(f"{NO_REAL_STACK}. Here, simpler twins of the clients and workers run with the same timing.")
+    if scenario.case.chaos_ns > SESSION_MS * MS:
+        warn(f"The playground shows only the first {SESSION_MS // 1000} s of this scenario.")
+    return scenario
 
 
 class PlaygroundPage:
@@ -71,15 +90,18 @@ class PlaygroundPage:
         self.playground.seek(max(0, now_ms))
 
     def _begin(self, setup: Setup, actions: list[VisitorAction]) -> None:
-        scenario = parse(setup.scenario, name="Your scenario") if setup.scenario else None
+        with catch_warnings(record=True, action="always", category=SimulationWarning) as caught:
+            scenario = _playable(setup.scenario) if setup.scenario else None
         case = scenario.case if scenario else None
         playground = Playground(setup.seed, setup.members, case=case, mutant=setup.mutant, actions=actions)
         self._adopt(setup, playground, scenario)
+        self._notes = [*dict.fromkeys(str(each.message) for each in caught)]
 
     def _adopt(self, setup: Setup, playground: Playground, scenario: Scenario | None) -> None:
         self.setup, self.playground, self._scenario = setup, playground, scenario
         playground.work_max = WORK_MAX
         self.guide, self.is_guided = None, False
+        self._notes: list[str] = []
         self._sessions += 1
         self._reached_ms = playground.end_ms if scenario else 0
         self._owed_ms = 0.0
@@ -161,6 +183,7 @@ class PlaygroundPage:
             "session": self._sessions,
             "setup": self.setup._asdict() | {"scenario": ""},
             "scenario": scenario and {"name": scenario.name, "description": scenario.description},
+            "notes": self._notes,
             "lesson": self.guide and self.guide.view() | {"is_guided": self.is_guided},
             "now_ms": playground.now_ms,
             "goal_ms": playground.goal_ms if playground.is_behind else None,

@@ -35,6 +35,7 @@ EVENTS_MAX: Final = 200_000
 """A session ends after this much simulated time or this many events, which all stay in memory."""
 ACTIONS_MAX: Final = 1_000
 TICKS_PER_ELECTION: Final = 100
+NO_REAL_STACK: Final = "The browser cannot run the real stack; for real = true, use `quorker sim run`"
 
 
 def slow_cluster(seed: int, members: int) -> Case:
@@ -92,7 +93,7 @@ class Playground:
         self.case = case or slow_cluster(seed, members)
         check_case(self.case, "playground")
         if self.case.real:
-            raise InvalidInput("real = true needs trio, which the browser lacks; use `quorker sim run`")
+            raise InvalidInput(NO_REAL_STACK)
         self.mutant = mutant
         self.work_max = math.inf
         self.actions = list(actions)

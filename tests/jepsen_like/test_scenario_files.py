@@ -67,7 +67,9 @@ def test_refusal_of_a_shipped_scenario_offers_its_name(capsys):
     ("keys", "named"),
     [
         ({"timing": "fast"}, []),
-        ({"timing": "default", "real": True}, ["real"]),
+        ({"timing": "default", "real": True, "jobs": {"ttl": "7s"}, "raft": {"election": "2s"}}, []),
+        ({"timing": "fast", "raft": {"election": "2s"}}, ["raft.election"]),
+        ({"real": True, "jobs": {"ttl": "7s"}}, ["jobs.ttl", "real"]),
         (
             {"timing": "fast", "calm": "50s", "jobs": {"stuck": "1s", "reliable": True}},
             ["calm", "jobs.stuck"],
@@ -163,12 +165,12 @@ def test_run_that_raises_an_exception_keeps_a_report_with_its_name_as_text(tmp_p
 
 
 @pytest.mark.slow
-def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capsys):
+def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, monkeypatch, capfd):
     monkeypatch.chdir(tmp_path)
     Path("mine.toml").write_text(EXAMPLE)
-    command = re.search(r"^python -m quorker_jepsen_like.real.run (mine.toml[^#\n]*)", PAGE, re.MULTILINE)
-    assert real_run.main(command[1].split()) == EXIT_OK
-    printed = capsys.readouterr().out
+    command = re.search(r"^quorker (sim run mine.toml --processes[^#\n]*)", PAGE, re.MULTILINE)
+    assert main(command[1].split()) == EXIT_OK
+    printed = capfd.readouterr().out
     assert "warning" not in printed
     report = Path(re.search(r"report: (.*)", printed)[1])
     page = unescape(report.read_text())

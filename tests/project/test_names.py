@@ -57,7 +57,6 @@ OF_OTHERS = {
     "--preload": "gunicorn",
     "--pythonpath": "manage.py",
     "--regid": "setpriv",
-    "--report": "quorker_jepsen_like.real",
     "--reuid": "setpriv",
     "--seconds": "bench/",
     "--skip-checks": "manage.py migrate",

@@ -8,6 +8,11 @@ guarantee was broken, or that the cluster did not recover.
 
 from __future__ import annotations
 
+if __name__ == "__main__":
+    from quorker_jepsen_like.extras import exit_without_simulator
+
+    exit_without_simulator()
+
 import argparse
 import json
 from collections.abc import Sequence

@@ -47,7 +47,7 @@ class Agent:
         return await self._connection.query(name, arguments, consistency=consistency)
 
     async def lock(self, request: LockRequest) -> bool:
-        """Hold a lock until `unlock`. Return whether the store confirms that it lasted so long."""
+        """Hold a lock until `unlock`. Return whether it lasted so long."""
 
         def on_granted(_: object) -> None:
             held = hold.granted.result()
@@ -58,15 +58,16 @@ class Agent:
                 self._note("on_held", f"lock {request.resource}", held.token)
 
         def release() -> None:
-            is_lost = why_lost(self._connection, hold.granted.result())
-            self._note("on_left", "stopped" if is_lost else "finished")
+            if reason := why_lost(self._connection, hold.granted.result()):
+                hold.notify_lost(reason)
+            self._note("on_left", "finished")  # Only the first ending counts.
             hold.release.set()
 
         resolve = self.begin_call("lock", "AcquireLock")
         hold = Hold(request, lambda _: self._note("on_left", "stopped"))
         hold.granted.add_done_callback(on_granted)
         try:
-            return not await hold_lock(self._connection, hold)
+            return not (await hold_lock(self._connection, hold) or hold.why_lost)
         except QuorkerError as error:
             resolve(None, NotApplied(str(error)) if isinstance(error, LockTimeout) else error)
             self._note("on_lock", None)

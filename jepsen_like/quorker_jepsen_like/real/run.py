@@ -11,6 +11,11 @@ tune the simulator are named in a warning. A run that fails keeps its history, l
 
 from __future__ import annotations
 
+if __name__ == "__main__":
+    from quorker_jepsen_like.extras import exit_without_simulator
+
+    exit_without_simulator()
+
 import argparse
 import sys
 from dataclasses import dataclass, field, fields, replace
@@ -280,7 +285,7 @@ def run_one(
     leader = first_leader(scenario.case, seed) if scenario.case.timing else None
 
     async def run(directory: Path) -> RealVerdict:
-        found = await run_real(scenario, seed, directory, chaos_seconds_max, leader=leader)
+        found = await run_real(scenario, seed, directory, chaos_seconds_max, None, leader)
         _say_counts(found, say)
         untested.extend(_untested(scenario, found))
         return found.verdict

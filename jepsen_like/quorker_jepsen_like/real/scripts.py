@@ -13,7 +13,7 @@ import trio
 
 from quorker.client.lock_requests import LockRequest
 from quorker.demo.ledger import Ending, Execution
-from quorker_core.errors import OperationError, QuorkerError
+from quorker_core.errors import OperationError, QuorkerError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
@@ -49,7 +49,9 @@ class LeaseWatcher:
 
     def on_answer(self, value: Decoded, error: QuorkerError | None) -> None:
         self._resolve(value, error)
-        if error:
+        if isinstance(error, Rejected) and self._held:
+            self._record.tell(f"The store refuses the `{self._kind}` of client {self._client}.")
+        elif error:
             self._record.tell(f"The `{self._kind}` of client {self._client} does not succeed: {error}.")
         elif self._held:
             self._record.tell(f"The store accepts the `{self._kind}` of client {self._client}.")
@@ -105,36 +107,33 @@ class ScriptedWorkload(FullWorkload):
         for job_id in self._created:
             await connection.submit(c.DeleteJob(job_id))
 
-    async def _submit(self, op: Op, command: c.Command, seconds: float) -> Decoded:
+    @contextmanager
+    def _recorded(self, op: Op) -> Generator[None]:
         resolve = self.record.begin(op.kind)
         try:
-            value = await self._agents[op.node].submit(command, timeout=seconds)
+            yield
         except OperationError as error:
             resolve(None, error)
             raise
-        resolve(value, None)
-        return value
+        resolve(None, None)
 
     # ------------------------------------------------------------------ counters
 
-    async def _increment(self, op: Op, *_: object) -> None:
+    async def _increment(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
         bounds = self._bounds.setdefault(counter_of(op), [0, 0])
         bounds[1] += 1
-        await self._submit(op, c.IncrementCounter(counter_of(op), 1), op.patience_ms / 1000)
+        with self._recorded(op):
+            await connection.submit(c.IncrementCounter(counter_of(op), 1), timeout=op.patience_ms / 1000)
         bounds[0] += 1
 
     async def _count(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
         name, is_linear = counter_of(op), op.kind is K.READ_LINEAR
         bounds = self._bounds.setdefault(name, [0, 0])
-        lowest, resolve = bounds[0], self.record.begin(op.kind)
-        try:
+        lowest = bounds[0]
+        with self._recorded(op):
             answer = await connection.query(
                 "counter", {"key": name}, consistency="linearizable" if is_linear else "local"
             )
-        except OperationError as error:
-            resolve(None, error)
-            return
-        resolve(answer.value, None)
         self.record.miscounted += not (lowest if is_linear else 0) <= answer.value <= bounds[1]
         age = time_words(answer.age_ms * MS) if answer.age_ms >= 0 else "unknown"
         stale = (
@@ -144,9 +143,10 @@ class ScriptedWorkload(FullWorkload):
 
     # ------------------------------------------------------------------ fetches and locks
 
-    async def _offer_to_fetches(self, op: Op, *_: object) -> None:
-        self._created.append(job_id := await self._submit(op, CREATE, op.patience_ms / 1000))
-        await self._submit(op, enqueueing(job_id), DEFINITE_SECONDS)
+    async def _offer_to_fetches(self, op: Op, _: ScenarioClient, connection: Connection) -> None:
+        with self._recorded(op):
+            self._created.append(job_id := await connection.submit(CREATE, timeout=op.patience_ms / 1000))
+        await connection.submit(enqueueing(job_id), timeout=DEFINITE_SECONDS)
         self.record.offered.add(job_id)
 
     @contextmanager
@@ -164,15 +164,18 @@ class ScriptedWorkload(FullWorkload):
             await self._agents[op.node].call("fetch", scaled, ms(self._knobs.work_ms), watcher=watcher)
 
     async def _lock(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
-        """Hold a lock. The runner orders the release, so that the history has it in time."""
+        """Hold a lock. The runner orders the release, so that the history has it in time. A lock
+        that may have been lost counts as never released."""
         agent, key, lines = self._agents[op.node], f"resource {op.resource}", self.record.lines
         wait_ms = op.wait_for_ms or (op.hold_ms if op.wait else 0)
         request = LockRequest(key, 0, self._pace.seconds(wait_ms * MS))
         acquire, release = (partial(HistoryLine, self.record.number(), key=key) for _ in range(2))
+        unconfirmed: list[HistoryLine] = []
 
         async def release_later(token: int) -> None:
             await trio.sleep(self._pace.seconds(op.hold_ms * MS))
-            lines.append(release(LineKind.INVOKE, "release", token))
+            unconfirmed.append(release(LineKind.INVOKE, "release", token))
+            lines.extend(unconfirmed)
             with suppress(OperationError):
                 await agent.call("unlock", token)
 
@@ -187,4 +190,7 @@ class ScriptedWorkload(FullWorkload):
                 watcher.on_lock = on_lock
                 if await agent.call("lock", request, watcher=watcher):
                     lines.append(release(LineKind.OK, "release", True))
+                    unconfirmed.clear()
             nursery.cancel_scope.cancel()
+        for line in unconfirmed:
+            lines.remove(line)

@@ -6,6 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from itertools import groupby
+from string import ascii_uppercase
 from typing import Final
 
 import trio
@@ -14,6 +15,7 @@ from quorker.demo.ledger import Execution
 from quorker_jepsen_like.real.clients import CallLog
 from quorker_jepsen_like.real.workers import LEDGER_OFFSET
 from quorker_jepsen_like.report import Observations
+from quorker_sim.stories.names import Names
 
 JOBS_TOLD: Final = 6  # Of more jobs, only those that ran more than once are told.
 ENDINGS: Final = {"finished": "is done with", "stopped": "gives up", "failed": "fails"}
@@ -23,8 +25,12 @@ def story_of(seen: Observations, record: CallLog, runs: Sequence[Execution]) -> 
     """Return lines that each begin with the time since the start of the scenario."""
     counts = Counter(run.job_id for run in runs)
     told = [run for run in runs if counts[run.job_id] > 1 or len(counts) <= JOBS_TOLD]
-    events = [*_of_cluster(seen), *_of_leases([*told, *record.holds.values()]), *record.told]
-    return [f"{at - seen.began:8.2f} s  {text}" for at, text in sorted(events)]
+    leases = sorted([*told, *record.holds.values()], key=lambda each: each.fence)
+    jobs = sorted({each.job_id for each in leases if not each.job_id.startswith("lock ")})
+    tokens = {each.fence: number for number, each in enumerate(leases, 1)}
+    names = Names(dict(zip(jobs, ascii_uppercase, strict=False)), tokens)
+    events = sorted([*_of_cluster(seen), *_of_leases(leases), *record.told])
+    return [f"{(at - seen.began) * 1000:8.0f} ms  {names.renamed(text)}" for at, text in events]
 
 
 def _of_cluster(seen: Observations) -> Iterator[tuple[float, str]]:

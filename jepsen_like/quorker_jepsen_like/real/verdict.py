@@ -153,9 +153,9 @@ def _of(lines: Iterable[HistoryLine], functions: frozenset[str]) -> list[Operati
 
 
 def _judge_locks(history: Sequence[Operation]) -> Judgement:
-    """Return the judgement on whether the lock history is linearizable. A lock without a confirmed
-    release may become free at any time, because its session may have ended at an unknown time."""
-    history = [each for each in history if each.function != "release" or each.returned is not None]
+    """Return the judgement on whether the lock history is linearizable. A lock that was never
+    released may become free at any time, because a crashed client's session ends at an unknown
+    time."""
     released = {each.argument for each in history if each.function == "release"}
     ends = [
         replace(each, function="release", argument=each.result, returned=None)

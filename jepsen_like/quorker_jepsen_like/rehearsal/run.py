@@ -30,6 +30,11 @@ The rehearsal checks these conditions:
 
 from __future__ import annotations
 
+if __name__ == "__main__":
+    from quorker_jepsen_like.extras import exit_without_simulator
+
+    exit_without_simulator()
+
 import argparse
 import json
 import re

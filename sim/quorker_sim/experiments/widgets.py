@@ -9,9 +9,11 @@ from importlib import import_module
 from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
+from quorker_core.timing import TIMINGS, election_range_ms
 from quorker_sim.cases.case import HOUR_NS, Case, FaultKind, FieldValues, Target, with_jobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.limits import check_case
+from quorker_sim.cases.real_stack import profile_of, timing_of
 from quorker_sim.experiments.experiment import Run, run
 from quorker_sim.pictures.canvas import Picture
 from quorker_sim.stories.diagram import page_of
@@ -42,7 +44,8 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
     """Return a widget that repeats a run and draws it whenever you move one of its controls.
 
     The controls set the seed, Raft's timeouts and the first fault of the plan. If the scenario has
-    `[jobs]`, a further control sets the length of the lease, `jobs.ttl`.
+    `[jobs]`, a further control sets the length of the lease, `jobs.ttl`. With `real` and `timing`,
+    the controls offer the timeouts and leases that a real cluster accepts.
 
     Args:
         original: The run of a scenario.
@@ -84,8 +87,7 @@ def _controls(case: Case) -> dict[str, Widget]:
     fault, end_ms = case.plan[0], case.chaos_ns // MS
     controls = {
         "seed": _slider("Seed", case.seed, 0, 100),
-        "election_ms": _slider("Election timeout, ms", case.raft.election_ms, 20, 400),
-        "heartbeat_ms": _slider("Heartbeat, ms", case.raft.heartbeat_ms, 5, 100),
+        **_timeouts(case),
         "fault": _menu("Fault", fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())),
         "target": _menu(
             "Fault strikes", fault.target.value, ("leader", "follower", *["holder"] * bool(case.jobs))
@@ -94,8 +96,22 @@ def _controls(case: Case) -> dict[str, Widget]:
         "for_ms": _slider("Fault lasts, ms", fault.for_ns // MS, 1, end_ms),
     }
     if case.jobs is not None:
-        controls["lease_ms"] = _slider("Lease, ms", case.jobs.ttl_ms, 1_000, LEASE_MAX_MS)
+        shortest_ms = TIMINGS["fast"].session_ttl_ms if case.real and case.timing else 1_000
+        controls["lease_ms"] = _slider("Lease, ms", case.jobs.ttl_ms, shortest_ms, LEASE_MAX_MS)
     return controls
+
+
+def _timeouts(case: Case) -> dict[str, Widget]:
+    """Return the controls of the fields of `case.raft` that this case can change."""
+    label = "Election timeout, ms"
+    if case.real and case.timing:
+        return {
+            "election_ms": _slider(label, timing_of(case).election_ms, *election_range_ms(profile_of(case)))
+        }
+    return {
+        "election_ms": _slider(label, case.raft.election_ms, 20, 400),
+        "heartbeat_ms": _slider("Heartbeat, ms", case.raft.heartbeat_ms, 5, 100),
+    }
 
 
 def _slider(label: str, value: int, low: int, high: int) -> Widget:
@@ -122,7 +138,8 @@ def _set(controls: dict[str, Widget], name: str, value: int | str) -> None:
 
 
 def _changed(case: Case, values: FieldValues) -> Case:
-    raft = replace(case.raft, election_ms=values["election_ms"], heartbeat_ms=values["heartbeat_ms"])
+    heartbeat_ms = values.get("heartbeat_ms", case.raft.heartbeat_ms)
+    raft = replace(case.raft, election_ms=values["election_ms"], heartbeat_ms=heartbeat_ms)
     kind = FaultKind(values["fault"])
     target = Target(values["target"])
     if kind is FaultKind.POWER_CUT or (kind in OF_CLIENTS and target is not Target.HOLDER):

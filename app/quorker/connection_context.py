@@ -317,8 +317,9 @@ async def attach(
         try:
             if settings.slots and not node_id:  # A member reports its own version and memory.
                 from quorker.worker.worker import report_worker
+                from quorker_transport.side_work import keep_running
 
-                nursery.start_soon(report_worker, connection)
+                nursery.start_soon(keep_running, "the worker's report", lambda: report_worker(connection))
             async with _worker(gateway, app, settings) as worker:
                 yield OpenConnection(gateway, address, node_id, worker)
         finally:

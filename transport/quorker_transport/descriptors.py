@@ -11,6 +11,8 @@ from typing import Final, TypeVar
 
 import trio
 
+from quorker_transport.side_work import SideWork
+
 log = logging.getLogger("quorker.transport.node")
 
 SPARES: Final = 8
@@ -61,13 +63,20 @@ StreamT = TypeVar("StreamT", bound=trio.abc.AsyncResource)
 
 
 class PatientListener(trio.abc.Listener[StreamT]):
-    """Wraps a listener, and retries `accept` while file descriptors or memory are exhausted. New
-    clients wait meanwhile."""
+    """Wraps a listener, and retries `accept` after an error, such as exhausted file descriptors or
+    memory. New clients wait meanwhile."""
 
     def __init__(self, inner: trio.abc.Listener[StreamT]) -> None:
         self._inner = inner
+        self._accepting = SideWork("accepting a connection")
 
     async def accept(self) -> StreamT:
+        while True:
+            with self._accepting:
+                return await self._accept_when_possible()
+            await trio.sleep(PAUSE_SECONDS)
+
+    async def _accept_when_possible(self) -> StreamT:
         is_waiting = False
         while True:
             try:

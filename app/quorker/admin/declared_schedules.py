@@ -46,6 +46,7 @@ from quorker_core.jobs.commands.catalogue import AddToSet, RemoveFromSet, encode
 from quorker_core.jobs.queries.rows import LockRow, RecurringRow, TicketRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection
+from quorker_transport.side_work import keep_running
 
 logger = logging.getLogger("quorker.recurring")
 
@@ -64,7 +65,8 @@ async def declaring(app: AppHost, connection: Connection) -> AsyncGenerator[None
     app.stored_schedules = stored
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(_declare_in_each_cluster, app, connection, stored)
+            declare = partial(_declare_in_each_cluster, app, connection, stored)
+            nursery.start_soon(keep_running, "storing recurring jobs and task descriptions", declare)
             yield
             nursery.cancel_scope.cancel()
     finally:

@@ -25,8 +25,10 @@ from quorker.runtime.closed_output import ignore_closed_output
 from quorker.runtime.loop_choice import enter_internal_loop
 from quorker.runtime.unsupported import refuse_members_and_workers
 from quorker.telemetry.task_logging import LogFormat, app_may_configure_logging, log_tasks
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied
+from quorker.values.failure import sole_member
+from quorker_core.errors import EXIT_OK, EXIT_REFUSED, NotApplied, QuorkerError
 from quorker_transport.client.client import Client
+from quorker_transport.side_work import cause_of
 from quorker_transport.systems import IS_WINDOWS
 
 logger = logging.getLogger("quorker.cli")
@@ -72,14 +74,20 @@ def _exit_code(error: BaseException) -> int:
 @asynccontextmanager
 async def until_stopped(who: str, *, at_eof: bool) -> AsyncGenerator[trio.Event]:
     """Yield an event that is set at the first stop signal. If `at_eof` is true, it is also set when
-    standard input ends. The second signal ends the process."""
-    async with trio.open_nursery() as watch:
-        stop = trio.Event()
-        watch.start_soon(_stop_on_signal, who, stop)
-        if at_eof:
-            watch.start_soon(_stop_at_eof, stop)
-        yield stop
-        watch.cancel_scope.cancel()
+    standard input ends. The second signal ends the process. Each end names its cause."""
+    try:
+        async with trio.open_nursery() as watch:
+            stop = trio.Event()
+            watch.start_soon(_stop_on_signal, who, stop)
+            if at_eof:
+                watch.start_soon(_stop_at_eof, who, stop)
+            yield stop
+            watch.cancel_scope.cancel()
+    except BaseException as error:
+        # `failure_code` prints the line of a `QuorkerError`.
+        if not isinstance(sole_member(error), QuorkerError) and (cause := cause_of(error)):
+            logger.error("%s has stopped because of an error: %s", who, cause)
+        raise
 
 
 async def _stop_on_signal(who: str, stop: trio.Event) -> None:
@@ -93,6 +101,7 @@ async def _stop_on_signal(who: str, stop: trio.Event) -> None:
     with trio.open_signal_receiver(*_STOP_SIGNALS, *hang_up) as signals:
         async for number in signals:
             if is_second and number in _STOP_SIGNALS:
+                announce(f"{who} stops at once on a second signal, {signal.Signals(number).name}")
                 os._exit(128 + number)
             is_second = is_second or number in _STOP_SIGNALS
             if not is_announced:
@@ -101,10 +110,12 @@ async def _stop_on_signal(who: str, stop: trio.Event) -> None:
                 stop.set()
 
 
-async def _stop_at_eof(stop: trio.Event) -> None:
+async def _stop_at_eof(who: str, stop: trio.Event) -> None:
     async with trio.lowlevel.FdStream(os.dup(sys.stdin.fileno())) as stdin:
         async for _ in stdin:
             pass
+    if not stop.is_set():
+        announce(f"{who} stops because its standard input has closed (--stop-at-eof)")
     stop.set()
 
 
@@ -202,4 +213,6 @@ def _reap_until_end_of(child: int) -> int:
         ended, status = os.wait()
         if ended == child:
             code = os.waitstatus_to_exitcode(status)
+            if code < 0:
+                announce(f"stopped by signal {-code} ({signal.strsignal(-code)})")
             return code if code >= 0 else 128 - code

@@ -48,6 +48,7 @@ from quorker_core.jobs.queries.rows import SessionRow
 from quorker_core.member.state_machine import CLUSTER_MARK
 from quorker_transport.client.client import Client
 from quorker_transport.connection import Connection
+from quorker_transport.side_work import keep_running
 
 CALL_SECONDS: Final = 30.0
 MANY_SLOTS: Final = 100
@@ -178,7 +179,8 @@ async def _run_worker(app: App, options: WorkerOptions, opened: list[OpenConnect
         ready = f"the worker is up: cluster {cluster} at {', '.join(addresses)}, {work} (Ctrl-C stops)"
         nursery.start_soon(_print_when_connected, cast("Client", connection.connection), cluster, ready)
         if options.exit_when_empty:
-            nursery.start_soon(_stop_when_empty, connection.connection, plan.queues or app.task_queues, stop)
+            check = partial(_stop_when_empty, connection.connection, plan.queues or app.task_queues, stop)
+            nursery.start_soon(keep_running, "the check of --exit-when-empty", check)
         serving.notify_ready()  # Report the start before connecting, because the members may start later.
         await stop.wait()
         nursery.cancel_scope.cancel()

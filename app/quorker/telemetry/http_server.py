@@ -18,6 +18,7 @@ import trio
 from quorker_transport.descriptors import PatientListener
 from quorker_transport.network.endpoint import parse_endpoint
 from quorker_transport.network.sockets import keep_from_children, open_tcp
+from quorker_transport.side_work import SideWork, keep_running
 
 log = logging.getLogger("quorker.http")
 
@@ -57,7 +58,7 @@ async def serve_http(
             trio.serve_listeners, _Server(pages).serve, [PatientListener(each) for each in listeners]
         )
         for task in beside:
-            nursery.start_soon(task)
+            nursery.start_soon(keep_running, "a measurement for the metrics", task)
         try:
             yield str(bound)
         except BaseException as error:  # noqa: BLE001  # raised again below, so that no ExceptionGroup wraps it
@@ -71,34 +72,32 @@ class _Server:
     def __init__(self, pages: Pages) -> None:
         self._pages = pages
         self._open: dict[trio.CancelScope, None] = {}  # The open requests, oldest first.
+        self._serving = SideWork("a request for health or metrics", log)
 
     async def serve(self, stream: trio.SocketStream) -> None:
         keep_from_children(stream.socket)
         if len(self._open) >= CONNECTIONS_MAX:
             next(iter(self._open)).cancel()  # End the oldest request. It is too slow to be a health probe.
-        with trio.move_on_after(REQUEST_SECONDS) as scope:
+        with self._serving, trio.move_on_after(REQUEST_SECONDS) as scope:
             self._open[scope] = None
             try:
-                await _serve_request(stream, self._pages)
+                await _serve_request(stream, self._pages, self._serving)
             finally:
                 del self._open[scope]
         await trio.aclose_forcefully(stream)
 
 
-async def _serve_request(stream: trio.SocketStream, pages: Pages) -> None:
-    """Answer one request. This never raises, because a failed probe or scrape must not stop the
-    process."""
+async def _serve_request(stream: trio.SocketStream, pages: Pages, serving: SideWork) -> None:
     http = h11.Connection(h11.SERVER, max_incomplete_event_size=REQUEST_BYTES_MAX)
     try:
         request = await _receive(stream, http)
         if request is not None:
-            await _send(stream, http, await _page_for(request, pages), has_body=request.method != b"HEAD")
+            page = await _page_for(request, pages, serving)
+            await _send(stream, http, page, has_body=request.method != b"HEAD")
     except h11.RemoteProtocolError as error:
         await _refuse(stream, http, error)
     except trio.BrokenResourceError:
         pass  # The client has disconnected.
-    except Exception:
-        log.exception("an HTTP request failed")
 
 
 async def _receive(stream: trio.SocketStream, http: h11.Connection) -> h11.Request | None:
@@ -114,18 +113,16 @@ async def _receive(stream: trio.SocketStream, http: h11.Connection) -> h11.Reque
             return request
 
 
-async def _page_for(request: h11.Request, pages: Pages) -> HttpAnswer:
+async def _page_for(request: h11.Request, pages: Pages, serving: SideWork) -> HttpAnswer:
     path = request.target.partition(b"?")[0].decode("ascii")
     if path not in pages:
         return HttpAnswer(f"there is no such page: use {', '.join(pages)}\n", 404)
     if request.method not in (b"GET", b"HEAD"):
         return HttpAnswer("this page can only be read: use GET\n", 405)
-    try:
+    with serving:
         page = pages[path]()
         return page if isinstance(page, HttpAnswer) else await page
-    except Exception:
-        log.exception("the page %s failed", path)
-        return HttpAnswer("this page failed: the log of the process says why\n", 500)
+    return HttpAnswer("this page failed: the log of the process says why\n", 500)
 
 
 async def _send(stream: trio.SocketStream, http: h11.Connection, page: HttpAnswer, *, has_body: bool) -> None:

@@ -29,6 +29,7 @@ from quorker_transport.client.client import Client
 from quorker_transport.connection import Status
 from quorker_transport.member.node import Node
 from quorker_transport.network.reachability import out_of_reach
+from quorker_transport.side_work import keep_running
 
 log = logging.getLogger("quorker.http")
 
@@ -74,7 +75,7 @@ class Monitor:
                     "another process listens at %s: this one shows no metrics until that one exits",
                     self.address,
                 )
-                nursery.start_soon(self._take_over)
+                nursery.start_soon(keep_running, "taking over the port of the metrics", self._take_over)
             yield self
             nursery.cancel_scope.cancel()
 

@@ -25,6 +25,7 @@ from quorker.telemetry.metrics import Metric, Registry, Sample, Work, run_in_tur
 from quorker.telemetry.monitor import Monitor
 from quorker_core.counts import Histogram
 from quorker_core.errors import ConfigurationError
+from quorker_transport.side_work import SideWork
 
 UNITS: Final = {"seconds": "s", "bytes": "By", "ratio": "1"}
 log = logging.getLogger("quorker.http")
@@ -75,6 +76,7 @@ class _Reader:
         self._token = token
         self._found: dict[Metric, list[Sample]] = {}
         self._until = 0.0
+        self._collecting = SideWork("reading the metrics", log)
         self._is_collecting = False
         self._fresh = threading.Event()
 
@@ -106,10 +108,8 @@ class _Reader:
     def _collect(self) -> Work[None]:
         """Collect the metrics. This runs on the event loop that updates them. Errors are only
         logged, because an exception would end that loop."""
-        try:
+        with self._collecting:
             self._found = yield from self._registry.collect()
-        except Exception:
-            log.exception("the metrics cannot be read")
         self._is_collecting = False
         self._fresh.set()
 

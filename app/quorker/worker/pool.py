@@ -53,6 +53,7 @@ from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_transport.descriptors import is_exhausted
 from quorker_transport.machine import this_machine
 from quorker_transport.resident_memory import resident_mib
+from quorker_transport.side_work import keep_running
 
 logger = logging.getLogger("quorker.worker")
 
@@ -129,7 +130,7 @@ async def open_child_pool(
     try:
         async with trio.open_nursery() as pool.nursery:
             pool.nursery.start_soon(watchdog.renew)
-            pool.nursery.start_soon(pool.retire_idle)
+            pool.nursery.start_soon(keep_running, "ending idle worker processes", pool.retire_idle)
             yield pool
             pool.nursery.cancel_scope.cancel()
     finally:  # The nursery has ended, so nothing starts a process or the watchdog any more.

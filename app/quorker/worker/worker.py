@@ -57,6 +57,7 @@ from quorker_transport.connection import LENT_MAX, Connection, WorkerHandle
 from quorker_transport.machine import this_machine
 from quorker_transport.member.workers import QUERY
 from quorker_transport.resident_memory import resident_mib
+from quorker_transport.side_work import keep_running
 
 logger = logging.getLogger("quorker.worker")
 
@@ -143,7 +144,7 @@ async def serve_jobs(
     )
     async with working as handle, open_loose_nursery(CLEAN_UP_SECONDS) as jobs:
         worker.start(handle, jobs.tasks)
-        jobs.tasks.start_soon(job_logs.send_all)
+        jobs.tasks.start_soon(keep_running, "sending the logs of jobs", job_logs.send_all)
         try:
             yield worker
             await worker.shut_down(settings.shutdown_seconds, REPORT_SECONDS)
@@ -236,7 +237,8 @@ class Worker:
     def start_sweeping(self) -> None:
         """Remove unused large values in the background, if the app has a folder for them."""
         if url := self._app.large_values:
-            self._nursery.start_soon(sweep_regularly, self._gateway, url, self._app.large_values_grace_ms)
+            sweep = partial(sweep_regularly, self._gateway, url, self._app.large_values_grace_ms)
+            self._nursery.start_soon(keep_running, "sweeping large values", sweep)
 
     def on_cancel(self, token: int, reason: str) -> None:
         """Stop the job with this token, because it was deleted or its lease is lost."""

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from random import Random
+from typing import cast
 from unittest.mock import patch
 
 import trio
@@ -16,6 +17,7 @@ from trio.lowlevel import Task
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.story import EventKind
+from quorker_transport import side_work
 from quorker_transport.machine import this_machine
 from quorker_transport.task_order import tasks_ordered_by
 
@@ -86,6 +88,8 @@ class _StoryHandler(logging.Handler):
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
             process.site.tell(process.name, EventKind.NOTE, f"logs: {record.getMessage()}")
+            if record.name == side_work.log.name and record.exc_info:
+                process.site.fail(cast("Exception", record.exc_info[1]))  # It survived, but has a bug.
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:

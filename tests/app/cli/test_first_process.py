@@ -80,3 +80,11 @@ def test_worker_reaps_orphans_when_it_is_process_1(directory):
         contained(directory, "worker", "contained:app", "--address", member.address),
     ):
         leave_orphan.enqueue().result(timeout=60)
+
+
+@pytest.mark.linux
+def test_process_1_names_the_signal_that_has_killed_the_member(directory):
+    (directory / "killed.py").write_text("import os\nos.kill(os.getpid(), 9)")
+    command = [*CONTAINER, *COMMAND, "node", "killed:app", "--listen", "127.0.0.1:0"]
+    done = subprocess.run(command, cwd=directory, capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stdout) == (137, "stopped by signal 9 (Killed)\n")

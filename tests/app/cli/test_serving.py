@@ -110,6 +110,7 @@ def test_second_signal_ends_the_process_at_once(node: RunningNode) -> None:
     assert node.line() == "node 1 stops on SIGTERM"
     assert node.line() == "2 running jobs: waiting up to 60 s; a second Ctrl-C stops now"
     node.process.terminate()
+    assert node.line() == "node 1 stops at once on a second signal, SIGTERM"
     assert node.process.wait(60) == 128 + signal.SIGTERM
 
 
@@ -133,6 +134,7 @@ def test_process_exits_although_a_task_ignores_cancellation(tmp_path: Path) -> N
 def test_end_of_standard_input_stops_the_member(node: RunningNode) -> None:
     assert node.process.stdin is not None
     node.process.stdin.close()
+    assert node.line() == "node 1 stops because its standard input has closed (--stop-at-eof)"
     assert node.process.wait(60) == EXIT_OK
 
 

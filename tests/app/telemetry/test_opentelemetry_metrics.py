@@ -13,6 +13,7 @@ from opentelemetry.sdk.metrics.export import InMemoryMetricReader
 from quorker import App
 from quorker.telemetry.opentelemetry_metrics import export_metrics
 from quorker_core.errors import ConfigurationError
+from quorker_jepsen_like.waiting import until
 
 
 def read(reader: InMemoryMetricReader) -> dict[str, Any]:
@@ -54,3 +55,12 @@ async def test_exporter_shuts_down_while_the_event_loop_waits_for_it(tmp_path: P
 def test_exporting_metrics_needs_a_node_with_the_http_option(tmp_path: Path) -> None:
     with App("shop").node(tmp_path, workers=0) as node, pytest.raises(ConfigurationError, match="http="):
         export_metrics(node)
+
+
+def test_error_while_collecting_is_logged_and_the_member_goes_on(tmp_path, monkeypatch, caplog) -> None:
+    monkeypatch.setattr("quorker.telemetry.monitor.member_samples", lambda _: 1 / 0)
+    reader, app = InMemoryMetricReader(), App("shop")
+    with app.node(tmp_path, http="127.0.0.1:0", workers=0) as node:
+        export_metrics(node, MeterProvider([reader]))
+        reader.get_metrics_data()
+        until(lambda: "reading the metrics failed" in caplog.text)

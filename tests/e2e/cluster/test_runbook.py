@@ -667,7 +667,7 @@ async def test_exception_in_a_health_check_is_logged_once_and_the_member_keeps_r
     for _ in range(2):
         await operator.run("status")
     await enqueue(node)
-    assert caplog.text.count("cannot check its jobs") == 1
+    assert caplog.text.count("a health check of node 1 failed") == 1
 
 
 @pytest.mark.parametrize("front_end", ["command line", "dashboard"])

@@ -21,6 +21,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.machine import this_machine
+from quorker_transport.side_work import SideWork
 
 pytestmark = pytest.mark.slow
 
@@ -74,6 +75,14 @@ def test_task_that_never_ends_is_a_violation_and_does_not_affect_later_runs(monk
     assert hung.violation.oracle == "liveness"
     assert problem in hung.violation.detail
     assert run_case(CASE) == clean
+
+
+def test_error_of_side_work_is_a_violation_although_the_process_goes_on(monkeypatch):
+    async def report():
+        with SideWork("a report"):
+            raise KeyError("a bug in the report")
+
+    assert "a bug in the report" in run_beside(monkeypatch, report).violation.detail
 
 
 IGNORES_CANCELLATION = """

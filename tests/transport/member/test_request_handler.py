@@ -74,7 +74,7 @@ async def say(address: str, requests: list[ClientRequest]) -> None:
 
 
 @pytest.mark.slow
-async def test_node_survives_every_hostile_request(tmp_path: Path) -> None:
+async def test_node_survives_every_hostile_request(tmp_path: Path, caplog) -> None:
     with trio.fail_after(60):
         async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:
             for requests in HOSTILE.values():
@@ -86,3 +86,4 @@ async def test_node_survives_every_hostile_request(tmp_path: Path) -> None:
         async with open_node(NodeConfig(data_dir=tmp_path, unix_socket=False)) as node:
             await node.submit(EnqueueJobs((NewJob(task="t", args=b"", queue="default"),)))
             assert len(node.replica.store.jobs) == jobs_before + 1, "and none of it harms a restart"
+    assert "quorker.side_work" not in caplog.text

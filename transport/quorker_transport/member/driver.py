@@ -201,7 +201,7 @@ class Driver:
         self._woken = self._is_reading = False
         self._parked: trio.lowlevel.Task | None = None  # the task of `run`, while it sleeps
         self._context: Context | None = None  # the context variables of `run`, while it runs
-        self._failure: BaseException | None = None  # an error that `pump` raised in another task
+        self._failure: BaseException | None = None  # see `fail`
         self._perform = self._performers()
 
     def _performers(self) -> dict[type, Callable[[Any], object]]:
@@ -309,8 +309,12 @@ class Driver:
             if self.pump(may_defer=has_entries and can_wait and not self.waiting):
                 self._announce_commit()
         except BaseException as error:  # noqa: BLE001  # raised again by `run`
-            self._failure, self._context = error, None
-            self.wake()
+            self.fail(error)
+
+    def fail(self, error: BaseException) -> None:
+        """End the member, because an error in another task has left its state half changed."""
+        self._failure, self._context = error, None
+        self.wake()
 
     @trio.lowlevel.enable_ki_protection
     def pump_for(self, caller: Recipient) -> None:

@@ -54,6 +54,7 @@ from quorker_transport.network.peers import dialled
 from quorker_transport.network.sockets import dial_tcp, open_tcp
 from quorker_transport.network.stream import ConnectionLost
 from quorker_transport.network.tls import Tls
+from quorker_transport.side_work import SideWork
 
 log = logging.getLogger("quorker.transport.node")
 
@@ -127,6 +128,7 @@ class _Survey:
     def __init__(self, config: NodeConfig) -> None:
         self._config = config
         self._own = config.node_id
+        self._answering = SideWork("a connection to this member")
         self._others = {node: address for node, address in config.members.items() if node != self._own}
         self._addresses = dict.fromkeys([*self._others.values(), *config.join])
         tls = None if config.tls is None else Tls(config.tls)
@@ -245,7 +247,7 @@ class _Survey:
 
     async def answer(self, stream: trio.abc.Stream) -> None:
         """Serve one connection while this member waits."""
-        with suppress(ConnectionLost, ConnectionRefused, ProtocolError):
+        with self._answering, suppress(ConnectionLost, ConnectionRefused, ProtocolError):
             await handshake_accepted(stream, self._credentials, self._party, 0, self._admit, self._host_of)
 
     def _admit(self, hello: Hello) -> Refusal:

@@ -281,8 +281,12 @@ class Membership:
         if asked.action is Action.ADD:
             self._check_reach(asked.address)
         proposed.set()
-        replica.tick(monotonic_ms(), wall_ms())  # so that the entry gets the current time
-        index, term = replica.change_members(made.change, made.group), self._raft.term
+        try:
+            replica.tick(monotonic_ms(), wall_ms())  # so that the entry gets the current time
+            index, term = replica.change_members(made.change, made.group), self._raft.term
+        except Exception as error:
+            driver.fail(error)  # The log may be half changed.
+            raise
         driver.wake()
         if not index:
             raise NotApplied("the leader is handing over or overloaded: nothing was changed, try again")

@@ -241,6 +241,10 @@ class ConnectedClient:
         self._start(lambda: self._finish(number, work))
 
     async def _finish(self, number: int, work: Callable[[], Awaitable[Answer]]) -> None:
+        with self._node.answering:
+            await self._answer(number, work)
+
+    async def _answer(self, number: int, work: Callable[[], Awaitable[Answer]]) -> None:
         def fail(failure: FailureKind, reason: str, detail: object, leader: NodeId = NOBODY) -> None:
             self._link.send(Failed(number, failure, reason, str(detail), 0, leader))
 
@@ -259,6 +263,10 @@ class ConnectedClient:
             fail(FailureKind.NOT_APPLIED, "no_leader", error, self._node.replica.raft.leader)
         except (OperationError, trio.TooSlowError) as error:
             fail(FailureKind.UNKNOWN, "timeout", error)
+        except Exception as error:
+            why = f"member {self._node.node_id} failed with {type(error).__name__}: see its log"
+            fail(FailureKind.UNKNOWN, "internal_error", why)
+            raise
         finally:
             del self._requests[number]
 
@@ -425,6 +433,9 @@ class ConnectedClient:
             self._link.send(take_message(self._notices, self._link.proto))
 
     async def _send_notices_later(self) -> None:
-        while self._notices:
-            await self._link.wait_sent()
-            self._send_notices()
+        with self._node.answering:
+            while self._notices:
+                await self._link.wait_sent()
+                self._send_notices()
+            return
+        self._link.close()  # A notice may be lost, so the client must attach again.

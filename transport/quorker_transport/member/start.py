@@ -81,6 +81,7 @@ from quorker_transport.network.reachability import naming_this_side
 from quorker_transport.network.sockets import open_tcp, open_unix, own_socket_path, unix_socket_path
 from quorker_transport.network.tls import Tls
 from quorker_transport.open_files import raise_file_limit
+from quorker_transport.side_work import SideWork, cause_of, keep_running
 from quorker_transport.systems import refuse_windows
 from quorker_transport.threads import in_thread
 
@@ -403,7 +404,7 @@ class _Prepared:
             if isinstance(error, StateDiverged) and error.verdict and self.config.machine:
                 error = StateDiverged(save_and_explain(error.verdict, self.node.replica, self.config))
             if self.has_started:  # during the start, `open_node` raises the error instead
-                log.error("node %s must stop: %s", self.config.node_id, error)
+                log.error("node %s must stop: %s", self.config.node_id, cause_of(error))
             self.failure = error
             self.node.faulted = str(error) or type(error).__name__
         self.nursery.cancel_scope.cancel()
@@ -556,11 +557,11 @@ async def _start(prepared: _Prepared, nursery: trio.Nursery, stack: ExitStack) -
     nursery.start_soon(driver.run_timer)
     nursery.start_soon(_announce, prepared)
     nursery.start_soon(node.membership.run)
-    nursery.start_soon(_warn_if_unprotected, node)
+    nursery.start_soon(keep_running, "the check of --rejoin-if-empty", partial(_warn_if_unprotected, node))
     if prepared.addresses and config.node_id not in prepared.book.places:
-        nursery.start_soon(_join, prepared)
+        nursery.start_soon(keep_running, "joining the cluster", partial(_join, prepared))
     nursery.start_soon(node.job_history.run)
-    nursery.start_soon(node.job_history.repair)
+    nursery.start_soon(keep_running, "repairing the history", node.job_history.repair)
     nursery.start_soon(node.job_history.lead, node.wake)
     nursery.start_soon(node.recalls.run)
     if node.replica.raft.conf_state.voters == (config.node_id,):
@@ -625,7 +626,8 @@ async def _announce(prepared: _Prepared) -> None:
             await trio.sleep(ANNOUNCE_PAUSE_SECONDS)
     seed_roster(prepared.roster, node.replica.store)
     node.membership.log_contradictions()
-    await in_thread(return_free_memory)
+    with SideWork("returning free memory"):
+        await in_thread(return_free_memory)
 
 
 async def _stop(node: Node) -> None:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 import trio
@@ -20,6 +21,7 @@ from quorker_core.packing import Decoded
 from quorker_transport.clock import wall_ms
 from quorker_transport.network.certificates import Lifetime
 from quorker_transport.network.tls import Tls
+from quorker_transport.side_work import keep_running
 
 QUERY: Final = "report_certificate"
 REPORT_SECONDS: Final = 60.0
@@ -28,6 +30,10 @@ _LAST_WT: Final = 253_402_300_799_000  # No certificate is valid after the year 
 
 async def report_certificate(tls: Tls, query: Callable[[str, dict[str, Decoded]], Awaitable[object]]) -> None:
     """Report a client's certificate to its member, until cancelled."""
+    await keep_running("reporting the certificate", partial(_report, tls, query))
+
+
+async def _report(tls: Tls, query: Callable[[str, dict[str, Decoded]], Awaitable[object]]) -> None:
     reported = tls.lifetimes.get("own")
     while True:
         await trio.sleep(REPORT_SECONDS)

@@ -7,6 +7,7 @@ node.
 from __future__ import annotations
 
 import logging
+import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
@@ -15,7 +16,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from quorker_core.errors import ProtocolError, StorageFailed
+from quorker_core.errors import ProtocolError
 from quorker_core.raft.messages import Message, NodeId
 from quorker_core.wire import raft_codec, requests
 from quorker_core.wire.frames import Frame, Outgoing, WireLimits
@@ -51,6 +52,7 @@ from quorker_transport.descriptors import PatientListener
 from quorker_transport.network.handshake import ConnectionRefused, Credentials, handshake_accepted
 from quorker_transport.network.sockets import keep_from_children
 from quorker_transport.network.stream import ConnectionLost, FrameStream
+from quorker_transport.side_work import SideWork
 
 log = logging.getLogger("quorker.transport.listener")
 
@@ -265,6 +267,7 @@ class Listener:
         self._peer_streams: dict[NodeId, FrameStream] = {}
         self._client_streams: dict[FrameStream, ClientLink] = {}
         self._logged: dict[tuple[str, str], None] = {}
+        self._serving = SideWork("a connection to this member", log)
 
     def set_party(self, party: PeerIdentity) -> None:
         """Set the identity that this member presents in later handshakes.
@@ -317,27 +320,27 @@ class Listener:
 
     async def _handle(self, private: bool, stream: trio.abc.Stream) -> None:
         """Serve one connection, and log its error."""
-        address = _address_of(stream)
-        if isinstance(stream, trio.SocketStream):
-            keep_from_children(stream.socket)
-        try:
-            await self._authenticate_and_serve(private, stream, address)
-        except (ConnectionLost, ConnectionRefused, ProtocolError) as error:
-            self.events[type(error).__name__] += 1
-            self._log_once(address, str(error))
-        except StorageFailed:  # guarantee D4: the process must end
-            raise
-        except Exception:  # a bug in a handler must not end the node
-            self.events["handler failed"] += 1
-            log.exception("connection from %s ended by an error of this node", address)
-        finally:
-            await trio.aclose_forcefully(stream)
+        with self._serving:
+            address = _address_of(stream)
+            if isinstance(stream, trio.SocketStream):
+                keep_from_children(stream.socket)
+            try:
+                await self._authenticate_and_serve(private, stream, address)
+            except (ConnectionLost, ConnectionRefused, ProtocolError) as error:
+                self.events[type(error).__name__] += 1
+                self._log_once(address, error)
+            except Exception:
+                self.events["handler failed"] += 1
+                raise
+            finally:
+                await trio.aclose_forcefully(stream)
 
-    def _log_once(self, address: str, why: str) -> None:
+    def _log_once(self, address: str, error: Exception) -> None:
         """Log why a connection ended. Repeats are logged at debug level, because a refused client
-        keeps reconnecting."""
+        keeps reconnecting. The details of malformed input do not count, because they vary."""
+        why = re.split(r"[\d:]", str(error))[0] if isinstance(error, ProtocolError) else str(error)
         level = logging.DEBUG if (address, why) in self._logged else logging.INFO
-        log.log(level, "connection from %s ended: %s", address, why)
+        log.log(level, "connection from %s ended: %s", address, error)
         self._logged[address, why] = None
         if len(self._logged) > LOGGED_MAX:
             del self._logged[next(iter(self._logged))]

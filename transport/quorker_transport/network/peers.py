@@ -34,6 +34,7 @@ from quorker_transport.network.handshake import ConnectionRefused, Credentials, 
 from quorker_transport.network.reachability import reason_of
 from quorker_transport.network.sockets import dial_tcp
 from quorker_transport.network.stream import ConnectionLost, FrameStream
+from quorker_transport.side_work import SideWork
 
 log = logging.getLogger("quorker.transport.peers")
 
@@ -341,23 +342,21 @@ class PeerLinks:
                 self._nursery = None
 
     async def _keep(self, link: _Link) -> None:
+        dialling = SideWork(f"the connection to node {link.peer}", log)
         with link.scope:
             while True:
-                await self._attempt(link)
+                with dialling:
+                    await self._attempt(link)
                 link.kicked = trio.Event()
                 with trio.move_on_after(link.backoff.next_pause()):
                     await link.kicked.wait()
 
     async def _attempt(self, link: _Link) -> None:
-        """Dial a member and use the connection until it ends. Its errors do not end the node."""
+        """Dial a member and use the connection until it ends."""
         try:
             await self._connect_and_report(link)
         except (OSError, ConnectionLost, ProtocolError) as error:
             self._note(link, reason_of(error))
-        except Exception:
-            log.exception(
-                "connection to node %s at %s ended by an error of this node", link.peer, link.endpoint
-            )
 
     async def _connect_and_report(self, link: _Link) -> None:
         try:

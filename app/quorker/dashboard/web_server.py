@@ -1,0 +1,139 @@
+"""Serves an ASGI application so that no connection can harm another one, or the process.
+
+Hypercorn's own server ends at the first error of any connection, and a malformed or abandoned
+request causes one. It also waits forever for some clients: one that reads no response, or whose
+large body the application has refused. So this module accepts the connections, gives each to
+Hypercorn's handler of one connection, and closes it when it fails or stalls. The application gets
+no lifespan events.
+"""
+
+from __future__ import annotations
+
+import inspect
+import logging
+import math
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from functools import partial
+from typing import Any, Final
+
+import hypercorn.trio
+import trio
+from hypercorn.config import Config
+from starlette.requests import ClientDisconnect
+from starlette.types import ASGIApp, Message, Receive, Scope, Send
+
+from quorker_transport.assumptions import assumption
+from quorker_transport.descriptors import PatientListener
+from quorker_transport.network.sockets import keep_from_children
+from quorker_transport.side_work import SideWork
+
+logger = logging.getLogger("quorker.dashboard")
+
+# At shutdown, requests get this long to finish. That is enough, because pages repeat interrupted
+# requests.
+GRACE_SECONDS: Final = 0.5
+# A connection is closed if it is idle this long, or takes this long to send the headers of a
+# request.
+IDLE_SECONDS: Final = 5.0
+STALL_SECONDS: Final = 60.0  # A client must take each part of a response within this time.
+WAITING_MAX: Final = 512  # Beyond this number of idle and stalled connections, the oldest is closed.
+_HYPERCORN: Final[Any] = hypercorn.trio  # Its handler of one connection is undocumented.
+
+
+@assumption("Hypercorn's TCPServer", otherwise="a bad request can interrupt the dashboard for all its users")
+def _can_serve_one_connection() -> bool:
+    parameters = [*inspect.signature(_HYPERCORN.tcp_server.TCPServer).parameters]
+    is_terminated = _HYPERCORN.worker_context.WorkerContext(None).terminated.is_set()
+    _HYPERCORN.wrap_app(None, 0, "asgi")
+    return parameters == ["app", "config", "context", "state", "stream"] and not is_terminated
+
+
+class WebServer:
+    def __init__(self, site: ASGIApp) -> None:
+        self._site = site
+        self._config = config = Config()
+        config.graceful_timeout = GRACE_SECONDS
+        config.keep_alive_timeout = IDLE_SECONDS
+        config.include_server_header = False
+        config.errorlog = logger
+        self._open: set[_HttpConnection] = set()
+        self._connections = SideWork("a connection to the dashboard", logger, expected=True)
+        self._requests = SideWork("a request to the dashboard", logger)
+
+    async def run(self, sockets: Sequence[trio.socket.SocketType], stop: trio.Event) -> None:
+        """Serve until `stop` is set. The listening sockets stay open, also after an error."""
+        copies = [each.dup() for each in sockets]
+        if not _can_serve_one_connection():
+            self._config.bind = [f"fd://{each.detach()}" for each in copies]
+            await _HYPERCORN.serve(self._site, self._config, shutdown_trigger=stop.wait)
+            return
+        for each in copies:
+            keep_from_children(each)
+        context = _HYPERCORN.worker_context.WorkerContext(None)
+        listeners = [PatientListener(trio.SocketListener(each)) for each in copies]
+        accept = partial(trio.serve_listeners, partial(self._serve, context), listeners)
+        async with trio.open_nursery() as connections, trio.open_nursery() as accepting:
+            accepting.start_soon(partial(accept, handler_nursery=connections))
+            await stop.wait()
+            await context.terminated.set()  # This closes the idle connections.
+            connections.cancel_scope.relative_deadline = GRACE_SECONDS
+            accepting.cancel_scope.cancel()
+
+    async def _serve(self, context: object, stream: trio.SocketStream) -> None:
+        connection = _HttpConnection(self._site, self._requests, self._connections)
+        self._open.add(connection)
+        with ExitStack() as stack, self._connections, connection.scope:
+            stack.callback(self._open.discard, connection)
+            keep_from_children(stream.socket)
+            self._make_room()
+            async with trio.open_nursery() as nursery:
+                nursery.start_soon(_close_when_cancelled, stream)
+                app = _HYPERCORN.wrap_app(connection, 0, "asgi")
+                await _HYPERCORN.tcp_server.TCPServer(app, self._config, context, {}, stream)
+                nursery.cancel_scope.cancel()
+
+    def _make_room(self) -> None:
+        waiting = [each for each in self._open if each.scope.deadline < math.inf]
+        if len(waiting) > WAITING_MAX:
+            oldest = min(waiting, key=lambda each: each.scope.deadline)
+            self._open.remove(oldest)
+            oldest.scope.cancel()
+
+
+async def _close_when_cancelled(stream: trio.SocketStream) -> None:
+    """Hypercorn shields its writes from cancellation, so only closing the socket ends them."""
+    async with stream:
+        await trio.sleep_forever()
+
+
+class _HttpConnection:
+    """The ASGI application of one connection. `scope` has a deadline except while the site works on
+    a request. So a long action completes even if its client has left."""
+
+    def __init__(self, site: ASGIApp, requests: SideWork, sends: SideWork) -> None:
+        self.scope = trio.move_on_at(trio.current_time() + STALL_SECONDS)
+        self._site = site
+        self._requests = requests
+        self._sends = sends
+        self._working = 0
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        self._count_working(1)
+        with self._requests, suppress(ClientDisconnect):
+            await self._site(scope, receive, partial(self._send, send))
+        self._count_working(-1)
+
+    async def _send(self, send: Send, message: Message) -> None:
+        self._count_working(-1)
+        try:
+            with self._sends:
+                return await send(message)
+            self.scope.cancel()
+            await trio.lowlevel.checkpoint()  # The site must not take the message for sent.
+        finally:
+            self._count_working(1)
+
+    def _count_working(self, change: int) -> None:
+        self._working += change
+        self.scope.relative_deadline = math.inf if self._working else STALL_SECONDS

@@ -1,0 +1,126 @@
+"""A failed or stalled connection affects no other one, and leaves nothing behind."""
+
+from contextlib import asynccontextmanager
+from functools import partial
+
+import pytest
+import trio
+from starlette.responses import PlainTextResponse
+
+from quorker.dashboard import web_server
+from quorker_jepsen_like.waiting import wait_until
+from quorker_transport import side_work
+from tests.support.http_corpus import BREAKS_HYPERCORN, bad_requests, http1, send_and_leave
+
+pytestmark = pytest.mark.trio
+
+
+class Site:
+    def __init__(self):
+        self.begun, self.may_end, self.ended = trio.Event(), trio.Event(), trio.Event()
+        self.server = web_server.WebServer(self)
+
+    async def __call__(self, scope, receive, send):
+        response = PlainTextResponse("ok")
+        if scope["path"] == "/slow":
+            self.begun.set()
+            await self.may_end.wait()
+            self.ended.set()
+        elif scope["path"] == "/large":
+            self.begun.set()
+            response = PlainTextResponse(bytes(32 << 20))
+        elif scope["path"] == "/bug":
+            raise KeyError(scope["query_string"])
+        await response(scope, receive, send)
+
+    @asynccontextmanager
+    async def request(self, data):
+        async with await self.dial() as stream:
+            await stream.send_all(data)
+            yield stream
+
+    async def status_of(self, path):
+        async with self.request(http1(f"GET {path}")) as stream:
+            return int((await stream.receive_some()).split()[1])
+
+    async def wait_open(self, count):
+        await wait_until(lambda: len(self.server._open) == count, f"{count} connections")
+
+
+@asynccontextmanager
+async def serving():
+    site, stop = Site(), trio.Event()
+    (listener,) = await trio.open_tcp_listeners(0, host="127.0.0.1")
+    site.dial = partial(trio.open_tcp_stream, *listener.socket.getsockname())
+    with trio.fail_after(40):
+        async with listener, trio.open_nursery() as nursery:
+            run = partial(site.server.run, [listener.socket], stop)
+            nursery.start_soon(side_work.keep_running, "the server", run)
+            yield site
+            stop.set()
+
+
+async def test_bad_requests_interrupt_no_other_request_and_leave_no_task(monkeypatch):
+    async with serving() as site, site.request(http1("GET /slow")) as other:
+        await site.begun.wait()
+        monkeypatch.setattr(web_server, "STALL_SECONDS", 0.1)
+        tasks = trio.lowlevel.current_statistics().tasks_living
+        await send_and_leave(site.dial, bad_requests(1, 20), 1)
+        await wait_until(lambda: trio.lowlevel.current_statistics().tasks_living <= tasks, "no more tasks")
+        await site.wait_open(1)
+        monkeypatch.undo()
+        site.may_end.set()
+        assert (await other.receive_some()).startswith(b"HTTP/1.1 200")
+
+
+async def test_repeated_error_of_a_page_is_logged_once(caplog):
+    async with serving() as site:
+        assert [await site.status_of(f"/bug?{number}") for number in range(5)] == [500] * 5
+    assert len([each for each in caplog.records if each.exc_info]) == 1
+
+
+async def test_action_completes_after_its_client_has_left():
+    async with serving() as site:
+        async with site.request(http1("POST /slow")):
+            await site.begun.wait()
+        assert await site.status_of("/") == 200
+        site.may_end.set()
+        await site.ended.wait()
+
+
+async def test_client_that_reads_nothing_is_disconnected(monkeypatch):
+    async with serving() as site, await site.dial() as stream:
+        await site.wait_open(1)
+        monkeypatch.setattr(web_server, "STALL_SECONDS", 0.1)
+        await stream.send_all(http1("GET /large"))
+        await site.wait_open(0)
+
+
+async def test_client_that_reads_nothing_cannot_delay_the_stop():
+    async with serving() as site:
+        stream = await site.dial()
+        await stream.send_all(http1("GET /large"))
+        await site.begun.wait()
+    await stream.aclose()
+    assert not site.server._open
+
+
+async def test_oldest_waiting_connection_makes_room(monkeypatch):
+    monkeypatch.setattr(web_server, "WAITING_MAX", 1)
+    monkeypatch.setattr(web_server, "IDLE_SECONDS", 100)
+    async with serving() as site, site.request(http1("GET /slow")) as working:
+        await site.begun.wait()
+        async with await site.dial() as silent:
+            await site.wait_open(2)
+            assert await site.status_of("/") == 200
+            assert await silent.receive_some() == b""
+        site.may_end.set()
+        assert (await working.receive_some()).startswith(b"HTTP/1.1 200")
+
+
+async def test_unknown_version_of_hypercorn_is_restarted_on_the_same_port(monkeypatch, caplog):
+    monkeypatch.setattr(web_server, "_can_serve_one_connection", lambda: False)
+    monkeypatch.setattr(side_work, "RESTART_SECONDS", 0)
+    async with serving() as site, site.request(BREAKS_HYPERCORN):
+        await wait_until(lambda: "the server failed" in caplog.text, "the failure")
+        assert await site.status_of("/") == 200

@@ -438,7 +438,7 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
         ttl: Duration | None = None,
         *,
         timeout: Duration | None = None,
-        on_lost: Callable[[str], object] | None = None,
+        on_lost: Callable[[str], object] | Callable[[], object] | None = None,
     ) -> Lock:
         """Return a cluster-wide lock for a `with` or `async with` block, which receives a
         `HeldLock`.
@@ -460,9 +460,9 @@ class App(AppConnections, WorkerHooks, DeclaresSteps):
                 process is connected.
             timeout: How long to wait before `LockTimeout` is raised. 0 tries once, and None waits
                 forever.
-            on_lost: A function that is called with the reason if the lock is lost while you hold
-                it. It must not block. If trio code has opened the connection, the function runs
-                in that event loop, and otherwise in another thread.
+            on_lost: A function that is called if the lock is lost while you hold it, with the
+                reason if it takes an argument. It must not block. If trio code has opened the
+                connection, the function runs in that event loop, and otherwise in another thread.
         """
         resource = checked_option("lock(name)", name, bounds.KEY)
         ttl_ms = 0 if ttl is None else milliseconds(ttl, "ttl")

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import accumulate
@@ -71,6 +72,7 @@ class Pending:
     unsure: int = 0
     refused: str = ""  # the reason of the last refusal
     refused_by: NodeId = NOBODY  # the leader that refused the command, if known
+    on_late: Resolve | None = None  # see `ClientSession.follow`
 
 
 @dataclass(slots=True)
@@ -153,6 +155,22 @@ class ClientSession:
         self._outstanding[seq] = pending
         self._unsent.append(pending)
         return seq
+
+    def follow(self, seq: int, on_late: Resolve) -> None:
+        """Find out the outcome of a command even after its deadline.
+
+        If the command fails with `Unknown` at its deadline, the session keeps resending it for as
+        long as it may have been applied, and then passes the outcome to `on_late`.
+        """
+        if (pending := self._outstanding.get(seq)) is not None:
+            pending.on_late = on_late
+
+    def withdraw(self, seq: int) -> None:
+        """Fail a command with `NotApplied`, unless it is answered or may have been applied."""
+        if (pending := self._outstanding.get(seq)) is not None and not pending.unsure:
+            with suppress(ValueError):
+                self._unsent.remove(pending)
+            self._settle(pending, NotApplied("the command was withdrawn before a leader took it"))
 
     def _start_probe(self) -> None:
         if self.config.probes and self.state is SessionState.OPEN and not self._probe:
@@ -391,10 +409,19 @@ class ClientSession:
     def _give_up_overdue(self) -> None:
         over = [pending for pending in self._outstanding.values() if pending.deadline_ms <= self.now_ms]
         for pending in over:
-            self._settle(pending, _gave_up(pending))
+            if pending.unsure and pending.on_late is not None:
+                self._keep_following(pending)
+            else:
+                self._settle(pending, _gave_up(pending))
         if over:  # drop them, or they would pile up while no member can be reached
             self._unsent = deque(pending for pending in self._unsent if pending.seq in self._outstanding)
         self._first_deadline_ms = min((each.deadline_ms for each in self._outstanding.values()), default=0)
+
+    def _keep_following(self, pending: Pending) -> None:
+        pending.deadline_ms = self.now_ms + self.config.ttl_ms
+        resolve, pending.resolve = pending.resolve, pending.on_late
+        if resolve is not None and resolve is not pending.on_late:
+            resolve(None, _gave_up(pending))
 
     def _renew(self) -> None:
         self.submit(KeepAlive(), self.now_ms, self.now_ms + self.config.ttl_ms, self._on_renewed)

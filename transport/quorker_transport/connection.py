@@ -143,12 +143,33 @@ class Connection(Protocol):
         """Return the last cluster identity that this connection has seen, or ""."""
         ...
 
+    @property
+    def default_timeout(self) -> float:
+        """Return how many seconds a call waits for the cluster."""
+        ...
+
+    @property
+    def end_reason(self) -> str:
+        """Return why this connection has ended for good, or "" while it is in use."""
+        ...
+
     def submit(self, command: Command, *, timeout: float | None = None) -> Coroutine[Any, Any, Decoded]:
         """Apply one command exactly once; returns its value.
 
         `timeout` in seconds (None: the connection's default). Raises `Rejected` if the store
         refuses, `NotApplied` or `Busy` if the command has no effect, `Unknown` if it may have one,
         and `InvalidInput` if it is too large.
+        """
+        ...
+
+    async def submit_followed(
+        self, command: Command, resolve: Resolve, timeout: float | None = None, *, withdraws: bool = False
+    ) -> Decoded:
+        """Like `submit`, but also pass the outcome to `resolve`, even if the caller is cancelled.
+
+        If the outcome at the timeout is `Unknown`, the session keeps resending the command, and
+        calls `resolve` a second time with the final outcome. With `withdraws`, a cancellation drops
+        a command that cannot have been applied yet.
         """
         ...
 

@@ -7,9 +7,10 @@ can get the lease, even if it is cut off from the cluster.
 
 from __future__ import annotations
 
+import inspect
 import math
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.clock import monotonic_ms
@@ -21,8 +22,8 @@ if TYPE_CHECKING:  # Worker processes start sooner without trio.
 WATCH_SECONDS: Final = 0.2  # short, because timers stop while the machine is suspended
 NO_SESSION: Final = 0
 OVER: Final = "its time to live is over"
-OnLost: TypeAlias = Callable[[str], object]
-"""Gets the reason why a lease was lost."""
+OnLost: TypeAlias = Callable[[str], object] | Callable[[], object]
+"""Is called when a lease is lost, with the reason if it takes an argument."""
 
 
 class GrantedLease(NamedTuple):
@@ -50,6 +51,8 @@ def local_deadline_ms(sent_ms: int, ttl_ms: int) -> int:
 def why_lost(connection: Connection, held: GrantedLease) -> str:
     """Return why the lease may be lost, or "" if it is certainly still held. This function only
     reads numbers, so any thread may call it."""
+    if held.is_of_session and connection.end_reason:
+        return "its connection was closed"
     if held.is_of_session and connection.session_id != held.session_id:
         return "the session that held it has ended"
     if held.is_of_session and connection.lease_seconds <= 0:
@@ -61,6 +64,19 @@ def why_over(held: GrantedLease) -> str:
     """Return why a lease with a time to live is lost, or "" if it is still held. This needs no
     connection."""
     return OVER if monotonic_ms() >= held.until_ms else ""
+
+
+def call_on_lost(on_lost: OnLost, reason: str) -> None:
+    """Call the user's function, and pass the reason unless the function takes no argument."""
+    try:
+        inspect.signature(on_lost, follow_wrapped=False).bind()  # A decorator may need the reason.
+        takes_reason = any(
+            each.kind not in (each.KEYWORD_ONLY, each.VAR_KEYWORD)
+            for each in inspect.signature(on_lost).parameters.values()
+        )
+    except (TypeError, ValueError):  # It needs an argument, or is built in and has no signature.
+        takes_reason = True
+    cast("Callable[..., object]", on_lost)(*([reason] if takes_reason else []))
 
 
 async def until_lost(connection: Connection, held: GrantedLease, stop: trio.Event) -> str:

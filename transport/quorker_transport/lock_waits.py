@@ -20,6 +20,7 @@ import trio
 
 from quorker_core.jobs.queries.rows import TicketRow
 from quorker_core.jobs.records.limits import DEFAULT_LIMITS
+from quorker_transport.fetch_waits import FetchWaits
 from quorker_transport.line import Line
 from quorker_transport.shared_read import SharedRead
 
@@ -41,11 +42,14 @@ class _Callers:
 class LockWaits:
     """Tracks the callers of one connection that wait for locks. `holders` has the tasks that watch
     whether a held lock or fetch is lost, which plan their checks themselves. `fetch_limit` reads
-    the length of a lease for all holders of fetches."""
+    the length of a lease for all holders of fetches, and `fetches` has the callers that wait for a
+    job. `clean_up_began` says since when callers wait for what they give back (see `grants`)."""
 
     def __init__(self) -> None:
         self.holders = Line[Any](math.inf)
         self.fetch_limit = SharedRead()
+        self.fetches = FetchWaits()
+        self.clean_up_began = math.inf
         self._callers: dict[str, _Callers] = {}
         self._admitted = 0
 

@@ -12,7 +12,6 @@ import math
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from contextvars import copy_context
 from functools import partial
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
@@ -21,14 +20,15 @@ from quorker.runtime.late_imports import trio
 from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
 from quorker_core.jobs.commands.catalogue import AcquireLock, KeepAlive, ReleaseLock
 from quorker_core.jobs.queries.rows import LockRow, TicketRow
-from quorker_core.packing import Decoded
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
+from quorker_transport.grants import CLEAN_UP_SECONDS, give_back, give_back_nowait, request_grant
 from quorker_transport.lease_watch import (
     NO_SESSION,
     OVER,
     GrantedLease,
     OnLost,
+    call_on_lost,
     local_deadline_ms,
     until_lost,
 )
@@ -37,7 +37,7 @@ log = logging.getLogger("quorker.app.lock_line")
 T = TypeVar("T")
 JOIN_SECONDS: Final = 30.0  # The store has this long to reply, even if the lock's timeout is shorter.
 RETRY_SECONDS: Final = 0.05
-RELEASE_SECONDS: Final = 1.0
+UNLIMITED_SECONDS: Final = 365 * 24 * 3600.0
 GrantedLock: TypeAlias = GrantedLease
 
 
@@ -79,7 +79,7 @@ class Hold:
 def notify_lost(on_lost: OnLost, resource: str, reason: str) -> None:
     """Call the user's `on_lost`. Its errors are only logged, because the lock is lost anyway."""
     try:
-        on_lost(reason)
+        call_on_lost(on_lost, reason)
     except Exception:
         log.exception("on_lost of lock %r raised", resource)
 
@@ -102,7 +102,7 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
                 submit_release(connection, resource, held.token)
                 return reason
     except trio.Cancelled:
-        await release_lock(connection, resource, held.token, RELEASE_SECONDS)
+        await release_lock(connection, resource, held.token, CLEAN_UP_SECONDS)
         raise
     return await release_lock(connection, resource, held.token, JOIN_SECONDS)
 
@@ -136,64 +136,24 @@ async def _request_lock(connection: Connection, request: LockRequest, seconds: f
             return await _wait_turn(connection, request, number)
         raise _not_free(request)
     except BaseException:
-        await release_lock(connection, request.resource, number, RELEASE_SECONDS)
+        await release_lock(connection, request.resource, number, CLEAN_UP_SECONDS)
         raise
 
 
 async def join_line(connection: Connection, request: LockRequest) -> tuple[str, int]:
     """Ask the store for a lock, and return ("granted", token) or ("waiting", ticket). After a
     cancellation, neither remains."""
-    return await _Joining(connection, request).answer()
-
-
-class _Joining:
-    """A request for a lock. If its caller stops waiting, the lock is released as soon as it is
-    granted."""
-
-    def __init__(self, connection: Connection, request: LockRequest) -> None:
-        self._connection = connection
-        self._request = request
-        self._loop = trio.lowlevel.current_trio_token()
-        self._answered = trio.Event()
-        self._value: Decoded = None
-        self._error: QuorkerError | None = None
-        self._is_abandoned = False
-
-    async def answer(self) -> tuple[str, int]:
-        request = self._request
-        command = AcquireLock(request.resource, request.ttl_ms, request.timeout != 0)
-        self._connection.submit_nowait(command, self._resolve)
-        seconds = math.inf if request.timeout is None else max(request.timeout, JOIN_SECONDS)
-        try:
-            with trio.move_on_after(seconds):
-                await self._answered.wait()
-        except BaseException:
-            self._abandon()  # The reply may have arrived after the cancellation.
-            raise
-        if not self._answered.is_set():
-            self._abandon()
-            raise LockTimeout(
-                f"the cluster did not answer the request for {request.resource} within {seconds:g} s"
-            )
-        if self._error is None:
-            kind, number = self._value
+    command = AcquireLock(request.resource, request.ttl_ms, request.timeout != 0)
+    seconds = math.inf if request.timeout is None else max(request.timeout, JOIN_SECONDS)
+    try:
+        with trio.move_on_after(seconds):
+            kind, number = (await request_grant(connection, command, UNLIMITED_SECONDS)).value
             return kind, number
-        if isinstance(self._error, Rejected) and self._error.reason == "lock_held":
-            raise LockTimeout(self._error.detail)
-        raise self._error
-
-    def _abandon(self) -> None:
-        self._is_abandoned = True
-        if self._answered.is_set() and self._error is None:
-            submit_release(self._connection, self._request.resource, self._value[1])
-
-    def _resolve(self, value: Decoded, error: QuorkerError | None) -> None:
-        self._value, self._error = value, error
-        self._answered.set()
-        if self._is_abandoned and error is None:
-            # Release later, not in this callback, because the session is still delivering replies.
-            release = partial(submit_release, self._connection, self._request.resource, value[1])
-            self._loop.run_sync_soon(copy_context().run, release)
+    except Rejected as refusal:
+        if refusal.reason == "lock_held":
+            raise LockTimeout(refusal.detail) from None
+        raise
+    raise LockTimeout(f"the cluster did not answer the request for {request.resource} within {seconds:g} s")
 
 
 async def _wait_turn(connection: Connection, request: LockRequest, ticket: int) -> GrantedLock:
@@ -249,20 +209,16 @@ async def release_lock(connection: Connection, resource: str, number: int, secon
 
     Waits up to `seconds` for the reply; after that the session retries by itself.
     """
-    answered = trio.Event()
     refused: list[str] = []
 
     def resolve(_: object, error: QuorkerError | None) -> None:
         if isinstance(error, Rejected):
             refused.append(error.detail)
-        answered.set()
 
-    connection.submit_nowait(ReleaseLock(resource, number), resolve)
-    with trio.move_on_after(seconds, shield=True):
-        await answered.wait()
+    await give_back(connection, ReleaseLock(resource, number), resolve, seconds)
     return "".join(refused)
 
 
 def submit_release(connection: Connection, resource: str, number: int) -> None:
     """Release a lock without waiting for the reply. The session retries by itself."""
-    connection.submit_nowait(ReleaseLock(resource, number), lambda value, error: None)
+    give_back_nowait(connection, ReleaseLock(resource, number))

@@ -37,23 +37,26 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Awaitable, Sequence
+from functools import partial
 from typing import Final, NamedTuple, TypeAlias
 
 from quorker.client.gateway import (
     Gateway,
     HoldLock,
+    LoopGateway,
     QueryRequest,
     ReadStatus,
     Request,
+    RunThere,
     SubmitEach,
     SubmitOne,
     TakeLock,
     WaitFinished,
 )
-from quorker.client.lock_requests import LockRequest
+from quorker.client.lock_requests import JOIN_SECONDS, LockRequest, release_lock
 from quorker.errors import JobPending, LockTimeout, NotConnected
 from quorker_core.errors import Busy, InvalidInput, NotApplied, ProtocolError, QuorkerError, Rejected, Unknown
-from quorker_core.jobs.commands.catalogue import decode, encode
+from quorker_core.jobs.commands.catalogue import ReleaseLock, decode, encode
 from quorker_core.packing import Decoded, UnpackException, packb, unpackb
 from quorker_core.wire.records import list_of
 
@@ -185,9 +188,21 @@ async def answer_request(gateway: Gateway, wire: Decoded) -> list[object]:
     """Run a request, and return `["value", value]` or `["error", kind, arguments]`."""
 
     async def send() -> object:
-        return await gateway.request(request_from_wire(wire))
+        return await run_request(gateway, request_from_wire(wire))
 
     return await answer_of(send())
+
+
+async def run_request(gateway: Gateway, request: Request) -> object:
+    """Run a request of a worker process. The release of a lock is resent through any outage."""
+    match request:
+        case SubmitOne(ReleaseLock(resource, token)) if isinstance(gateway, LoopGateway):
+            release = partial(release_lock, gateway.connection, resource, token, JOIN_SECONDS)
+            if why_lost := await gateway.request(RunThere(release)):
+                raise Rejected("lease_lost", why_lost)
+            return True
+        case _:
+            return await gateway.request(request)
 
 
 async def answer_of(request: Awaitable[object]) -> list[object]:

@@ -31,7 +31,14 @@ from quorker.errors import NotConnected
 from quorker.runtime.app_origin import AppIdentity, find_app
 from quorker.runtime.importing import whereabouts
 from quorker.tasks import AppHost
-from quorker.worker.child_protocol import FIND_CLUSTER, OF_APP, answer_of, answer_request, request_from_wire
+from quorker.worker.child_protocol import (
+    FIND_CLUSTER,
+    OF_APP,
+    answer_of,
+    answer_request,
+    request_from_wire,
+    run_request,
+)
 from quorker.worker.reloaders import WorkerGateway
 from quorker_core.packing import Decoded
 
@@ -113,7 +120,7 @@ class RequestRouter:
             and not gateway.is_loop_of_caller()
         ):
             return await _lock_elsewhere(gateway, request)
-        return await gateway.request(request)
+        return await run_request(gateway, request)
 
     async def _wait_elsewhere(self, gateway: Gateway, request: Request, queue: str) -> object:
         """Wait for a job of another cluster, and let this worker take one more job meanwhile."""

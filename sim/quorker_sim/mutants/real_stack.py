@@ -189,7 +189,7 @@ REAL_STACK: Final = (
         before(f"{ROUTE}.Route", "_warn_if_cut_off", _dial_again),
         instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=trial, known="quorker 0.5.0"),
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
-        instead("quorker.client.lock_requests._Joining", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
+        instead("quorker_transport.grants._Request", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
         oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),
     bug("real-fetch-outlives-its-limit", "The holder of a fetch trusts it for twice the store's limit.",
         instead(RENEWAL, "local_deadline_ms", lambda sent_ms, ttl_ms: sent_ms + 2 * ttl_ms), oracles=LATE_HOLDER, case=fetch_trial),

@@ -124,11 +124,20 @@ class Recording:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
 
-    async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
+    def _record(self, command):
         self._seen.add(command.OP)
         if isinstance(command, Transaction):
             self._seen.update(op.OP for op in command.ops)
-        return await self._inner.submit(command, timeout=timeout)
+        return command
+
+    async def submit(self, command: Command, *, timeout: float | None = None) -> Any:
+        return await self._inner.submit(self._record(command), timeout=timeout)
+
+    async def submit_followed(self, command, *args, **options):
+        return await self._inner.submit_followed(self._record(command), *args, **options)
+
+    def submit_nowait(self, command, resolve):
+        self._inner.submit_nowait(self._record(command), resolve)
 
     async def query(
         self, name: str, args: dict[str, Any], *, consistency: Consistency = "local"

@@ -263,15 +263,6 @@ async def no_leader(*args, **options):
     raise NotApplied("no leader")
 
 
-async def test_release_that_times_out_is_repeated_by_the_session(storage, other, monkeypatch):
-    lock = await storage.acquire_distributed_lock("jobs", 0)
-    with monkeypatch.context() as outage:
-        outage.setattr(type(storage.connection), "submit", no_leader)
-        await lock.release()
-    async with await other.acquire_distributed_lock("jobs", 5) as second:
-        assert second.token > lock.token
-
-
 async def test_caller_whose_wait_for_a_lock_fails_is_removed_from_the_waiters(storage, other, monkeypatch):
     async with await storage.acquire_distributed_lock("jobs", 0):
         with monkeypatch.context() as outage:

@@ -39,6 +39,11 @@ class Holder:
         await self.after.get(type(command), trio.lowlevel.checkpoint)()
         return value
 
+    async def submit_followed(self, command, resolve, *_, **__):
+        value = await self.submit(command)
+        resolve(value, None)
+        return value
+
     async def set_lease(self, ms):
         await run(self.connection, changes.set_store_limits("test", {"invisibility_ms": ms}))
 
@@ -257,6 +262,18 @@ async def test_error_of_on_lost_is_only_logged(autojump_clock, caplog):
         with pytest.raises(LeaseLost):
             await work(holder, 1, lambda: holder.storage.maintain(0))
         assert "on_lost of the fetched job" in caplog.text
+
+
+async def test_on_lost_needs_no_parameter(autojump_clock):
+    async def lose(holder):
+        async with holder.fetched.renewing(on_lost=lost.set):
+            await holder.storage.maintain(0)
+            await lost.wait()
+
+    lost = trio.Event()
+    async with holding(1_000) as holder:
+        with pytest.raises(LeaseLost):
+            await lose(holder)
 
 
 async def test_wrong_uses_are_refused(autojump_clock):

@@ -103,6 +103,7 @@ MEMBER_SHARE_MS: Final = 900
 REASON_SECONDS: Final = 0.5  # how long to wait for a member to say which members it cannot reach
 # An idle session is closed after this long, because each renewal costs a log entry.
 IDLE_SECONDS: Final = 30.0
+ONLY_OBSERVES: Final = "this connection only observes: open one without observer=True to submit commands"
 
 OnBroadcast: TypeAlias = Callable[[str, bytes], None]
 """Gets the topic and the data of a broadcast. It must not block."""
@@ -173,12 +174,21 @@ class Client:
         observers."""
         return self.driver.session.session_id
 
+    @property
+    def end_reason(self) -> str:
+        return self.driver.end_reason
+
     async def submit(self, command: Command, *, timeout: float | None = None) -> Decoded:
         if self._observes:
-            raise InvalidInput(
-                "this connection only observes: open one without observer=True to submit commands"
-            )
+            raise InvalidInput(ONLY_OBSERVES)
         return await self.driver.submit(command, timeout)
+
+    async def submit_followed(
+        self, command: Command, resolve: Resolve, timeout: float | None = None, *, withdraws: bool = False
+    ) -> Decoded:
+        if self._observes:
+            raise InvalidInput(ONLY_OBSERVES)
+        return await self.driver.submit_followed(command, resolve, timeout, withdraws=withdraws)
 
     def submit_nowait(self, command: Command, resolve: Resolve) -> None:
         self.driver.submit_nowait(command, resolve)

@@ -46,7 +46,7 @@ from quorker_transport.network.reachability import explained
 log = logging.getLogger("quorker.transport.session")
 
 # This timeout is so long that the outcome of a job is in effect resent until the session ends.
-OUTCOME_DEADLINE_MS: Final = 24 * 3600 * 1000
+OUTCOME_DEADLINE_MS: Final = 365 * 24 * 3600 * 1000
 # How often to declare durable tasks again while the cluster's format level is too low for them.
 REDECLARE_MS: Final = 5000
 # The longest sleep while jobs run. It is short because timers stop while the machine is suspended,
@@ -125,7 +125,7 @@ class SessionDriver:
         self._subscriptions = Subscriptions(self.submit_nowait)
         self._opened = trio.Event()
         self._closing = self._was_alone = False
-        self._end_reason = ""
+        self.end_reason = ""
 
     def open(self) -> None:
         self.session.open(monotonic_ms(), this_machine().random.getrandbits(NONCE_BITS))
@@ -145,7 +145,7 @@ class SessionDriver:
     def end(self, reason: str) -> None:
         """Fail all waiting and later calls, because the owner delivers no more replies or timeouts.
         A caller that is shielded from cancellation would otherwise wait for ever."""
-        self._end_reason, self._closing = reason, True
+        self.end_reason, self._closing = reason, True
         self.flush_coalesced()
         self.session.give_up_all(reason)
 
@@ -162,32 +162,57 @@ class SessionDriver:
         except (NotApplied, Rejected) as error:
             raise await self.explain(command, error) from None
 
+    async def submit_followed(
+        self, command: Command, resolve: Resolve, timeout: float | None, *, withdraws: bool
+    ) -> Decoded:
+        """Implement `Connection.submit_followed`."""
+        answered = trio.Event()
+        answers: list[Outcome[Decoded]] = []
+
+        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
+            resolve(value, error)
+            answers.append(Value(value) if error is None else Error(error))
+            answered.set()
+
+        seq = self.start(command, timeout, on_answer, may_pump=not self._was_alone)
+        self.session.follow(seq, resolve)
+        try:
+            if answers:
+                return await self._let_others_run(answers)
+            await answered.wait()
+            return answers.pop().unwrap()
+        except (NotApplied, Rejected) as error:
+            raise await self.explain(command, error) from None
+        finally:
+            if withdraws:
+                self.session.withdraw(seq)
+
     def start(
         self, command: Command, timeout: float | None, on_answer: OnAnswer, *, may_pump: bool = False
-    ) -> None:
-        """Submit a command without waiting. `on_answer` gets the outcome, and should pass an error
-        through `explain`.
+    ) -> int:
+        """Submit a command without waiting, and return its sequence number, or 0 if it has none.
+        `on_answer` gets the outcome, and should pass an error through `explain`.
 
         If `may_pump` is true, an idle member in this process handles the command before this
         returns. Raises `InvalidInput` for a command that is too large.
         """
-        if self._end_reason:
-            on_answer(None, NotApplied(f"{self._end_reason}, so the command was not sent"))
-            return
+        if self.end_reason:
+            on_answer(None, NotApplied(f"{self.end_reason}, so the command was not sent"))
+            return 0
         session, seconds = self.session, self.default_timeout if timeout is None else timeout
         is_busy = self.coalescing or session.unanswered
         if is_busy and self._enqueues.add(command, seconds, on_answer):
-            return
+            return 0
         if type(command) is CloseSession:
             self._closing = True
         resolve = self.counted(command, on_answer)
         needs_queue = is_busy or command.OP == Subscribe.OP  # `submit_nowait` watches subscriptions
         if self.on_alone is None or needs_queue or not may_pump or session.state is not _OPEN:
-            self.submit_nowait(command, resolve, int(seconds * 1000))
-        else:
-            now = monotonic_ms()
-            session.submit(command, now, now + int(seconds * 1000), resolve)
-            self.on_alone()
+            return self.submit_nowait(command, resolve, int(seconds * 1000))
+        now = monotonic_ms()
+        seq = session.submit(command, now, now + int(seconds * 1000), resolve)
+        self.on_alone()
+        return seq
 
     def counted(
         self, command: Command, on_answer: Callable[[Decoded, QuorkerError | None], object]

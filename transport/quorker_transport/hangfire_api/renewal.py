@@ -13,24 +13,32 @@ a burst of renewals.
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Generator
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import AsyncGenerator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from math import ceil
 from typing import Final
 
 import trio
 
-from quorker_core.errors import QuorkerError
+from quorker_core.errors import QuorkerError, Unknown
 from quorker_core.jobs.commands.catalogue import RenewFetched
+from quorker_core.packing import Decoded
 from quorker_core.session import RENEW_SHARE
+from quorker_core.session_terms import FETCH_RENEW_MS_MAX, Resolve
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import LeaseLost
-from quorker_transport.lease_watch import GrantedLease, OnLost, local_deadline_ms, until_lost, why_lost
+from quorker_transport.lease_watch import (
+    GrantedLease,
+    OnLost,
+    call_on_lost,
+    local_deadline_ms,
+    until_lost,
+    why_lost,
+)
 
 log = logging.getLogger("quorker.storage")
-RENEW_MS_MAX: Final = 10_000  # so that a holder soon notices a lowered limit, however long it was
 RETRY_MS: Final = 50
 TAKEN_BACK: Final = "the store has taken the job back"
 
@@ -39,25 +47,34 @@ TAKEN_BACK: Final = "the store has taken the job back"
 class Settlement:
     """Records the holder's attempts to settle a fetch, which means to acknowledge or requeue it.
 
-    `was_held` says whether the lease still existed when the fetch was settled.
+    `was_held` says whether the lease still existed when the fetch was settled. An attempt is open
+    while its command may have ended the lease, but has no reply, even if its caller has left.
     """
 
-    is_done: bool = False
     was_held: bool = False
+    was_requeued: bool = False
+    was_refused: bool = False
     open_attempts: int = 0
 
-    @contextmanager
-    def attempt(self) -> Generator[None]:
-        """Count the block as a command that may have ended the lease, but has no reply yet."""
-        self.open_attempts += 1
-        try:
-            yield
-        finally:
-            self.open_attempts -= 1
+    @property
+    def is_done(self) -> bool:
+        """Return whether the lease has ended, and it is known whether the holder ended it."""
+        return self.was_held or (self.was_refused and not self.open_attempts)
 
-    def finish(self, *, was_held: bool) -> None:
-        self.is_done = True
-        self.was_held |= was_held
+    def begin_attempt(self, *, requeues: bool = False) -> Resolve:
+        """Open an attempt, and return the callback for the outcome of its command."""
+        self.open_attempts += 1
+
+        def resolve(was_accepted: Decoded, error: QuorkerError | None) -> None:
+            if isinstance(error, Unknown):
+                return
+            self.open_attempts -= 1
+            if was_accepted:
+                self.was_held, self.was_requeued = True, requeues
+            elif error is None:
+                self.was_refused = True
+
+        return resolve
 
 
 class RenewedLease:
@@ -91,6 +108,8 @@ class RenewedLease:
     async def kept(self, on_lost: OnLost | None) -> AsyncGenerator[RenewedLease]:
         """Implement `LeasedJob.renewing`."""
         await self._renew()
+        if self._settlement.was_held:  # by a call that was cancelled, or had an unknown outcome
+            raise LeaseLost(self._job_id, "it was acknowledged or requeued")
         self.check()
         # The shield keeps the lease while a cancelled block cleans up.
         background = trio.CancelScope(shield=True)
@@ -124,7 +143,7 @@ class RenewedLease:
 
     def _notify(self, on_lost: OnLost) -> None:
         try:
-            on_lost(self._lost)
+            call_on_lost(on_lost, self._lost)
         except Exception:
             log.exception("on_lost of the fetched job %r raised", self._job_id)
 
@@ -157,4 +176,4 @@ class RenewedLease:
 
     def _extend(self, sent_ms: int, lease_ms: int) -> None:
         self._granted = self._granted._replace(until_ms=local_deadline_ms(sent_ms, lease_ms))
-        self._renew_at_ms = sent_ms + min(ceil(lease_ms * RENEW_SHARE), RENEW_MS_MAX)
+        self._renew_at_ms = sent_ms + min(ceil(lease_ms * RENEW_SHARE), FETCH_RENEW_MS_MAX)

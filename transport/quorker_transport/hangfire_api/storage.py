@@ -9,7 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
-from typing import Final, Protocol, runtime_checkable
+from functools import partial
+from typing import Final
 
 import trio
 
@@ -23,6 +24,7 @@ from quorker_core.jobs.commands.catalogue import (
     Heartbeat,
     KeepAlive,
     Maintain,
+    ReleaseLock,
     RemoveServer,
     RemoveTimedOutServers,
     SetJobParameter,
@@ -34,6 +36,8 @@ from quorker_core.jobs.queries import catalogue as queries
 from quorker_core.jobs.queries.rows import TicketRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Connection, Consistency
+from quorker_transport.fetch_waits import WakesOnApply as WakesOnApply  # noqa: PLC0414  # its released path
+from quorker_transport.grants import Grant, give_back, request_grant
 from quorker_transport.hangfire_api.monitoring import MonitoringApi
 from quorker_transport.hangfire_api.records import (
     DistributedLockTimeout,
@@ -51,21 +55,9 @@ from quorker_transport.hangfire_api.transaction import (
     DistributedLock,
     LeasedJob,
     WriteTransaction,
-    release_lock,
 )
 
-POLL_S: Final = 0.05  # the polling interval for a connection that has no `wait_applied`
-WOKEN_POLL_S: Final = 1.0
 MAINTENANCE_COUNTS: Final = ("jobs", "orphans", "leases", "locks", "collections", "queues")
-
-
-@runtime_checkable
-class WakesOnApply(Protocol):
-    """Describes a connection that can wait for store changes. Other connections are polled."""
-
-    async def wait_applied(self, index: int) -> None:
-        """Wait until everything up to `index` is applied."""
-        ...
 
 
 class StorageConnection:
@@ -134,31 +126,22 @@ class StorageConnection:
 
     # ------------------------------------------------------------------ fetching
 
-    async def fetch_next_job(self, queues: Sequence[str]) -> LeasedJob:
-        """Wait for a job, in the order of the queues, and lease it."""
-        command = checked(FetchNext(tuple(queues)))
-        while True:
-            await trio.lowlevel.checkpoint()
-            answer = await self.connection.query("has_waiting", {"queues": list(queues)})
-            fetched = await self._fetch(command) if answer.value else None
-            if fetched is not None:
-                return fetched
-            await self._wait_change(answer.applied_index)
+    async def fetch_next_job(self, queues: str | Sequence[str]) -> LeasedJob:
+        """Wait for a job of one queue, or of several in their order, and lease it. If this call
+        raises or is cancelled, a job that the store has granted to it is requeued."""
+        command, waits = _fetch_command(queues), self.connection.locks.fetches
+        return await waits.next_job(self.connection, command.queues, partial(self._fetch, command))
 
-    async def try_fetch_next_job(self, queues: Sequence[str]) -> LeasedJob | None:
+    async def try_fetch_next_job(self, queues: str | Sequence[str]) -> LeasedJob | None:
         """Lease a job if there is one now, or return None."""
-        return await self._fetch(checked(FetchNext(tuple(queues))))
+        return await self._fetch(_fetch_command(queues))
 
     async def _fetch(self, command: FetchNext) -> LeasedJob | None:
-        taken = await self._submit_shielded(command)
-        fetched = None if taken is None else LeasedJob(self.connection, *taken)
-        try:
-            await trio.lowlevel.checkpoint_if_cancelled()
-        except trio.Cancelled:
-            if fetched is not None:
-                await fetched.dispose()
-            raise
-        return fetched
+        taken, session_id = await request_grant(self.connection, command)
+        if taken is None:
+            return None
+        job_id, queue, token = taken
+        return LeasedJob(self.connection, job_id, queue, token, session_id)
 
     # ------------------------------------------------------------------ locks
 
@@ -166,8 +149,8 @@ class StorageConnection:
         """Wait up to `timeout` seconds for the lock (0: try once). Raises `DistributedLockTimeout`.
 
         The lock belongs to the session of the connection, is granted in the order of the requests,
-        and is not re-entrant. If this raises `Unknown`, the session may hold the lock: close the
-        connection to release it.
+        and is not re-entrant. If this call raises or is cancelled, a lock that the store has
+        granted to it is released.
         """
         require(timeout >= 0, "timeout: must not be negative (0 tries once)")
         command = checked(AcquireLock(resource, 0, timeout > 0))
@@ -181,23 +164,23 @@ class StorageConnection:
 
     async def _take_lock(self, command: AcquireLock, deadline: float) -> DistributedLock:
         resource = command.resource
-        kind, number = await self._request_lock(command)
+        (kind, number), session_id = await self._request_lock(command)
         try:
-            await trio.lowlevel.checkpoint_if_cancelled()
             token = number if kind == "granted" else await self._wait_lock(resource, number, deadline)
+            if self.connection.lease_seconds <= 0:  # After an outage, the lock would count as lost.
+                await self.connection.submit(KeepAlive())
         except BaseException:
-            await release_lock(self.connection, resource, number)
+            await give_back(self.connection, ReleaseLock(resource, number))
             raise
-        return DistributedLock(self.connection, resource, token)
+        return DistributedLock(self.connection, resource, token, session_id)
 
-    async def _request_lock(self, command: AcquireLock) -> tuple[str, int]:
+    async def _request_lock(self, command: AcquireLock) -> Grant:
         try:
-            kind, number = await self._submit_shielded(command)
+            return await request_grant(self.connection, command)
         except Rejected as refusal:
             if refusal.reason == "lock_held":
                 raise DistributedLockTimeout(command.resource) from None
             raise
-        return kind, number
 
     async def _wait_lock(self, resource: str, ticket: int, deadline: float) -> int:
         async def read() -> TicketRow:
@@ -228,7 +211,7 @@ class StorageConnection:
 
     async def announce_server(self, server_id: str, context: ServerContext) -> None:
         """Register or replace a worker. This counts as a heartbeat."""
-        await self._submit(AnnounceServer(server_id, context.worker_count, context.queues))
+        await self._submit(AnnounceServer(server_id, context.worker_count, _names(context.queues)))
 
     async def remove_server(self, server_id: str) -> None:
         """Remove a worker's registration, if it has one."""
@@ -279,7 +262,7 @@ class StorageConnection:
     async def get_set_count_limited(self, keys: Iterable[str], limit: int) -> int:
         """Return the total size of these sets, but at most `limit`."""
         require(limit >= 0, "limit: must not be negative")
-        return int(await self._read("set_count_limited", keys=list(keys), limit=limit))
+        return int(await self._read("set_count_limited", keys=list(_names(keys)), limit=limit))
 
     async def get_set_contains(self, key: str, value: str) -> bool:
         return bool(await self._read("set_contains", key=key, value=value))
@@ -372,19 +355,14 @@ class StorageConnection:
     async def _submit(self, command: Command) -> Decoded:
         return await self.connection.submit(checked(command))
 
-    async def _submit_shielded(self, command: Command) -> Decoded:
-        """Submit a command despite cancellation, so that an acquired job or lock is not lost."""
-        with trio.CancelScope(shield=True):
-            return await self.connection.submit(command)
-
     async def _read(self, query: str, /, **args: Decoded) -> Decoded:
         queries.check(query, args)
         return (await self.connection.query(query, args, consistency=self._consistency)).value
 
-    async def _wait_change(self, seen_index: int) -> None:
-        """Wait until the replica may have changed since `seen_index`."""
-        if not isinstance(self.connection, WakesOnApply):
-            await trio.sleep(POLL_S)
-            return
-        with trio.move_on_after(WOKEN_POLL_S):
-            await self.connection.wait_applied(seen_index + 1)
+
+def _fetch_command(queues: str | Sequence[str]) -> FetchNext:
+    return checked(FetchNext(_names(queues)))
+
+
+def _names(names: str | Iterable[str]) -> tuple[str, ...]:
+    return (names,) if isinstance(names, str) else tuple(names)

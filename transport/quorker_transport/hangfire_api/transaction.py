@@ -4,7 +4,7 @@ them."""
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping
-from contextlib import AbstractAsyncContextManager, ExitStack
+from contextlib import AbstractAsyncContextManager
 from inspect import iscoroutinefunction
 from secrets import token_hex
 from types import TracebackType
@@ -12,7 +12,7 @@ from typing import Self, TypeAlias
 
 import trio
 
-from quorker_core.errors import NotApplied, OperationError, Rejected
+from quorker_core.errors import InvalidInput, NotApplied, QuorkerError, Unknown
 from quorker_core.jobs.commands.catalogue import (
     AckFetched,
     AddJobState,
@@ -50,6 +50,7 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.packing import Decoded
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
+from quorker_transport.grants import give_back, give_back_nowait
 from quorker_transport.hangfire_api.records import (
     Invocation,
     State,
@@ -59,7 +60,7 @@ from quorker_transport.hangfire_api.records import (
     require,
 )
 from quorker_transport.hangfire_api.renewal import RenewedLease, Settlement
-from quorker_transport.lease_watch import GrantedLease, OnLost
+from quorker_transport.lease_watch import GrantedLease, OnLost, why_lost
 
 
 class LeasedJob:
@@ -70,23 +71,46 @@ class LeasedJob:
     which is five minutes by default. `token` is its fencing token.
     """
 
-    __slots__ = ("_connection", "_session_id", "job_id", "queue", "settlement", "token")
+    __slots__ = (
+        "_connection",
+        "_is_closed",
+        "_is_confirmed",
+        "_session_id",
+        "job_id",
+        "queue",
+        "settlement",
+        "token",
+    )
 
-    def __init__(self, connection: Connection, job_id: str, queue: str, token: int) -> None:
+    def __init__(
+        self, connection: Connection, job_id: str, queue: str, token: int, session_id: int = 0
+    ) -> None:
         self._connection = connection
-        self._session_id = connection.session_id
+        self._session_id = session_id or connection.session_id
+        self._is_closed = False  # whether the caller knows that it has ended the fetch
+        self._is_confirmed = False  # whether a call has returned its success
         self.settlement = Settlement()
         self.job_id = job_id
         self.queue = queue
         self.token = token
 
     async def remove_from_queue(self) -> bool:
-        """Acknowledge the job. False if its lease is lost, or on a second call."""
+        """Acknowledge the job. Return False if its lease is lost, or if an earlier call has
+        returned. After a cancellation or `Unknown`, call it again to learn the outcome."""
         return await self._settle(AckFetched(self.token))
 
     async def requeue(self) -> bool:
-        """Put the job back at the head of its queue. Return False if it is no longer leased."""
-        return await self._settle(RequeueFetched(self.token))
+        """Put the job back at the head of its queue. Return False if it is no longer leased.
+
+        After `NotApplied`, you still hold the job. After a cancellation or `Unknown`, the job is
+        requeued as soon as the cluster answers.
+        """
+        command = RequeueFetched(self.token)
+        try:
+            return await self._settle(command)
+        except (Unknown, trio.Cancelled):
+            give_back_nowait(self._connection, command, self.settlement.begin_attempt(requeues=True))
+            raise
 
     async def renew(self) -> bool:
         """Renew the lease. Return False if it was lost, so that the job may run elsewhere."""
@@ -106,29 +130,29 @@ class LeasedJob:
         accepted its acknowledgement or requeue.
 
         Args:
-            on_lost: Is called once, with the reason, if the lease is lost during the block. It runs
-                in the event loop, so it must not block. It can cancel a `trio.CancelScope`.
+            on_lost: Is called once if the lease is lost during the block, with the reason if it
+                takes an argument. It runs in the event loop, so it must not block. It can cancel a
+                `trio.CancelScope`.
         """
         require(on_lost is None or callable(on_lost), f"on_lost is {on_lost!r}: give a function, or None")
         require(
             not iscoroutinefunction(on_lost), "on_lost is async and would never run: give a sync function"
         )
-        require(not self.settlement.is_done, f"job {self.job_id} is already acknowledged or requeued")
+        require(not self._is_closed, f"job {self.job_id} is already acknowledged or requeued")
         granted = GrantedLease(self.token, self._session_id, monotonic_ms())  # until the first renewal
         return RenewedLease(self._connection, self.job_id, granted, self.settlement).kept(on_lost)
 
     def settled(self) -> None:
         """Record that a transaction has acknowledged the job, so that it is not requeued."""
-        self.settlement.finish(was_held=True)
+        self._is_closed = self._is_confirmed = self.settlement.was_held = True
 
     async def dispose(self) -> None:
-        """Requeue the job unless it was already acknowledged or requeued. Errors are ignored,
-        because the lease expires anyway."""
-        with trio.CancelScope(shield=True):
-            try:
-                await self.requeue()
-            except OperationError:
-                self.settlement.finish(was_held=False)
+        """Requeue the job unless it was already acknowledged or requeued. This raises no error:
+        during an outage, the job is requeued as soon as the cluster answers."""
+        was_closed, self._is_closed = self._is_closed, True
+        if not was_closed and not self.settlement.is_done:
+            resolve = self.settlement.begin_attempt(requeues=True)
+            await give_back(self._connection, RequeueFetched(self.token), resolve)
 
     async def __aenter__(self) -> Self:
         return self
@@ -139,12 +163,16 @@ class LeasedJob:
         await self.dispose()
 
     async def _settle(self, command: AckFetched | RequeueFetched) -> bool:
-        if self.settlement.is_done:
+        if self._is_closed:
             return False
-        with self.settlement.attempt():
-            held = bool(await self._connection.submit(command))
-        self.settlement.finish(was_held=held)
-        return held
+        settlement, requeues = self.settlement, isinstance(command, RequeueFetched)
+        if not settlement.is_done:
+            await self._connection.submit_followed(command, settlement.begin_attempt(requeues=requeues))
+        self._is_closed = True
+        if self._is_confirmed or settlement.was_requeued != requeues:
+            return False
+        self._is_confirmed = settlement.was_held
+        return self._is_confirmed
 
 
 FetchedJob = LeasedJob  # the name of this class up to version 0.3.0
@@ -153,20 +181,30 @@ FetchedJob = LeasedJob  # the name of this class up to version 0.3.0
 class DistributedLock:
     """Represents a lock on `resource`, held by the session. `token` is its fencing token."""
 
-    __slots__ = ("_connection", "_released", "resource", "token")
+    __slots__ = ("_connection", "_granted", "_is_lost", "_released", "resource", "token")
 
-    def __init__(self, connection: Connection, resource: str, token: int) -> None:
+    def __init__(self, connection: Connection, resource: str, token: int, session_id: int = 0) -> None:
         self._connection = connection
-        self._released = False
+        self._granted = GrantedLease(token, session_id or connection.session_id)
+        self._is_lost = self._released = False
         self.resource = resource
         self.token = token
 
+    @property
+    def is_lost(self) -> bool:
+        """Return whether the lock is lost, so that another process may have it. Sends no request;
+        once True it stays True. Releasing the lock is not a loss."""
+        if not self._is_lost and not self._released:
+            self._is_lost = bool(why_lost(self._connection, self._granted))
+        return self._is_lost
+
     async def release(self) -> None:
-        """Release the lock. A second call has no effect."""
+        """Release the lock. A second call has no effect. This raises no error: during an outage,
+        the lock is released as soon as the cluster answers."""
         if self._released:
             return
-        self._released = True
-        await release_lock(self._connection, self.resource, self.token)
+        self._is_lost, self._released = self.is_lost, True
+        await give_back(self._connection, ReleaseLock(self.resource, self.token))
 
     async def __aenter__(self) -> Self:
         return self
@@ -179,19 +217,6 @@ class DistributedLock:
 
 Acquire: TypeAlias = Callable[[str, float], Awaitable[DistributedLock]]
 """Acquires a lock within a number of seconds, or raises `DistributedLockTimeout`."""
-
-
-async def release_lock(connection: Connection, resource: str, token: int) -> None:
-    """Release a lock, or stop waiting for it. If there is no reply in time, the session keeps
-    trying, because it can survive an outage and would then keep the lock."""
-    command = ReleaseLock(resource, token)
-    with trio.CancelScope(shield=True):
-        try:
-            await connection.submit(command)
-        except Rejected:
-            return
-        except OperationError:
-            connection.submit_nowait(command, lambda value, error: None)
 
 
 class WriteTransaction:
@@ -208,7 +233,7 @@ class WriteTransaction:
         self._preconditions: list[Precondition] = []
         self._locks: list[DistributedLock] = []
         self._fetched: list[LeasedJob] = []
-        self._closed = False
+        self._closed = self._has_block = False
 
     # ------------------------------------------------------------------ jobs
 
@@ -345,7 +370,8 @@ class WriteTransaction:
     async def commit(self) -> list[Decoded]:
         """Apply all operations; returns the value of each.
 
-        Can be repeated after `NotApplied`, else a second call raises `TransactionClosed`.
+        Can be repeated after `NotApplied`, else a second call raises `TransactionClosed`. A commit
+        that is cancelled or raises `Unknown` may still apply.
         """
         self._check_open()
         self._closed = True
@@ -354,10 +380,15 @@ class WriteTransaction:
         except NotApplied:
             self._closed = False
             raise
+        except BaseException:
+            if not self._has_block:  # Nothing else would release the locks.
+                await self._release_locks()
+            raise
         await self._release_locks()
         return values
 
     async def __aenter__(self) -> Self:
+        self._has_block = True
         return self
 
     async def __aexit__(
@@ -368,10 +399,19 @@ class WriteTransaction:
 
     async def _apply(self) -> list[Decoded]:
         batch = checked(Transaction(tuple(self._preconditions), tuple(self._ops)))
-        with ExitStack() as attempts:
-            for fetched in self._fetched:
-                attempts.enter_context(fetched.settlement.attempt())
-            values = list(await self._connection.submit(batch))
+        if not self._fetched:
+            return list(await self._connection.submit(batch))
+        attempts = [fetched.settlement.begin_attempt() for fetched in self._fetched]
+
+        def resolve(value: Decoded, error: QuorkerError | None) -> None:
+            for attempt in attempts:
+                attempt(value, error)
+
+        try:
+            values = list(await self._connection.submit_followed(batch, resolve))
+        except InvalidInput as too_large:
+            resolve(None, too_large)
+            raise
         for fetched in self._fetched:
             fetched.settled()
         return values

@@ -6,6 +6,7 @@ leader. There is no replication and no disk. Only timeouts of waiting calls use 
 
 from __future__ import annotations
 
+import math
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager
 from dataclasses import asdict
@@ -14,7 +15,7 @@ from typing import Final
 import trio
 
 from quorker_core import packing
-from quorker_core.errors import ConfigurationError, Rejected
+from quorker_core.errors import ConfigurationError, NotApplied, Rejected
 from quorker_core.jobs.commands.batch import encode_entry, encode_group
 from quorker_core.jobs.commands.catalogue import (
     STRICT_ORDER,
@@ -167,6 +168,9 @@ class MemoryStore:
 class MemoryConnection:
     """A `Connection` to a store in memory. One worker at a time."""
 
+    default_timeout = math.inf
+    end_reason = ""
+
     def __init__(self, memory: MemoryStore, name: str, ttl_ms: int) -> None:
         self._memory = memory
         self._name = name
@@ -190,6 +194,21 @@ class MemoryConnection:
         once."""
         await self.wait_healed()
         return self.submit_now(command)
+
+    async def submit_followed(
+        self, command: Command, resolve: Resolve, timeout: float | None = None, *, withdraws: bool = False
+    ) -> Decoded:
+        """Like `submit`. A call that is cancelled has not applied its command."""
+        try:
+            value = await self.submit(command)
+        except Rejected as refusal:
+            resolve(None, refusal)
+            raise
+        except trio.Cancelled:
+            resolve(None, NotApplied("the call was cancelled"))
+            raise
+        resolve(value, None)
+        return value
 
     def submit_now(self, command: Command) -> Decoded:
         """Apply a command and return its value, without needing a trio loop."""

@@ -15,6 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.stories.spans import StorySpan, host_of
 from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import LONG_RUN_NS
 
 Drawing: TypeAlias = Any
 """A figure or its axes. The annotations of matplotlib are incomplete."""
@@ -78,10 +79,14 @@ def time_axis(axes: Drawing, begin_ns: int, end_ns: int) -> float:
     """Make x the time in milliseconds, and return how many of them a character is wide."""
     axes.set_xlim(begin_ns / MS, end_ns / MS)
     axes.xaxis.set_major_locator(import_module("matplotlib.ticker").MaxNLocator(8, steps=(1, 2, 5, 10)))
-    axes.xaxis.set_major_formatter("{x:,.10g} ms")
+    axes.xaxis.set_major_formatter(_seconds_text if end_ns >= LONG_RUN_NS else "{x:,.10g} ms")
     axes.spines["bottom"].set(visible=True, color=GREY)
     axes.tick_params(colors=GREY, labelsize=FONT)
     return (end_ns - begin_ns) / MS / WIDTH * CHAR_INCHES
+
+
+def _seconds_text(ms: float, _position: int) -> str:
+    return f"{ms / 1000:,.10g} s"
 
 
 def printable(text: str, chars_max: int = LABEL_CHARS_MAX) -> str:

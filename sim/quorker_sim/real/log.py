@@ -48,6 +48,7 @@ class CommittedLog:
         self._chains: dict[int, bytes] = {}  # the store's running hash (`chain`) at each log index
         self._told: dict[int, tuple[Raft, ConfState]] = {}  # each member's core, as the story knows it
         if site.trace.story is not None:
+            site.trace.story.facts.keeps_history = True
             site.trace.story.facts.begin_log(store)
 
     @property

@@ -9,6 +9,7 @@ from typing import Final, Protocol
 
 from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.wal import parse_segment_name
+from quorker_core.jobs import store as job_store
 from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import Entry
@@ -67,6 +68,8 @@ class Facts:
         self.log_changes: list[LogChange] = []
         self.committed: list[CommittedEntry] = []
         self.stores: dict[int, bytes] = {}  # the job store before a position of `committed`; b"" is empty
+        self.keeps_history = False  # Only real members store the jobs that leave their memory.
+        self.move_every = 0  # the `MOVE_EVERY` of the stores, which the run of an App lowers
         self.orders: Mapping[bytes, Ordered] = {}  # by the arguments of the job
         self.homes: dict[str, str] = {}  # the member in whose process a client lives, by their lanes
         self.torn_writes: list[TornWrite] = []
@@ -105,7 +108,7 @@ class Facts:
         if snapshot <= self._commit_index < raft.commit_index <= raft.last_index:
             entries = log.entries(self._commit_index + 1, raft.commit_index + 1)
             self.committed += [CommittedEntry(self._now(), entry) for entry in entries]
-            self._commit_index = raft.commit_index
+            self._commit_index, self.move_every = raft.commit_index, vars(job_store)["MOVE_EVERY"]
         return change
 
     def log_at(self, member: int, at_ns: int) -> tuple[list[int], int]:

@@ -8,13 +8,16 @@ store's rules. Commands and notices only say why a lease has ended.
 from __future__ import annotations
 
 import re
+from collections import defaultdict
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import StrEnum
 from operator import attrgetter
 from typing import Final, NamedTuple
+from unittest.mock import patch
 
+from quorker_core.jobs import store as job_store
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.batch import BadEntry, decode_entry, decode_group, decode_numbered
 from quorker_core.jobs.commands.bounds import BadCommand
@@ -133,8 +136,7 @@ class Ledger:
         """Apply the entry at `position`. It changes nothing in a run without a job store."""
         changes = Changes(self._facts.committed[self.position])
         if (snapshot := self._facts.stores.get(self.position)) is not None:
-            self.store = JobStore.restore([snapshot]) if snapshot else JobStore()
-            self.store.history.assume_empty()
+            self._begin_log(snapshot, changes.committed.at_ns)
         self.position += 1
         entry = changes.committed.entry
         if not self._facts.stores:
@@ -142,7 +144,8 @@ class Ledger:
         if level := level_in(entry):
             self.store.raise_level(entry.index, level, founding_in(entry))
         elif batch := batch_in(entry):
-            outcome = self.store.apply(entry.index, batch)
+            with patch.object(job_store, "MOVE_EVERY", self._facts.move_every):
+                outcome = self.store.apply(entry.index, batch)
             changes.jobs = sorted(self.store.jobs.recent.values(), key=attrgetter("created"))
             self.store.jobs.pack()  # Only the running jobs stay recent.
             self.expired.update(each.session for each in outcome.notices if each.payload == "expired")
@@ -151,17 +154,33 @@ class Ledger:
             self._compare(changes, outcome)
         return changes
 
+    def _begin_log(self, snapshot: bytes, at_ns: int) -> None:
+        """Continue with the store of a new or a restored cluster."""
+        self.store = JobStore.restore([snapshot]) if snapshot else JobStore()
+        if not self._facts.keeps_history:
+            self.store.history.assume_empty()
+        restored = self.leases.keys() & {
+            *self.store.leases,
+            *(each.token for each in self.store.locks.values()),
+        }
+        for token in self._held ^ restored:
+            self.leases[token].to_ns = None if token in restored else at_ns
+        self._held = restored
+
     def _read_commands(self, changes: Changes, outcome: ApplyResult) -> None:
-        replies = {(session, seq): reply for session, seq, reply in reversed(outcome.replies)}
+        replies = defaultdict[tuple[int, int], list[Reply]](list)
+        for session, seq, reply in reversed(outcome.replies):
+            replies[session, seq].append(reply)
         for session, seq, command in commands_in(changes.committed.entry):
-            if (reply := replies.get((session, seq))) is None:  # It waits for a job from the history.
+            if not replies[session, seq]:  # It waits for a job from the history.
                 continue
+            reply = replies[session, seq].pop()
             if isinstance(command, c.OpenSession) and not reply[0]:
                 self.sessions[reply[1]] = command
             elif not session:
                 continue
             first = self._replies.get((session, seq))
-            if first is None or (not reply[0] and reply != first):
+            if first is None or (not reply[0] and reply is not first):  # A repeat gets the stored reply.
                 self._replies[session, seq] = reply
                 changes.commands += _with_calls(session, command, reply)
             elif not first[0]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+LONG_RUN_NS: Final = 100 * 10**9  # From here on, instants are easier to read in seconds.
 _UNITS: Final = ((86_400 * 10**9, "days"), (60 * 10**9, "min"), (10**9, "s"), (10**6, "ms"))
 
 

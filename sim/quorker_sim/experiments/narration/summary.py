@@ -34,7 +34,7 @@ from quorker_sim.stories.logs import logs_at
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import EventKind, Story
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import counted, listed, time_words
+from quorker_sim.world.phrases import LONG_RUN_NS, counted, listed, time_words
 from quorker_sim.world.violation import plain_name
 
 SENTENCES_MAX: Final = 26
@@ -231,8 +231,9 @@ def _timeline(sentences: Sequence[Sentence], panels: Sequence[int], *, is_failur
     positions = _fitting(sentences, is_failure=is_failure) if not panels else range(len(sentences))
     for before, position in zip([-1, *positions], positions, strict=False):
         at_ns, text = sentences[position][:2]
+        when = f"{at_ns / 1e9:8.3f} s" if sentences[-1].at_ns >= LONG_RUN_NS else f"{at_ns / 1e6:7.0f} ms"
         label = f" See ({labels.pop(at_ns)})." if at_ns in labels else ""
-        yield f"{'…' if position > before + 1 else ' '}{at_ns / 1e6:7.0f} ms  {text}{label}"
+        yield f"{'…' if position > before + 1 else ' '}{when}  {text}{label}"
     if len(positions) < len(sentences):
         yield f"{'':13}(Each … marks a gap: {len(sentences) - len(positions)} of {len(sentences)} events are left out.)"
 
@@ -282,7 +283,8 @@ def _outcome(narration: Narration, report: RunReport) -> Iterator[str]:
     if report.violation is not None:
         return
     yield f"The cluster has recovered, and its members agree on {counted(report.committed, 'committed entry', 'committed entries')}."
-    if states := Counter(row.state or "without a state" for row in narration.board.by_id.values()):
+    states = Counter(row.state or "without a state" for row in narration.board.by_id.values())
+    if states and "cluster restored" not in report.sometimes:  # A backup lacks the newer jobs.
         ends = listed([f"{count} {state}" for state, count in states.most_common()])
         yield f"Of {counted(states.total(), 'job')}, none is lost: {ends}."
 

@@ -30,11 +30,13 @@ class _Row:
     result: str = ""
 
 
-def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_ns: int | None) -> None:
+def draw_calls(
+    figure: c.Drawing, story: Story, title: str, begin_ns: int, end_ns: int | None, *, kind: str = ""
+) -> None:
     """Draw what begins from `begin_ns` to `end_ns`. Of many rows, only the last are drawn."""
     last_ns = story.events[-1].at_ns if story.events else 0
     end_ns = last_ns if end_ns is None else end_ns
-    calls = _calls(story, last_ns)
+    calls = _calls(story, last_ns, kind)
     if not calls:
         raise InvalidInput("this run has no calls to draw: add `[[ops]]` or a workload")
     every = [row for row in (*calls, *_others(story)) if begin_ns <= row.from_ns <= end_ns]
@@ -70,10 +72,10 @@ def draw_calls(figure: c.Drawing, story: Story, title: str, begin_ns: int, end_n
     c.legend(axes)
 
 
-def _calls(story: Story, last_ns: int) -> list[_Row]:
-    events = [event for event in story.events if "call" in event.details]
+def _calls(story: Story, last_ns: int, kind: str) -> list[_Row]:
+    events = [each for each in story.events if "call" in each.details and kind in ("", each.details["call"])]
     if not events:  # The calls of a scenario's operations are no events.
-        return [_operation(call, last_ns) for call in made(story.calls)]
+        return [_operation(call, last_ns) for call in made(story.calls) if kind in ("", call.kind)]
     returns = {event.details["began"]: event for event in events if "outcome" in event.details}
     return [
         _call(event, returns.get(event.number), last_ns) for event in events if "outcome" not in event.details

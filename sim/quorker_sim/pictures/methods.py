@@ -72,16 +72,18 @@ class Pictures(Questions):
         draw_torn_write(picture.figure, self.story, self.title, number)
         return self._finished(picture)
 
-    def plot_calls(self, begin: str | int = 0, end: str | int | None = None) -> Picture:
+    def plot_calls(self, begin: str | int = 0, end: str | int | None = None, *, kind: str = "") -> Picture:
         """Draw each call of the clients with its result, each fault, and each line of
         `cluster.log`. Of more than 40, the last 40 are drawn.
 
         Args:
             begin: The first instant.
             end: The last instant. The default is the end of the run.
+            kind: The only kind of calls to draw, such as "enqueue". The default is all kinds.
         """
+        self._calls((kind,) if kind else ())  # It refuses an unknown kind.
         picture, end_ns = Picture(f"calls of {self.title}"), None if end is None else instant_ns(end)
-        draw_calls(picture.figure, self.story, self.title, instant_ns(begin), end_ns)
+        draw_calls(picture.figure, self.story, self.title, instant_ns(begin), end_ns, kind=kind)
         return self._finished(picture)
 
     def plot_explanation(self, limit: int = 40) -> Picture:

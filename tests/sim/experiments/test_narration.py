@@ -8,6 +8,7 @@ from unittest.mock import patch
 import pytest
 
 from quorker.cli.sim import runs
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.records import job_map
 from quorker_sim import run
 from quorker_sim.cases.expansion import PROFILES, expand
@@ -219,6 +220,15 @@ def test_ledger_follows_real_members_through_their_history_and_a_restore():
         narrated(case, story)
     assert story.ledger.store.chain == tell.call_args.args[0].store.chain
     assert {each.details["token"] for each in story.events if each.kind == "hold"} <= {*story.ledger.leases}
+
+
+def test_calls_of_one_kind_are_drawn_alone():
+    finished = ran(READS, real=False)
+    assert [text for text in drawn(finished.plot_calls(kind="increment")) if text[0] == "c"] == [
+        "c2 increment"
+    ]
+    with pytest.raises(InvalidInput, match="no call of the kind 'fetch'"):
+        finished.plot_calls(kind="fetch")
 
 
 def test_long_run_is_told_and_drawn_in_seconds():

@@ -80,10 +80,11 @@ async def test_fetch_and_lock_share_the_fate_of_their_process(kind, order, enque
 @pytest.mark.trio
 async def test_stopped_member_gets_sigterm_and_its_client_returns(tmp_path):
     plan = [{"kind": "stop", "at": "1ms", "for": "3s"}]
-    ops = [{"kind": "enqueue", "node": 1, "at": "4s"}]
+    ops = [{"kind": kind, "node": 1, "at": "4s"} for kind in ("enqueue", "strange")]
     table = {"timing": "fast", "voters": 1, "chaos": "5s", "jobs": {"clients": 1}, "plan": plan, "ops": ops}
     found = await run_real(parse(table), 0, tmp_path)
     assert (found.verdict.broken, [call.outcome for call in found.calls]) == ([], ["ok"])
+    assert found.verdict.malformed == 1
     assert (tmp_path / "n1.log").read_text().count("stops on SIGTERM") == 2  # also at the end
 
 

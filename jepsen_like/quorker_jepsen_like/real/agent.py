@@ -25,6 +25,7 @@ from quorker_core.jobs.commands.catalogue import Command
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Op
+from quorker_sim.clients.job_requests import STRANGE
 from quorker_sim.real.fetches import hold_fetch
 from quorker_transport.connection import Connection, Consistency, QueryResult
 from quorker_transport.hangfire_api.transaction import LeasedJob
@@ -40,7 +41,8 @@ class Agent:
     def __init__(self, connection: Connection, locks: Releases, note: Callable[..., None]) -> None:
         self._connection, self._locks, self._note = connection, locks, note
 
-    async def submit(self, command: Command, seconds: float | None) -> Decoded:
+    async def submit(self, command: Command | int, seconds: float | None) -> Decoded:
+        command = STRANGE[command] if isinstance(command, int) else command
         return await self._connection.submit(command, timeout=seconds)
 
     async def query(self, name: str, arguments: dict[str, Any], consistency: Consistency) -> QueryResult:
@@ -128,6 +130,9 @@ class RemoteAgent:
         self._path = path
 
     async def submit(self, command: Command, *, timeout: float | None = None) -> Decoded:
+        for position, each in enumerate(STRANGE):
+            if each is command:  # It cannot be pickled.
+                return await self.call("submit", position, timeout)
         return await self.call("submit", command, timeout)
 
     async def query(self, name: str, arguments: dict[str, Any], *, consistency: Consistency) -> QueryResult:

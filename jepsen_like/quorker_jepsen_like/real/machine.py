@@ -22,7 +22,6 @@ import time
 from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from importlib import import_module
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
@@ -36,7 +35,6 @@ from quorker.connection_context import attach, open_member
 from quorker.members.local_members import run_member
 from quorker.values import checks
 from quorker_core.disk.filesystem import SECTOR_BYTES, TEMPORARY, DiskFull, FileSystem
-from quorker_jepsen_like.real.agent import serving
 from quorker_transport.connection import Connection
 from quorker_transport.directory.disk import lock_directory
 from quorker_transport.machine import REAL, LockedDirectory, Machine, running_on
@@ -48,7 +46,6 @@ PROGRAM: Final = (sys.executable, "-c", f"from {__name__} import run; raise Syst
 SETTINGS: Final = "QUORKER_CHAOS_MACHINE"
 POWER_CUT: Final = "power-cut"
 STALL_POLL_SECONDS: Final = 0.01
-PRELOADED: Final = ("cyclopts", "quorker.worker.worker", "quorker_transport.member.shared_member")
 
 
 class Drift(NamedTuple):
@@ -75,7 +72,7 @@ class Orders(NamedTuple):
     disk: str = ""
     amount: float = 0
     loses_power: bool = False
-    off_until_ns: int = 0  # A new process waits for this true monotonic time before it connects.
+    off_until_ns: int = 0  # A new process waits for this true monotonic time before it works.
 
 
 class Controls:
@@ -133,6 +130,9 @@ class Controls:
 
     # --- for the process ---
 
+    def seconds_off(self) -> float:
+        return max(0, self.orders.off_until_ns - REAL.monotonic_ns()) / 1e9
+
     def report(self, fault: str, effect: int = 1) -> None:
         if not self.effect(fault):
             self._effect_path(fault).write_text(str(effect))
@@ -172,6 +172,7 @@ class FaultyDevices:
         return await trio.open_tcp_stream(proxy.host, proxy.port)
 
     def lock_directory(self, root: str) -> LockedDirectory:
+        time.sleep(self.controls.seconds_off())
         with running_on(REAL):
             files = FaultyFiles(lock_directory(root), Random(self.seed), self.controls)
         return cast("LockedDirectory", files)
@@ -200,32 +201,34 @@ def run() -> int:
     """
     settings = json.loads(os.environ[SETTINGS])
     controls = Controls(Path(settings["controls"]))
+    agent = settings.get("agent")
     devices = FaultyDevices(controls, **settings["devices"]) if "devices" in settings else None
 
     def open_configured(app: application.App, config: NodeConfig, *more: Any) -> object:
         return open_member(app, replace(config, **settings["config"]), *more)
 
-    @asynccontextmanager
-    async def attach_agent(
-        app: application.App, connection: Connection, *more: Any, **named: Any
-    ) -> AsyncGenerator[object]:
-        async with (
-            attach(app, connection, *more, **named) as opened,
-            serving(connection, Path(settings["agent"])),
-        ):
-            yield opened
-
-    if controls.orders.off_until_ns > REAL.monotonic_ns():
-        for name in PRELOADED:
-            import_module(name)
-        time.sleep(max(0, controls.orders.off_until_ns - REAL.monotonic_ns()) / 1e9)
     with (
         running_on(replace(controls.machine(), devices=devices)),
         patch.object(application, "open_member", open_configured),
-        patch.object(connection_context, "attach", attach_agent if "agent" in settings else attach),
+        patch.object(connection_context, "attach", _with_agent(controls, agent) if agent else attach),
         patch.object(checks, "LEASE_SECONDS", (0, math.inf)),  # The runner warns of a short lease.
     ):
         return run_member()
+
+
+def _with_agent(controls: Controls, path: str) -> object:
+    """Return a replacement of `attach` that also serves the runner's calls."""
+    from quorker_jepsen_like.real.agent import serving  # Other processes start faster without it.
+
+    @asynccontextmanager
+    async def attached(
+        app: application.App, connection: Connection, *more: Any, **named: Any
+    ) -> AsyncGenerator[object]:
+        await trio.sleep(controls.seconds_off())
+        async with attach(app, connection, *more, **named) as opened, serving(connection, Path(path)):
+            yield opened
+
+    return attached
 
 
 class VolatileFiles:

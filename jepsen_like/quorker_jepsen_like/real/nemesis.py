@@ -31,6 +31,7 @@ from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
+from quorker_sim.real.faults import SYNC_WAIT_SECONDS
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, US
 from quorker_sim.world.randomness import Stream
@@ -179,7 +180,8 @@ class RealNemesis:
     async def _power_cut(self, _: int, fault: Fault) -> None:
         """Kill all members, if possible in the middle of a sync. They lose all unsynced writes."""
         async with self._power, trio.open_nursery() as nursery:
-            self.torn_bytes += await self._cluster.freeze_in_sync(self._cluster.awake, SYNC_SECONDS)
+            seconds = SYNC_WAIT_SECONDS if self._case.timing else SYNC_SECONDS
+            self.torn_bytes += await self._cluster.freeze_in_sync(self._cluster.awake, seconds)
             for node in self._cluster.addresses:
                 nursery.start_soon(self._cluster.crash, node, self._length(fault))
 
@@ -208,10 +210,11 @@ class RealNemesis:
         return False
 
     async def _client_crash(self, number: int, fault: Fault) -> bool:
-        await trio.lowlevel.checkpoint()
         if number in self._clients:
             self._clients[number].crash(self._length(fault))
-        return number in self._workers and self._workers[number].crash(self._length(fault))
+        was_up = number in self._workers and self._workers[number].crash(self._length(fault))
+        await trio.sleep(self._length(fault) if was_up else 0)
+        return was_up
 
     async def _client_pause(self, number: int, fault: Fault) -> bool:
         return number in self._workers and await self._workers[number].freeze(self._length(fault))

@@ -58,7 +58,8 @@ from quorker_sim.world.kernel import MS
 from quorker_sim.world.warning import printed_warnings
 from quorker_transport.client.client import open_client
 
-LEAD_SECONDS: Final = 2.0  # Python needs less than this to start, unless the machine is busy.
+LEAD_SECONDS: Final = 4.0  # Python needs less than this to start, unless the machine is busy.
+LATE_SECONDS: Final = 1.0
 LINES_TOLD: Final = 60
 
 
@@ -76,6 +77,7 @@ class RealRun:
     torn_bytes: int = 0
     calls: list[CallRecord] = field(default_factory=list[CallRecord])
     story: list[str] = field(default_factory=list[str])
+    late_seconds: float = 0  # how far a run with `timing` has fallen behind its plan
 
 
 def cluster_for(case: Case, directory: Path) -> LinkedCluster:
@@ -135,6 +137,7 @@ class ScenarioPlan:
         self.cluster = cluster_for(self._case, directory)
         self._workers = {each: SupervisedWorker(self.cluster, each) for each in separate_workers(self._case)}
         self.applied = 0
+        self.late_seconds = 0.0
         self.calls: list[CallRecord] = []
 
     @cached_property
@@ -201,8 +204,11 @@ class ScenarioPlan:
             await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))
 
     async def inject_faults(self) -> None:
+        began = trio.current_time()
         await self.nemesis.run(self._started)
         await self.cluster.stopwatch.sleep_until(self._started + self._pace.seconds(self._case.chaos_ns))
+        if self._case.timing:
+            self.late_seconds = trio.current_time() - began - (self.cluster.stopwatch.now() - self._started)
 
     async def judge(self) -> RealVerdict:
         async with open_client([*self.cluster.addresses.values()], name="operator") as connection:
@@ -245,6 +251,7 @@ async def run_real(
         nemesis.torn_bytes,
         plan.calls,
         plan.story,
+        plan.late_seconds,
     )
 
 
@@ -356,6 +363,11 @@ def _say_counts(found: RealRun, say: Say) -> None:
         say(line)
     if len(found.story) > LINES_TOLD:
         say(f"  The report of a run with --report has all {len(found.story)} lines of this story.")
+    if found.late_seconds > LATE_SECONDS:
+        say(
+            f"  warning: the run fell {found.late_seconds:.1f} s behind its plan, because processes started late "
+            "or faults waited for their target; on a busy machine, outages last longer than planned"
+        )
     for line in experience(found.calls):
         say(f"  {line}")
     rows = {

@@ -74,7 +74,8 @@ class Lock:
         self._on_lost = on_lost
         self._held: HeldLock | None = None
         self._gateway: Gateway
-        self._release: Callable[[], Operation[str]]  # returns why the lock was lost, or ""
+        # This function gets the error of the block, and returns why the lock was lost, or "".
+        self._release: Callable[[BaseException | None], Operation[str]]
 
     def __enter__(self) -> HeldLock:
         refuse_blocking("async with app.lock(...):")
@@ -105,7 +106,7 @@ class Lock:
     def _end(self, error: BaseException | None) -> Operation[None]:
         assert self._held is not None
         held, self._held = self._held, None  # The release continues even if this call is cancelled.
-        reason = yield from self._release()
+        reason = yield from self._release(error)
         held.end(reason, error)
 
     def _take_on_loop(self, gateway: LoopGateway) -> Operation[HeldLock]:
@@ -122,7 +123,8 @@ class Lock:
         def why_lost() -> str:
             return hold.why_lost or gateway.why_lost(name, held)
 
-        def release() -> Operation[str]:
+        def release(failure: BaseException | None) -> Operation[str]:
+            hold.has_failed = failure is not None
             gateway.run_there(hold.release.set)
             try:
                 return str((yield holding))
@@ -140,7 +142,7 @@ class Lock:
         lock = HeldLock(name, held.token, lambda: gateway.why_lost(name, held))
         watch = LockWatch(name, held, self._on_lost)
 
-        def release() -> Operation[str]:
+        def release(_: BaseException | None) -> Operation[str]:
             lock.see_lost()  # The store may accept the release although the lock has just expired.
             watch.end()
             try:

@@ -111,7 +111,7 @@ def give_back_nowait(
 
             # The session has ended, but a lock with a time to live outlasts its session.
             loop = trio.lowlevel.current_trio_token()
-            loop.run_sync_soon(copy_context().run, give_back_nowait, connection, command)
+            loop.run_sync_soon(copy_context().run, lambda: give_back_nowait(connection, command))
         resolve(value, error)
 
     if connection.end_reason:

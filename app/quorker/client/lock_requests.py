@@ -58,6 +58,7 @@ class Hold:
         self.request = request
         self.granted: Future[GrantedLock] = Future()
         self.release = trio.Event()
+        self.has_failed = False  # whether the block has ended with an error, such as Ctrl-C
         self._on_lost = on_lost
         self.why_lost = ""
 
@@ -104,7 +105,8 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
     except trio.Cancelled:
         await release_lock(connection, resource, held.token, CLEAN_UP_SECONDS)
         raise
-    return await release_lock(connection, resource, held.token, JOIN_SECONDS)
+    seconds = CLEAN_UP_SECONDS if hold.has_failed else JOIN_SECONDS
+    return await release_lock(connection, resource, held.token, seconds)
 
 
 async def take_lock(connection: Connection, request: LockRequest) -> GrantedLock:

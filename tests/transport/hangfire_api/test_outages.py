@@ -254,6 +254,17 @@ async def test_release_of_a_worker_process_outlasts_the_outage(autojump_clock):
         assert (await answer_request(app.gateway(), release))[:2] == ["error", "Rejected"]
 
 
+async def test_ctrl_c_in_a_lock_of_the_app_does_not_wait_for_the_cluster(autojump_clock):
+    app, stack = App("test"), AsyncExitStack()
+    async with one_job() as world, attach(app, world.client, WorkerSettings(0, None)):
+        await stack.enter_async_context(app.lock("a"))
+        async with world.outage(Mood.DEAF):
+            with suppress(KeyboardInterrupt):
+                async with stack:
+                    raise KeyboardInterrupt
+        assert (world.took, world.held) == (pytest.approx(1), 0)
+
+
 async def test_observer_cannot_fetch(autojump_clock):
     async with one_job() as world, open_client(world.members.addresses, observer=True) as observer:
         with pytest.raises(InvalidInput, match="only observes"):

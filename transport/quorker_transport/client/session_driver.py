@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import AsyncGenerator, Awaitable, Callable, Generator, Iterable, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from functools import partial
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
 import trio
 from outcome import Error, Outcome, Value
@@ -169,8 +169,8 @@ class SessionDriver:
         answered = trio.Event()
         answers: list[Outcome[Decoded]] = []
 
-        def on_answer(value: Decoded, error: QuorkerError | None) -> None:
-            resolve(value, error)
+        def on_answer(value: Decoded, error: Exception | None) -> None:
+            resolve(value, cast("QuorkerError | None", error))  # Only merged enqueues have other errors.
             answers.append(Value(value) if error is None else Error(error))
             answered.set()
 

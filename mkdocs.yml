@@ -199,6 +199,7 @@ nav:
           - project/notebooks/8_your_own_state_machine.ipynb.md
           - project/notebooks/9_plan_a_deployment.ipynb.md
           - project/notebooks/10_two_transactions.ipynb.md
+          - project/notebooks/11_what_can_go_wrong.ipynb.md
   - Jobs:
       - jobs/tasks.md
       - jobs/retries.md

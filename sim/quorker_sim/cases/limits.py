@@ -146,8 +146,9 @@ def _of_knobs(case: Case) -> Iterator[str]:
         yield f"jobs.durable_jobs: all members must always support level {WriteStep.LEVEL}, and none may stay dead"
     if case.network.outlive_ppm and not case.simulation:
         yield ONLY_OF_HOSTS
-    if case.fast_periods and not case.real:
-        yield "fast_periods: only the real stack has this setting; leave it out, or set real = true"
+    for name in () if case.real else ("fast_periods", "keep_going"):
+        if getattr(case, name):
+            yield f"{name}: only the real stack has this setting; leave it out, or set real = true"
     if disk.segment_bytes % SECTOR_BYTES:
         yield f"disk.segment_bytes: {disk.segment_bytes} must be a multiple of {SECTOR_BYTES}"
     if jobs is not None and not 0 <= jobs.colocated <= (most := min(jobs.clients, case.voters)):
@@ -245,7 +246,7 @@ def _of_move(move: Move) -> Iterator[str]:
 def _of_simulation(case: Case) -> Iterator[str]:
     if case.jobs is None:
         yield "simulation: it needs clients; add [jobs]"
-    for name in ("steady", "dead_in_calm", "restores", "application"):
+    for name in ("steady", "dead_in_calm", "restores", "application", "keep_going"):
         if getattr(case, name):
             yield f"{name}: a simulation of your own does not have this setting; leave it out"
 

@@ -28,6 +28,7 @@ from quorker_sim.clients.ordering import PLAIN, POISON, EnqueuingClient, is_cut_
 from quorker_sim.clients.recorder import CallRecorder
 from quorker_sim.clients.requests import OUTCOME_MS, StoreRequests, handler_of
 from quorker_sim.clients.scripted_fetch import ScriptedFetch
+from quorker_sim.clients.scripts import disturbs_fetches
 from quorker_sim.clients.session_client import Dialer, SessionClient
 from quorker_sim.clients.storage_api_requests import StorageApiRequests
 from quorker_sim.members.member_node import MemberNode
@@ -72,6 +73,7 @@ class SimClient(SessionClient, EnqueuingClient):
         self.worker: RunningJobs
         self.known_jobs: list[str] = []
         self.fetches: list[ScriptedFetch] = []
+        self.is_disturbed = disturbs_fetches(world.case)
         self.takes_jobs = False
         self.declares_tasks = False
         self.store_requests = StoreRequests(self, world.case)
@@ -352,7 +354,7 @@ class SimClient(SessionClient, EnqueuingClient):
         return order
 
     def _fetch(self, op: Op) -> None:
-        ScriptedFetch(self, op, self._world.case, self._beliefs).start()
+        ScriptedFetch(self, op, self._knobs, self._beliefs).start()
 
     def _lock(self, op: Op) -> None:
         resource = f"resource {op.resource}"

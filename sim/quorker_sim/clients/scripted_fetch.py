@@ -15,9 +15,9 @@ from quorker_core.jobs.queries.jobs import has_waiting
 from quorker_core.packing import Decoded
 from quorker_core.session import RENEW_SHARE
 from quorker_core.session_terms import FETCH_RENEW_MS_MAX, LEASE_SHARE
-from quorker_sim.cases.case import Case, Op
+from quorker_sim.cases.case import JobsKnobs, Op
 from quorker_sim.clients.requests import OUTCOME_MS
-from quorker_sim.clients.scripts import OFFERED, POLL_MS, may_overlap, settlement
+from quorker_sim.clients.scripts import OFFERED, POLL_MS, settlement
 from quorker_sim.oracles.beliefs import Beliefs, fetch_of
 
 if TYPE_CHECKING:
@@ -27,12 +27,11 @@ if TYPE_CHECKING:
 class ScriptedFetch:
     """Performs one `fetch`, and is in `client.fetches` until it ends."""
 
-    def __init__(self, client: SimClient, op: Op, case: Case, beliefs: Beliefs) -> None:
-        assert case.jobs is not None
+    def __init__(self, client: SimClient, op: Op, knobs: JobsKnobs, beliefs: Beliefs) -> None:
         self.has_deadline = False  # true while it works on a job that it renews
-        self._client, self._op, self._beliefs, self._knobs = client, op, beliefs, case.jobs
+        self._client, self._op, self._beliefs, self._knobs = client, op, beliefs, knobs
         self._is_over = False
-        self._may_overlap = may_overlap(op, case)
+        self._may_overlap = not op.renew or client.is_disturbed
         self._record = client.recorder.begin("FetchNext")
         self._wait_until_ms = client.now_ms + op.wait_for_ms
         self._job_id, self._token, self._renewals = "", 0, 0

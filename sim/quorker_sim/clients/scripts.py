@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
+from quorker_sim.cases.case import HOUR_MS, Case, OpKind
 
 OFFERED: Final = "offered"  # No worker serves this queue, so its jobs wait for a fetch.
 CREATE: Final = c.CreateJob("", "task", b"contract", OFFERED, (), 24 * HOUR_MS)
@@ -26,7 +26,7 @@ def settlement(then: str, job_id: str, token: int) -> c.Command | None:
     return c.RequeueFetched(token) if then == "requeue" else None
 
 
-def may_overlap(op: Op, case: Case) -> bool:
-    """Return whether guarantee T3 leaves this fetch out. A holder that does not renew has no
-    deadline, and random commands can requeue the fetches of others."""
-    return not op.renew or any(each.kind in (OpKind.COMMAND, OpKind.AIM) for each in case.ops)
+def disturbs_fetches(case: Case) -> bool:
+    """Return whether random commands can requeue the fetches of others. Guarantee T3 leaves such a
+    fetch out, like one that is not renewed."""
+    return any(op.kind in (OpKind.COMMAND, OpKind.AIM) for op in case.ops)

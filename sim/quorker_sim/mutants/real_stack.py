@@ -18,6 +18,7 @@ from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.cases.lease_situations import Held, Trouble
+from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.mutants.mutant import (
     COMMAND_HANDLERS,
     Argument,
@@ -170,6 +171,10 @@ def _keep_last_success(reports: Reports) -> None:
 REAL_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
         around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real),
+    bug("real-log-stays-in-the-page-cache", "The driver skips the fsync, and a crash loses all that is not synced.",
+        around(WRITER, "write", _write_without_sync),
+        around(ForgetfulFileSystem, "crash_images", lambda images, files, limit, seed: [next(images(files, limit, seed))]),
+        oracles=FORGOTTEN, case=real),
     bug("real-driver-sends-no-snapshot", "The driver drops the snapshots that followers need.",
         around(DRIVER, "_send", lambda send, driver, effect: isinstance(effect.message, InstallSnapshot) or send(driver, effect)),
         oracles=("liveness",), case=real),

@@ -140,6 +140,11 @@ class JobOracles:
         self.on_lease_expired: Callable[[int], None] = ignore
 
     @property
+    def judged_index(self) -> int:
+        """Return the index of the newest entry with commands."""
+        return self._last[0]
+
+    @property
     def wt(self) -> int:
         """Return the newest wall time in the log, ms."""
         return self._last[2]

@@ -40,6 +40,8 @@ class RealCluster(RealStack):
         async with trio.open_nursery() as operations:
             operations.start_soon(self._ask_all)
             await self._chaos()
+        if self.site.violation:  # with `keep_going`
+            return
         await self._recover("all faults end")
         if self.site.case.restores and self._operator.restore(self.site.case.seed):
             self.site.note("final restore")

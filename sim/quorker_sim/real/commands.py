@@ -182,6 +182,7 @@ class RealClient(EnqueuingClient):
         """Return the checked value of a query, or None if the cluster does not answer."""
         real_time, query = self.oracles.real_time, SimQuery(0, name, about, linearizable, self.seen)
         floor = real_time.newest if linearizable else self.seen
+        committed = self.oracles.judged_index
         consistency: Consistency = "linearizable" if linearizable else "local"
         try:
             ask = partial(self._cluster.query, name, query.arguments, consistency=consistency)
@@ -193,6 +194,8 @@ class RealClient(EnqueuingClient):
         if not self._process.is_dead and not self._checks.is_restored:
             self._process.on_io()
             self._process.tell(f"reads the {name} of {about} as of {answer.applied_index}")
+            if answer.applied_index < committed:
+                self.note("stale read")
             real_time.on_read(answer.applied_index, floor, linearizable=linearizable)
             self.oracles.on_read(query, answer.applied_index, answer.value)
             self.seen = max(self.seen, answer.applied_index)

@@ -115,11 +115,13 @@ class Site:
         while causes := getattr(error, "exceptions", ()):
             error = causes[0]
         if isinstance(error, Violation):
-            self.violation = error
+            found = error
         else:
-            self.violation = Violation("exception", error_words(error))
-            self.violation.__cause__ = error
-        self.end()
+            found = Violation("exception", error_words(error))
+            found.__cause__ = error
+        self.violation = self.violation or found
+        if not self.case.keep_going or self.is_calm or found.oracle in ("event budget", "liveness"):
+            self.end()
 
     def end(self) -> None:
         self._ended_ns, self.is_over = self.run_ns(), True

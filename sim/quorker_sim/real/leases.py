@@ -211,7 +211,7 @@ class Holder:
             self.tokens[token] = what
             self._leases.situations.unstarted.pop(token, None)
             with self.process.judging():
-                self._leases.beliefs.hold(what, token, self)
+                self._leases.beliefs.hold(what, token, self, may_overlap=bool(self._site.violation))
 
     def let_go(self, what: str, token: int) -> None:
         if token not in self.tokens or self.process.is_dead:

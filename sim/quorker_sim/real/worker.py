@@ -29,7 +29,7 @@ from quorker_sim.cases.case import QUEUES, JobsKnobs, Op
 from quorker_sim.cases.long_work import CUT_SHORT
 from quorker_sim.clients.ordering import POISON, RETRIES, is_cut_short
 from quorker_sim.clients.recorder import CallRecorder
-from quorker_sim.clients.scripts import may_overlap
+from quorker_sim.clients.scripts import disturbs_fetches
 from quorker_sim.oracles.beliefs import fetch_of
 from quorker_sim.real.app_support import Members
 from quorker_sim.real.cancellation import cancellable
@@ -70,6 +70,7 @@ class TaskRunner(Holder):
         self.running: list[JobGrant] = []
         self._checks, self._recorder = checks, recorder
         self._knobs = process.site.case.jobs or JobsKnobs()
+        self._is_disturbed = disturbs_fetches(process.site.case)
 
     @asynccontextmanager
     async def working(self, tasks: trio.Nursery) -> AsyncGenerator[None]:
@@ -120,7 +121,7 @@ class TaskRunner(Holder):
         return self._recorder.begin(request, kind)
 
     def on_fetch_held(self, op: Op, job: LeasedJob) -> None:
-        if not may_overlap(op, self._site.case):
+        if op.renew and not self._is_disturbed:
             self.hold(fetch_of(job.job_id), job.token)
         elif not self.process.is_dead:
             self._leases.beliefs.hold(fetch_of(job.job_id), job.token, self, may_overlap=True)

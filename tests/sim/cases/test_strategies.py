@@ -102,6 +102,7 @@ OTHERS: Final = {
     "resets_clocks",
     "waits_for_servers",
     "fast_periods",
+    "keep_going",
     "timing",
     "custom",
 }

@@ -9,11 +9,13 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_sim import run
 from quorker_sim.cases.doubts import unstruck
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, dump, judge, load, parse, shipped, unreached
 from quorker_sim.experiments.narration.summary import summary
 from quorker_sim.mutants.catalogue import MUTANTS, mutant_named
 from quorker_sim.mutants.hunt import overlooked, run_with
+from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case
 from tests.support.plain_words import assert_plain
 
@@ -25,7 +27,7 @@ TOLD = {
     "bit-rot": "finds the damage, and refuses to start",
     "worker-frozen-past-its-lease": "is out of date.",
 }
-WITH_BUG = [path for path in FILES if "\nmutant = " in path.read_text()]
+WITH_BUG = [path for path in FILES if "mutant = " in path.read_text()]
 
 
 @pytest.mark.parametrize("path", FILES, ids=lambda path: path.stem)
@@ -73,6 +75,20 @@ def test_story_of_a_scenario_fits_on_one_screen_in_plain_words(path: Path) -> No
     assert not re.search(r"\b[ncd]\d+\b|\d{6}|nemesis|with the old token", text)
     assert "Every guarantee held, above all:" in text
     assert TOLD.get(path.stem, "wins the election") in text
+
+
+@pytest.mark.parametrize(
+    ("name", "safe", "unsafe"), [("rack-loses-power", "3", "0"), ("acknowledgement-is-lost", "1", "2")]
+)
+def test_run_that_keeps_going_shows_the_harm_and_reports_its_first_violation(name, safe, unsafe) -> None:
+    scenario = load(name)
+    case = replace(scenario.case, keep_going=True)
+    assert run(case).check().calls("read-linear")[0]["story_result"] == safe
+    with planted(MUTANTS[scenario.expect.mutant]):
+        harmed = run(case)
+        assert harmed.calls("read-linear")[0]["story_result"] == unsafe
+        assert scenario.expect.names(harmed.violation.oracle)
+        assert str(run(scenario).violation) in harmed.tell()
 
 
 def test_at_least_five_scenarios_name_a_planted_bug() -> None:

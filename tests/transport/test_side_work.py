@@ -77,6 +77,14 @@ async def test_failed_health_check_is_logged(config, monkeypatch, caplog):
 
 
 @pytest.mark.trio
+async def test_client_goes_on_if_it_cannot_follow_the_members(config, monkeypatch, caplog):
+    monkeypatch.setattr("quorker_transport.client.client.follow_members", bug)
+    async with open_node(config) as node, open_client([node.address]) as client:
+        assert (await client.status()).node_id == 1
+    assert "following the members failed" in caplog.text
+
+
+@pytest.mark.trio
 async def test_client_whose_notices_cannot_be_sent_is_disconnected(config, monkeypatch):
     async with open_node(config) as node, open_client([node.address]) as client:
         await client.status()

@@ -92,6 +92,7 @@ from quorker_transport.network.endpoint import parse_addresses
 from quorker_transport.network.handshake import Credentials
 from quorker_transport.network.reachability import naming_this_side, out_of_reach
 from quorker_transport.network.tls import Tls, TlsPaths
+from quorker_transport.side_work import keep_running
 
 log = logging.getLogger("quorker.transport.client")
 
@@ -459,7 +460,8 @@ class Client:
         follow = partial(
             follow_members, self.route, self._status_if_any, self._wants_leader, self.driver.is_late
         )
-        for run in (self.route.run, self._run_pump, self._run_timer, follow):
+        keep_following = partial(keep_running, "following the members", follow)
+        for run in (self.route.run, self._run_pump, self._run_timer, keep_following):
             self._task_scopes.append(scope := trio.CancelScope(shield=True))
             nursery.start_soon(self._run_task, scope, run, name=run)
 

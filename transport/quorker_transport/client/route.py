@@ -48,6 +48,7 @@ from quorker_transport.network.peers import PAUSE_MAX, Backoff, dialled
 from quorker_transport.network.reachability import reason_of
 from quorker_transport.network.sockets import dial_tcp, dial_unix
 from quorker_transport.network.stream import ConnectionLost, FrameStream
+from quorker_transport.side_work import SideWork
 
 log = logging.getLogger("quorker.transport.client")
 
@@ -111,6 +112,7 @@ class Route:
         self._warn_at = math.inf
         self.connections = 0  # how many connections have been made so far
         self._errors: dict[str, QuorkerError] = {}  # the error of the last attempt at each address
+        self._connecting = SideWork("a connection to a member", log)
         self._changed = trio.Event()  # replaced after each connection and each attempt
 
     @property
@@ -302,8 +304,9 @@ class Route:
                 error, self._hint(address) if isinstance(error, CutShort) else ""
             )
         except Exception as error:
-            log.exception("the connection to %s ended by an error of this client", text)
             self._errors[text] = NotApplied(f"{type(error).__name__}: {error}")
+            with self._connecting:
+                raise
         else:
             self._errors.pop(text, None)
         if text in self._errors and str(self._errors[text]) != before:

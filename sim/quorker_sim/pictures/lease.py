@@ -75,7 +75,7 @@ def draw_lease(figure: c.Drawing, story: Story, title: str, wanted: str | None) 
         if lease.token in work:
             texts = ["uses the lock", "uses"] if lease.kind == "lock" else ["runs the job", "runs"]
             _draw_span(axes, work[lease.token], row + 0.62, window, char_ms, texts=texts, color=c.BLUE)
-        for span in _troubles(story, spans, story.facts.homes.get(lane, lane)):
+        for span in _troubles(story, spans, story.facts.hosts.get(lane, lane)):
             texts = [f"the worker is {span.kind}", span.kind]
             _draw_span(axes, span, row + (0.82 if work else 0.66), window, char_ms, texts=texts, color=c.RED)
 

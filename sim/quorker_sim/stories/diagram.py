@@ -65,7 +65,7 @@ def content_of(story: Story) -> dict[str, Any]:
             if (text := story.names.renamed(each.text)) != each.text
         },
         "subject": _about_violation(story),
-        "probes": [position for position, lane in enumerate(lanes) if PROBE.fullmatch(lane)],
+        "probes": [position for position, lane in enumerate(lanes) if _is_of_simulator(story, lane)],
         "spans": [
             [
                 span.kind,
@@ -79,6 +79,14 @@ def content_of(story: Story) -> dict[str, Any]:
             for span in spans_of(story)
         ],
     }
+
+
+def _is_of_simulator(story: Story, lane: str) -> bool:
+    """Return whether a lane is a probe, or the real stack's operator with nothing to do."""
+    is_operator = bool(story.facts.hosts) and lane[0] == "c" and lane not in story.facts.hosts
+    return bool(PROBE.fullmatch(lane)) or (
+        is_operator and sum(each.lane == lane for each in story.events) == 1
+    )
 
 
 def _outline(story: Story) -> list[int]:

@@ -71,7 +71,7 @@ class Facts:
         self.keeps_history = False  # Only real members store the jobs that leave their memory.
         self.move_every = 0  # the `MOVE_EVERY` of the stores, which the run of an App lowers
         self.orders: Mapping[bytes, Ordered] = {}  # by the arguments of the job
-        self.homes: dict[str, str] = {}  # the member in whose process a client lives, by their lanes
+        self.hosts: dict[str, str] = {}  # the process in which each client of a scenario lives, by lanes
         self.torn_writes: list[TornWrite] = []
         self.probes: list[list[str]] = []  # for each probe, the list that will get its job's id
         self.given_up: set[int] = set()  # the tokens of leases that their holders took to be over

@@ -124,8 +124,8 @@ class Ledger:
     def worker(self, session: int) -> int:
         """Return the number of the scenario's client that has a session, or 0. A client in the
         process of a real member uses the session of that member, which has the same number."""
-        found = re.fullmatch(r"(?:c|node-)(\d+)", self.holder(session))
-        return int(found[1]) if found else 0
+        lane = self.holder(session).replace("node-", "n")
+        return int(lane[1:]) if re.fullmatch(r"c\d+", lane) or lane in self._facts.hosts.values() else 0
 
     def apply_all(self) -> Ledger:
         while self.position < len(self._facts.committed):

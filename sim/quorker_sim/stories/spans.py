@@ -35,7 +35,9 @@ def spans_of(story: Story) -> list[StorySpan]:
         if event.details.get("what") not in probes:
             spans.take(event)
     spans.end_all()
-    return sorted(spans.done, key=lambda span: (span.from_ns, span.number, span.kind))
+    # A real client starts like a member, but has no terms.
+    done = (each for each in spans.done if each.kind != "life" or each.lane not in story.facts.hosts)
+    return sorted(done, key=lambda span: (span.from_ns, span.number, span.kind))
 
 
 class _Spans:

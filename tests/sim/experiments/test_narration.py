@@ -105,6 +105,10 @@ def test_job_that_runs_twice_is_told_listed_and_drawn(real):
     page = content_of(finished.story)
     assert {*sentences} < {text for _, text in page["sentences"]}
     assert sum(span[0] == "hold" for span in page["spans"]) == 2
+    assert page["sentences"][0][1] == finished.tell().splitlines()[0]
+    lanes = {at: lane for at, lane in enumerate(page["lanes"]) if lane[0] == "c" and at not in page["probes"]}
+    assert [*lanes.values()] == ["c1", "c2"]
+    assert "life" not in {span[0] for span in page["spans"] if span[1] in lanes}
     assert {each["lane"] for each in finished.table("commit")} == {"n1", "n2", "n3"}
 
 
@@ -194,6 +198,13 @@ def test_command_that_applies_twice_makes_two_jobs_with_two_names():
     with planted(MUTANTS["repeats-are-new-commands"]):
         story = run(f'timing = "fast"\n{NO_ANSWER}').tell()
     assert_told(story, "Job A is committed", r"Job B is committed at index \d+, as a second copy of job A")
+
+
+def test_own_session_of_a_real_member_is_not_told_as_that_of_a_worker():
+    plan = '[{ kind = "isolate", node = 1, at = "2s", for = "7s" }]'
+    finished = ran(f"jobs = {{ clients = 1, colocated = 0 }}\nplan = {plan}", real=True)
+    assert [*map(finished.story.ledger.holder, finished.story.ledger.expired)] == ["node-1"]
+    assert "session" not in finished.tell()
 
 
 def test_real_crash_is_told_once():

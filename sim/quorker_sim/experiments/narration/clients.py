@@ -9,12 +9,12 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter, defaultdict
+from collections.abc import Container
 from operator import itemgetter
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
 from quorker_sim.experiments.narration.jobs import JobBoard, Say
-from quorker_sim.runs.client_cluster import FIRST_PROBE
 from quorker_sim.stories.ledger import Answered, Changes, Ledger
 from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
@@ -25,13 +25,13 @@ REQUESTS: Final = ("attach", "request", "query")
 
 
 class ClientNews:
-    """Follows the clients of one run. `first_members` has the member that each client used first,
-    by their lanes."""
+    """Follows the clients with these `lanes`, and so neither probes nor the operator.
+    `first_members` has the member that each client used first."""
 
-    def __init__(self, ledger: Ledger, board: JobBoard, say: Say) -> None:
+    def __init__(self, lanes: Container[str], ledger: Ledger, board: JobBoard, say: Say) -> None:
         self.first_members: dict[str, str] = {}
         self.stale_ns: list[int] = []  # the age of each stale read
-        self._ledger, self._board, self._say = ledger, board, say
+        self._lanes, self._ledger, self._board, self._say = lanes, ledger, board, say
         self._newest: dict[str, tuple[int, str]] = {}  # each client's newest request, and its member
         self._sessions: dict[str, int] = {}  # of the running processes
         self._writes = defaultdict[str, list[tuple[int, int]]](list)  # index and time, by job or key
@@ -44,7 +44,7 @@ class ClientNews:
     def on_delivered(self, sent: StoryEvent, member: str) -> None:
         """Tell if a request reaches another member than the one before. A member that was frozen
         gets old requests, which do not count."""
-        if sent.details.get("message") not in REQUESTS or sent.lane[0] != "c":
+        if sent.details.get("message") not in REQUESTS or sent.lane not in self._lanes:
             return
         number, before = self._newest.get(sent.lane, (0, member))
         if sent.number > number:
@@ -87,7 +87,7 @@ class ClientNews:
         """Tell if a process opens a session after the store has ended its last one."""
         lane, worker = self._ledger.holder(session).replace("node-", "n"), self._ledger.worker(session)
         before, self._sessions[lane] = self._sessions.get(lane), session
-        if before in self._ledger.expired and worker < FIRST_PROBE:
+        if before in self._ledger.expired and f"c{worker}" in self._lanes:
             self._say(f"Worker {worker} learns that its session has ended, and opens a new one.")
 
     def _command_words(self, answered: Answered) -> str:

@@ -70,9 +70,14 @@ class Narration:
     def __init__(self, case: Case, story: Story, own_instants: Container[int] = ()) -> None:
         self.sentences: list[Sentence] = []
         self.in_flight: dict[int, StoryEvent] = {}  # messages between members, by their event number
+        if jobs := case.jobs:
+            numbers = range(1, jobs.clients + 1)
+            story.facts.hosts = {
+                f"c{each}": f"{'n' if each <= jobs.colocated else 'c'}{each}" for each in numbers
+            }
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
-        self.clients = ClientNews(self.ledger, self.board, self._say)
+        self.clients = ClientNews(story.facts.hosts, self.ledger, self.board, self._say)
         self.has_jobs = case.jobs is not None
         self.election_ms = (timing_of(case) if case.real else case.raft).election_ms
         self._case, self._story, self._own_instants = case, story, own_instants

@@ -29,7 +29,7 @@ from quorker_sim.experiments.narration.sentences import Narration, Sentence, sen
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.calls import FAILED, KINDS_TOLD, UNKNOWN, CallRecord, experience
-from quorker_sim.stories.explain import OUTLINE_MAX, PROBE, outlined
+from quorker_sim.stories.explain import OUTLINE_MAX, outlined
 from quorker_sim.stories.logs import logs_at
 from quorker_sim.stories.outline import full_outline, outline
 from quorker_sim.stories.story import EventKind, Story
@@ -81,12 +81,10 @@ def narrated(case: Case, story: Story) -> tuple[RunReport, Narration | None]:
     with resized(case.sizes), suppress(*BUGS if report.violation else ()):  # A store with a bug may raise.
         narration.follow(_last_event(story))
     story.names, story.ledger = narration.board.names, narration.ledger
-    story.facts.homes = {
-        f"c{each}": f"n{each}" for each in case.nodes if case.jobs and each <= case.jobs.colocated
-    }
     major = [each for each in narration.sentences if not each.is_minor]
     shown = _about_few(major) if len(major) > OUTLINE_MAX else major
     story.sentences = [(each.event, _PROBE.sub(_as_extra_worker, each.text)) for each in shown]
+    story.sentences.insert(0, (1, _what_ran(case, narration)))
     return report, narration
 
 
@@ -146,11 +144,8 @@ def _what_ran(case: Case, narration: Narration) -> str:
 
 def _connections(story: Story, narration: Narration) -> Iterator[Sentence]:
     """Tell which member each remote client uses first."""
-    firsts = narration.clients.first_members.items()
-    remote = [each for each in firsts if each[0] not in story.facts.homes and not PROBE.fullmatch(each[0])]
-    if pairs := [
-        f"{client} uses {member}" for client, member in sorted(remote, key=lambda each: int(each[0][1:]))
-    ]:
+    firsts, hosts = narration.clients.first_members, story.facts.hosts.values()
+    if pairs := [f"{lane} uses {firsts[lane]}" for lane in hosts if lane in firsts]:
         yield Sentence(0, sentence_of(f"at first, {listed(pairs)}"), "")
 
 

@@ -8,6 +8,9 @@ from __future__ import annotations
 from enum import StrEnum
 from typing import Final
 
+CALL_SECONDS: Final = 4.0  # the timeout of calls on the real stack, in a case without `timing`
+BRIEF_HOLDS_MS: Final = 50  # how long the actions `brief-locks` and `brief-fetches` begin new calls
+
 
 class Held(StrEnum):
     """Says what a process holds or waits for. A granted job is on its way to its worker. A renewed
@@ -36,6 +39,7 @@ class Trouble(StrEnum):
     * Killed: it dies, and restarts at once or long after its lease. Leaders may change meanwhile.
     * No leader: it reaches members, even on new connections, but they can commit nothing.
     * No worker: its worker ends and its connection stays, so only what it holds keeps its session.
+    * Long outage: it gets no answer for longer than its calls wait, but its session survives.
     """
 
     CUT_OFF = "cut off"
@@ -48,6 +52,7 @@ class Trouble(StrEnum):
     KILLED = "killed"
     NO_LEADER = "no leader"
     NO_WORKER = "no worker"
+    LONG_OUTAGE = "long outage"
 
 
 class Stake(StrEnum):
@@ -59,6 +64,9 @@ class Stake(StrEnum):
     T5 = "the leader took back a job or lock"
     T7 = "a place under a limit was lent during a trouble"
     A1 = "one member failed beside a healthy holder"
+
+
+ROUND: Final = len(Held) * len(Trouble)  # So many consecutive seeds have each situation once.
 
 
 def name_of(held: Held, trouble: Trouble) -> str:

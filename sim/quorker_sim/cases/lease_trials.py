@@ -33,7 +33,7 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.fault_rules import without_idle_faults
 from quorker_sim.cases.fault_table import OF_CLIENTS
-from quorker_sim.cases.lease_situations import Held, Trouble, situation_of
+from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS, CALL_SECONDS, Held, Trouble, situation_of
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP, draw_fault
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION, Stream
@@ -53,12 +53,16 @@ MOMENTS: Final = (1, 16)  # the first and the last moment at which a call is can
 LEASE_MS: Final = 1_000  # the shortest lease that a client can have
 FETCHES: Final = ("fetch", "renewed-fetch", "renewed-fetch")
 FETCH_PERCENTS: Final = (50, 50, 100, 400)  # A fetch may end before its session, with it or after it.
+OUTAGE_TIMEOUTS: Final = (1, 1, 1, 2, 2, 2, 3, 8)
+"""An outage outlasts this many timeouts. The clean-up after a failed call has its own timeout, and
+a lock of the App waits for 30 seconds."""
 OF_CALLERS: Final = (Held.LOCK, Held.FETCH, Held.RENEWED)  # A process needs no worker for these.
 IDLE_MS: Final = 100  # An unused session is closed at its first renewal.
 SHUTDOWN_MS: Final = 5_500  # A worker has given up on its jobs so long after their grace period.
 DISTANT_MS: Final = 15  # With this latency, a request and its answer have clearly different times.
 AUDIT_EVERY: Final = 16  # The audit takes a third of a run, and other profiles always have it.
 HOLDER, RIVAL = 1, 2
+BRIEF_CALLERS: Final = 10  # With so many, an outage meets most steps of a call.
 CROWD: Final = 4  # the number of clients when one member fails
 APP_PERCENT: Final = {
     Held.RUNNING: 50,
@@ -96,6 +100,7 @@ class _Trial:
         self._draw = draw = Stream(like.seed, "trial")
         self._length, self._may_add_event = LEASE_MS, True
         self._aftermath = 2 * LEASE_MS
+        self._fetch_percents: tuple[int, ...] = FETCH_PERCENTS
         self._case = replace(
             like,
             plan=(),
@@ -254,6 +259,38 @@ class _Trial:
         for node in (1, 2, 3):
             self._fault(self._inside(), F.LINE_RESET, 1, node=node)
 
+    def _long_outage(self) -> None:
+        """Calls time out or are cancelled while they acquire, hold or release something."""
+        draw = self._draw
+        self._length = int(draw.choice(OUTAGE_TIMEOUTS) * CALL_SECONDS * 1_100) + draw.between(100, 900)
+        self._aftermath, self._fetch_percents = LEASE_MS, (1_000,)  # An expiry would hide a leftover.
+        self._may_add_event = not draw.below(2)  # So would the end of a session.
+        self._interrupt_service()
+        if self._held in OF_CALLERS:
+            self._case = replace(self._case, application=True)
+            action = "brief-locks" if self._held is Held.LOCK else "brief-fetches"
+            for _ in range(BRIEF_CALLERS):
+                self._use(-draw.between(1, BRIEF_HOLDS_MS - 5), action)
+        elif self._case.application and draw.below(2):
+            self._use(draw.choice((-2, 20, self._inside())), draw.choice(("restart-worker", "stop-worker")))
+
+    def _interrupt_service(self) -> None:
+        """The holder's session survives, because it is longer than the outage, or because log time
+        stands still without a majority."""
+        self._set(ttl_ms=dict(TIMINGS)["fast"])
+        match self._draw.below(3):
+            case 0:
+                self._set(ttl_ms=3 * self._length // 2)
+                self._fault(0, F.CLIENT_ISOLATE, self._length)
+            case 1:
+                self._fault(0, self._draw.choice((F.CRASH, F.SILENT_CRASH)), self._length)
+            case _:  # If member 1 leads, it takes commands that it can commit only after the outage.
+                self._three_members(colocated=self._draw.below(2))
+                self._fault(-400, F.TRANSFER, 1, node=self._draw.choice((1, 1, 2)))
+                kind = self._draw.choice((F.CRASH, F.ISOLATE))
+                self._fault(0, kind, self._length, node=2)
+                self._fault(0, kind, self._length + self._aftermath, node=3)
+
     def _cancelled(self) -> None:
         """Jobs are deleted, or calls are cancelled at one moment after another."""
         self._set(colocated=self._draw.choice((0, 0, 1)))
@@ -390,13 +427,16 @@ class _Trial:
         for at in (-100, *3 * (self._in_flight(),)):
             self._take_free_lock(at, endless)
         self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
+        if self._case.application:
+            self._use(-110, "storage-lock")
+            self._use(self._draw.choice((-130, -70, -70)), "storage-lock", RIVAL)
 
     def _fetch(self) -> None:
         """Callers of the storage API fetch jobs, and renew them by hand, in the background or not
         at all."""
         times = (-120, -90, -40, self._in_flight(), self._inside())
         if self._case.application:
-            percent = self._draw.choice(FETCH_PERCENTS)
+            percent = self._draw.choice(self._fetch_percents)
             self._set(endless_ppm=700_000, invisibility_ms=self._jobs.ttl_ms * percent // 100)
             for at in times:
                 self._use(at, self._draw.choice(FETCHES))
@@ -404,16 +444,17 @@ class _Trial:
             self._use(self._inside(), self._draw.choice(FETCHES), RIVAL)
             return
         self._set(invisibility_ms=self._draw.choice((150, 400, 900)))
+        latest = self._length + min(self._aftermath, LEASE_MS)
         for at in times:
             self._drawn_op(-200, K.OFFER, RIVAL)
             self._drawn_op(at, K.FETCH, HOLDER)
-            self._drawn_op(2 * self._inside() % (self._length + LEASE_MS), K.FETCH, RIVAL)
+            self._drawn_op(2 * self._inside() % latest, K.FETCH, RIVAL)
         self._drawn_op(-50, K.OWNED_LOCK, HOLDER)
         self._op(-50, K.LEASED_LOCK)
 
     def _renewed(self) -> None:
         """Blocks of `renewing()` are in all their states."""
-        percent = self._draw.choice(FETCH_PERCENTS)
+        percent = self._draw.choice(self._fetch_percents)
         self._set(endless_ppm=700_000, invisibility_ms=self._jobs.ttl_ms * percent // 100)
         self._use(-self._draw.between(60, 300), "renewed-fetch")
         for at in (-120, -90, -self._draw.between(5, 30)):

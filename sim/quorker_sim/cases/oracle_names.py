@@ -68,7 +68,7 @@ OF_JOBS: Final = {
     "no overlap [T3]": "a holder stops at its deadline, and never overlaps with the next one",
     "one failure costs no lease": "one failed member of three makes no healthy process lose a job or lock",
     "renewals keep a fetch": "a healthy process that renews a fetch in the background does not lose it",
-    "calls leave nothing behind": "no lock, ticket, grant or slot outlasts its call, even a cancelled one",
+    "calls leave nothing behind": "no lock, ticket, fetch, job or slot stays with a call that has ended",
     "tokens grow [C6]": "tokens of jobs and of each lock only grow",
     "applied once [C2]": "a repeated command takes effect once, and gets the same answer each time",
     "witness [C1]": "the store accepts and refuses commands exactly as its rules say",

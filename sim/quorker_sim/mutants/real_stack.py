@@ -4,11 +4,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
 
-from quorker_core.jobs.commands.catalogue import KeepAlive
+from quorker_core.errors import OperationError
+from quorker_core.jobs.commands.catalogue import AcquireLock, FetchNext, KeepAlive, RequeueFetched
 from quorker_core.jobs.kernel import due
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
@@ -17,11 +19,12 @@ from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
-from quorker_sim.cases.lease_situations import Held, Trouble
+from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
 from quorker_sim.mutants.mutant import (
     COMMAND_HANDLERS,
     Argument,
+    Change,
     Original,
     after,
     always,
@@ -43,6 +46,7 @@ RECEIVER: Final = "quorker_transport.client.session_driver.JobReceiver"
 SESSION: Final = "quorker_transport.client.session_driver.SessionDriver"
 WORKER: Final = "quorker.worker.worker.Worker"
 RENEWAL: Final = "quorker_transport.hangfire_api.renewal"
+TRANSACTION: Final = "quorker_transport.hangfire_api.transaction"
 ROUTE: Final = "quorker_transport.client.route"
 DRIVER: Final = "quorker_transport.member.driver.Driver"
 WRITER: Final = "quorker_transport.member.log_writer.LogWriter"
@@ -50,6 +54,7 @@ WRITER: Final = "quorker_transport.member.log_writer.LogWriter"
 LOST: Final = "acknowledged is not lost [J1]"
 LATE_HOLDER: Final = ("no overlap [T3]",)
 LATE_END: Final = ("leases end in time [T5]",)
+LEFT_BEHIND: Final = ("calls leave nothing behind",)
 STALE: Final = ("linearizable read [C4]", "reads never go back [C4]", LOST)
 FORGOTTEN: Final = (
     "state-machine safety",
@@ -89,6 +94,25 @@ def lending_trial(seed: int) -> Case:
 
 def no_worker_trial(seed: int) -> Case:
     return _trial_of(seed, Trouble.NO_WORKER)
+
+
+def outage_trial(seed: int) -> Case:
+    """Return the trials in which a long outage meets locks and fetches, in turn."""
+    situation = Held.FETCH if seed % 2 else Held.LOCK, Trouble.LONG_OUTAGE
+    return trial(seed // 2 * ROUND + [*map(situation_of, range(ROUND))].index(situation))
+
+
+def _keep_late_grants(kind: type) -> Change:
+    def resolve(original: Original, request: Argument, *outcome: object) -> None:
+        if not request._is_abandoned or not isinstance(request._command, kind):
+            original(request, *outcome)
+
+    return around("quorker_transport.grants._Request", "_resolve", resolve)
+
+
+async def _requeue_once(fetched: Argument) -> None:
+    with resolve_name("trio").CancelScope(shield=True), suppress(OperationError):
+        await fetched._connection.submit(RequeueFetched(fetched.token))
 
 
 def _first_timeout_or_fetch(kernel: Argument) -> object:
@@ -204,6 +228,14 @@ REAL_STACK: Final = (
         instead(f"{RENEWAL}.RenewedLease", "_renew", _extend_without_renewing), oracles=LATE_HOLDER, case=fetch_trial),
     bug("real-fetch-is-renewed-too-late", "A fetch is renewed only after its local deadline.",
         instead(RENEWAL, "RENEW_SHARE", 0.9), oracles=("renewals keep a fetch",), case=fetch_trial),
+    bug("real-late-lock-is-kept", "A lock that is granted after its caller has given up stays with the session.",
+        _keep_late_grants(AcquireLock), oracles=LEFT_BEHIND, budget=30, case=outage_trial, known="quorker 0.8.0"),
+    bug("real-late-fetch-is-kept", "A job that is fetched after its caller has given up stays hidden.",
+        _keep_late_grants(FetchNext), oracles=LEFT_BEHIND, budget=30, case=outage_trial, known="quorker 0.8.0"),
+    bug("real-requeue-is-given-up", "The requeue at the end of a block is dropped if an outage outlasts its timeout.",
+        instead(f"{TRANSACTION}.LeasedJob", "dispose", _requeue_once), oracles=LEFT_BEHIND, case=outage_trial, known="quorker 0.8.0"),
+    bug("real-storage-lock-is-never-lost", "The holder of a lock of the storage API is not told of its deadline.",
+        instead(TRANSACTION, "why_lost", always("")), oracles=LATE_HOLDER, case=outage_trial),
     bug("real-timeout-hides-a-stale-fetch", "An abandoned fetch is not taken back while a job with a timeout runs.",
         instead(due, "next_time_out", _first_timeout_or_fetch), oracles=LATE_END, budget=30, case=fetch_trial),
     bug("real-lock-holder-counts-as-idle", "A client that holds only a lock is told that its session is unused, and closes it.",

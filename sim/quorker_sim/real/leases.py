@@ -8,8 +8,7 @@ overlap asks the product how long it believes that a lease lasts.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
@@ -25,6 +24,7 @@ from quorker_sim.oracles.beliefs import TIMED_OUT, Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
+from quorker_sim.real.leftovers import Leftovers, OpenCalls
 from quorker_sim.real.situations import Situations
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
@@ -37,7 +37,6 @@ OVERDUE_MS: Final = 1_000
 OVERDUE_ENTRIES: Final = 8
 LATENCIES_PER_LEASE: Final = 500  # Even the slowest answer of a healthy cluster renews such a lease.
 REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its former session sooner.
-GIVE_BACK_SECONDS: Final = 5.0  # In a healthy cluster, an abandoned lock is released within this time.
 
 
 class LeaseChecks:
@@ -51,7 +50,7 @@ class LeaseChecks:
         self._site, self._processes = site, processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._overdue = Counter[str]()  # for how many entries each lease has been overdue
-        self._left_at: dict[str, float] = {}  # when each leftover was first seen
+        self._leftovers = Leftovers(site, self.situations)
         self._local_deadlines, self._leader_delays = LocalDeadlines(site, self.holders), LeaderDelays(site)
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
@@ -138,18 +137,10 @@ class LeaseChecks:
     def missing(self, store: JobStore) -> str:
         """Return what a recovering cluster must still take back, or "". Raise a violation if a
         process keeps for too long what none of its calls uses."""
-        now = self._site.seconds()
-        left = [what for holder in self.holders.values() for what in holder.leftovers(store)]
-        self._left_at = {what: self._left_at.get(what, now) for what in left}
-        for what, since in self._left_at.items():
-            if now - since > GIVE_BACK_SECONDS:
-                raise Violation(
-                    "calls leave nothing behind", f"{what} for {now - since:.1f} s without using it"
-                )
         soon = (
             f"{what} does not end" for what, end_lt in fetch_ends(store) if end_lt < store.lt + OVERDUE_MS
         )
-        return left[0] if left else next(soon, "")
+        return self._leftovers.check(store, self.holders.values()) or next(soon, "")
 
 
 def _answers_promptly(case: Case, lease_ms: int) -> bool:
@@ -175,7 +166,7 @@ class Holder:
     def __init__(self, number: int, process: Process, connection: Connection, leases: LeaseChecks) -> None:
         self.id, self.slots = number, 0  # With `slots`, the worker must end up with that many.
         self.process, self._site, self._connection, self._leases = process, process.site, connection, leases
-        self._asking = Counter[str]()  # the open calls for each lock that was ever asked for
+        self.asking, self.fetching = OpenCalls(), OpenCalls()  # for locks, and for the jobs of queues
         self.tokens: dict[int, str] = {}  # what it holds with each token
         self._used_session: Session | None = None
         self._ttl_ms = (self._site.case.jobs or JobsKnobs()).ttl_ms
@@ -188,8 +179,12 @@ class Holder:
         return self._connection.session_id
 
     @property
+    def call_seconds(self) -> float:
+        return self._connection.default_timeout
+
+    @property
     def wants_lock(self) -> bool:
-        return self._asking.total() > 0
+        return self.asking.counts.total() > 0
 
     @property
     def is_spared(self) -> bool:
@@ -271,27 +266,3 @@ class Holder:
         share = case.jobs.endless_ppm / MILLION if case.jobs else 0
         is_endless = is_endless or (share > 0 and self.process.draw.random() < share)
         return max(usual, case.chaos_ns / SECOND - self._site.seconds()) if is_endless else usual
-
-    @contextmanager
-    def asking(self, resource: str) -> Generator[None]:
-        """Count the block as a call that waits for this lock, or holds it."""
-        self._asking[resource] += 1
-        try:
-            yield
-        finally:
-            self._asking[resource] -= 1
-
-    def leftovers(self, store: JobStore) -> Generator[str]:
-        """Yield the locks, tickets, jobs and slots that this process has and does not use."""
-        if self.process.is_dead or (session := store.sessions.get(self._connection.session_id)) is None:
-            return
-        for kind, numbers in (("token", session.locks), ("ticket", session.waits)):
-            for number, resource in numbers.items():
-                if self._asking.get(resource) == 0:
-                    yield f"c{self.id} keeps {kind} {number} of the lock {resource}"
-        if self.tokens or not self.slots:
-            return
-        for token in filter(self._leases.situations.unstarted.__contains__, session.leases):
-            yield f"c{self.id} keeps token {token} of the job {store.leases[token].job_id}"
-        if session.asked > self.slots:
-            yield f"c{self.id} keeps slot {session.asked} of {self.slots}"

@@ -21,7 +21,13 @@ TROUBLES: Final = {
     FaultKind.CLIENT_PAUSE: Trouble.FROZEN,
     FaultKind.CLIENT_CRASH: Trouble.KILLED,
 }
-AFTER_FAULTS: Final = (Trouble.RECONNECTED, Trouble.NEW_LEADER, Trouble.NO_LEADER, Trouble.SNAPSHOT)
+AFTER_FAULTS: Final = (
+    Trouble.RECONNECTED,
+    Trouble.NEW_LEADER,
+    Trouble.NO_LEADER,
+    Trouble.SNAPSHOT,
+    Trouble.LONG_OUTAGE,
+)
 """These troubles count for what was held when an earlier fault began, because a worker keeps a
 prefetched job for less time than an election takes."""
 
@@ -35,6 +41,7 @@ class Situations:
         self._site, self._holders, self._store = site, holders, JobStore()
         self._at_fault: dict[Holder, set[Held]] = {}
         self._at_entry: dict[int, Held] = {}
+        self._answered_at: dict[int, float] = {}  # when each session last had a command committed
 
     def on_trouble(self, trouble: Trouble, process: Process | None = None) -> None:
         """Note a trouble of this process, or of all processes."""
@@ -67,6 +74,17 @@ class Situations:
                 has_started = held is Held.ARRIVING and news.token not in self.unstarted
                 self._note({Held.RUNNING if has_started else held}, Trouble.CANCELLED)
         self._at_entry = {token: held for each in self._living() for token, held in self._jobs_of(each)}
+        answered = {session for session, _, _ in outcome.replies if session in store.sessions}
+        for holder in self._living():
+            if holder.session_id in answered:
+                self._on_answered(holder)
+
+    def _on_answered(self, holder: Holder) -> None:
+        """Note the end of a long outage. Even an idle session is renewed within half its lease."""
+        now, session = self._site.seconds(), self._store.sessions[holder.session_id]
+        if now - self._answered_at.get(session.id, now) > max(holder.call_seconds, session.ttl_ms / 2 / 1000):
+            self.on_trouble(Trouble.LONG_OUTAGE, holder.process)
+        self._answered_at[session.id] = now
 
     def on_expired(self, token: int) -> None:
         if self._holders:

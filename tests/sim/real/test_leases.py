@@ -26,12 +26,14 @@ from quorker_sim.cases.case import (
 )
 from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import API, LEASES, PRODUCT, REAL, expand
-from quorker_sim.cases.lease_situations import OF_LEASES, Held, Stake, Trouble, name_of, situation_of
+from quorker_sim.cases.lease_situations import OF_LEASES, ROUND, Stake, Trouble, name_of, situation_of
 from quorker_sim.cases.lease_trials import TIMINGS as DRAWN_TIMINGS
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import AROUND_CLIENTS
 from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import after, always, around, bug, instead, planted
+from quorker_sim.real.leftovers import OpenCalls
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.client.client import Client
@@ -41,7 +43,6 @@ from quorker_transport.member.config import TIMINGS
 
 pytestmark = pytest.mark.slow
 
-ROUND = len(Held) * len(Trouble)
 ALONE = Case(
     voters=1,
     chaos_ns=3 * SECOND,
@@ -157,6 +158,44 @@ def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
         plan=(Fault(0, FaultKind.CLIENT_CANCEL, SECOND, client=1, amount=2),),
     )
     found = verdict(case, *MUTANTS["real-cancelled-caller-keeps-its-lock"].changes)
+    assert found.oracle == "calls leave nothing behind"
+
+
+@pytest.mark.parametrize(
+    ("name", "words"),
+    [
+        ("real-late-lock-is-kept", "of the lock"),
+        ("real-late-fetch-is-kept", "of the fetched job"),
+        ("real-requeue-is-given-up", "of the fetched job"),
+        ("real-storage-lock-is-never-lost", "holds lock hatch"),
+    ],
+)
+def test_mistake_of_a_holder_in_a_long_outage_is_noticed(name, words):
+    search = hunt(MUTANTS[name])
+    assert search.is_right
+    assert words in search.violation.detail
+    assert run_case(search.report.case).violation is None
+
+
+def test_outage_is_long_only_if_it_outlasts_a_call_and_not_the_session():
+    def is_noted(seconds, ttl_ms):
+        plan = (replace(CUT_OFF, for_ns=seconds * SECOND),)
+        case = with_jobs(replace(ALONE, chaos_ns=7 * SECOND, ops=(JOB,), plan=plan), ttl_ms=ttl_ms)
+        return "running job: long outage" in run_case(case).sometimes
+
+    assert [is_noted(5, 8_000), is_noted(2, 8_000), is_noted(5, 1_000)] == [True, False, False]
+
+
+def test_open_call_explains_only_one_token_or_ticket():
+    calls, held = OpenCalls(), {1: "door", 2: "door", 3: "never asked for"}
+    with calls("door"):
+        assert [*calls.unexplained(held)] == [1]
+    assert [*calls.unexplained(held)] == [2, 1]
+
+
+def test_job_that_has_run_and_is_never_reported_is_noticed():
+    silent = instead("quorker.worker.reports.Reports", "send_successes", always(None))
+    found = verdict(of_app(with_jobs(ALONE, audit=False), "work", 1), silent)
     assert found.oracle == "calls leave nothing behind"
 
 

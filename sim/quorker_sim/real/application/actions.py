@@ -24,6 +24,7 @@ from quorker_sim.real.application.api_user import UNDONE_BY, ApiUser
 from quorker_sim.real.application.arguments import NOT_FOR_FOLLOWERS
 from quorker_sim.real.application.audit import check_calendar
 from quorker_sim.real.application.bodies import APPROVAL, SIGNALS
+from quorker_sim.real.application.brief_holds import hold_fetches_briefly, hold_locks_briefly
 from quorker_sim.real.application.calls import (
     DURABLE_TASKS,
     IDLE,
@@ -41,10 +42,12 @@ from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.locks import LOCKS, LockUser
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import (
+    FETCH_QUEUE,
     HOUR_MS,
     hold_eventful_fetch,
     hold_fetched_job,
     hold_renewed_fetch,
+    hold_storage_lock,
     use_storage_api,
 )
 from quorker_sim.real.application.timeline import ENDED
@@ -255,14 +258,26 @@ class Actions:
     async def session_lock(self) -> None:
         await LockUser(self._program, self._draw, LOCKS[0]).hold_with_session()
 
+    async def storage_lock(self) -> None:
+        await hold_storage_lock(self._program, self._draw)
+
+    async def brief_locks(self) -> None:
+        await hold_locks_briefly(self._program, self._name, self._draw)
+
+    async def brief_fetches(self) -> None:
+        await hold_fetches_briefly(self._program, self._name, self._draw)
+
     async def eventful_fetch(self) -> None:
-        await hold_eventful_fetch(self._program, self._draw)
+        with self._program.holder.fetching(FETCH_QUEUE):
+            await hold_eventful_fetch(self._program, self._draw)
 
     async def fetch(self) -> None:
-        await hold_fetched_job(self._program, self._draw)
+        with self._program.holder.fetching(FETCH_QUEUE):
+            await hold_fetched_job(self._program, self._draw)
 
     async def renewed_fetch(self) -> None:
-        await hold_renewed_fetch(self._program, self._draw)
+        with self._program.holder.fetching(FETCH_QUEUE):
+            await hold_renewed_fetch(self._program, self._draw)
 
     async def work(self) -> None:
         """Enqueue a job that works until it is stopped, or one with any task and options."""

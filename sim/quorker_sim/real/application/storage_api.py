@@ -1,13 +1,13 @@
 """Makes the same random calls of the storage API on the cluster and on a store in memory.
 
 The calls use keys of their own, so both must give the same answers, whatever else happens.
-The functions that hold a fetch instead compete with other callers for the jobs of one queue.
+The functions that hold a fetch or a lock instead compete with other callers.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final
 
 import trio
@@ -30,11 +30,13 @@ from quorker_transport.hangfire_api.records import (
     State,
 )
 from quorker_transport.hangfire_api.storage import StorageConnection
-from quorker_transport.hangfire_api.transaction import LeasedJob, WriteTransaction
+from quorker_transport.hangfire_api.transaction import DistributedLock, LeasedJob, WriteTransaction
+from quorker_transport.lease_watch import WATCH_SECONDS
 from quorker_transport.member.memory import MemoryStore
 
 HOUR_MS: Final = 3_600_000
 FETCH_QUEUE: Final = "fetches"  # No worker serves this queue.
+STORAGE_LOCK: Final = "hatch"
 FETCH_EVENTS: Final = ("entered late", "taken back", "kept by a refused commit", "cleaned up after a cancel")
 LONGEST_FETCH_MS: Final = 1_000  # No holder waits for the end of a longer lease.
 _WRITES: Final[tuple[Callable[[WriteTransaction, str, str], None], ...]] = (
@@ -111,7 +113,7 @@ async def _job(storage: StorageConnection, queue: str, draw: Stream) -> list[obj
     # Wait for a requeued job, because this process fetches nothing while an operator has paused it.
     fetch = storage.fetch_next_job if requeues and answers[-1] else storage.try_fetch_next_job
     again = await fetch([queue])
-    async with storage.create_write_transaction() as write:
+    async with again or nullcontext(), storage.create_write_transaction() as write:
         if again is not None:
             write.remove_from_queue(again)
         write.set_job_parameter(job_id, "culture", None)
@@ -168,21 +170,44 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
     await in_memory.close()
     # A restore cancels these calls, because a fetch would wait forever for a job that the backup
     # lacks.
-    with trio.CancelScope() as calls:
+    with trio.CancelScope() as calls, program.holder.asking(name), program.holder.fetching(name):
         ledger.ended_by_restore.append(calls)
         answers = await _answers(connection, name, Stream(number, "storage API"))
         if before == (ledger.era, connection.session_id):
             require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")
 
 
+async def hold_storage_lock(program: Program, draw: Stream) -> None:
+    storage, holder = StorageConnection(program.connection), program.holder
+    with holder.asking(STORAGE_LOCK):
+        async with await storage.acquire_distributed_lock(STORAGE_LOCK, 10) as lock:
+            if not lock.is_lost:
+                await _work_under(lock, program, holder.work_seconds(draw.log_uniform(5, 400) / 1000))
+
+
+async def _work_under(lock: DistributedLock, program: Program, seconds: float) -> None:
+    """Work until `is_lost`, which is read whenever the session's lease may be over."""
+    program.holder.hold(f"lock {lock.resource}", lock.token)
+    try:
+        with trio.move_on_after(seconds):
+            while not lock.is_lost:  # noqa: ASYNC110  # there is no event to wait for
+                await trio.sleep(max(0.001, min(program.connection.lease_seconds, WATCH_SECONDS)))
+    finally:
+        program.holder.let_go_of_timed(f"lock {lock.resource}", lock.token)
+
+
+async def offer_job(storage: StorageConnection, queue: str) -> None:
+    job_id = await storage.create_expired_job(Invocation("foreign", b"", queue), {}, HOUR_MS)
+    async with storage.create_write_transaction() as write:
+        write.persist_job(job_id)
+        write.add_to_queue(queue, job_id)
+        await write.commit()
+
+
 async def _offer_and_fetch(storage: StorageConnection) -> LeasedJob:
     """Offer a job, and fetch any job. Each caller offers a job before it waits for one, so every
     wait must end."""
-    job_id = await storage.create_expired_job(Invocation("foreign", b"", FETCH_QUEUE), {}, HOUR_MS)
-    async with storage.create_write_transaction() as write:
-        write.persist_job(job_id)
-        write.add_to_queue(FETCH_QUEUE, job_id)
-        await write.commit()
+    await offer_job(storage, FETCH_QUEUE)
     return await storage.fetch_next_job([FETCH_QUEUE])
 
 
@@ -216,7 +241,7 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
         try:
             async with fetched.renewing(on_lost=on_lost) as lease:
                 await _work_on(holder, fetched, work, holder.work_seconds(draw.log_uniform(5, 1_200) / 1000))
-                is_settled = await _settle(storage, fetched, draw)
+                is_settled = await settle_fetch(storage, fetched, draw)
                 await trio.sleep(draw.choice((0, 0, lease_ms)) / 1000 if lease_ms < 1_000 else 0)
         except LeaseLost as lost:
             on_lost(lost.reason)
@@ -277,7 +302,7 @@ async def _commit_in_vain(storage: StorageConnection, fetched: LeasedJob) -> Non
             await write.commit()
 
 
-async def _settle(storage: StorageConnection, fetched: LeasedJob, draw: Stream) -> bool:
+async def settle_fetch(storage: StorageConnection, fetched: LeasedJob, draw: Stream) -> bool:
     """Acknowledge the job, requeue it or do neither. Return whether that has ended its lease."""
     match draw.below(4):
         case 0:

@@ -1,0 +1,110 @@
+"""Checks that, soon after the faults have ended, the store holds nothing that no caller uses.
+
+A session can survive an outage that its calls do not. What such a call has asked for, or has failed
+to give back, would then stay with the session. A fetch or a lock with a `ttl` counts too, although
+it would expire some time later. What a dead process holds is a matter of guarantee T5.
+
+A call does not know its token before it is answered. So calls are counted: each open call explains
+one token or ticket of its lock, or one fetch from its queue.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Generator, Iterable, Mapping
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from quorker_core.jobs.records.sessions import Session
+from quorker_core.jobs.store import JobStore
+from quorker_core.session import SessionConfig
+from quorker_core.timing import stuck_ms
+from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.real_stack import timing_of
+from quorker_sim.oracles.checks import Violation
+from quorker_sim.real.devices import Site
+from quorker_sim.real.situations import Situations
+from quorker_sim.world.kernel import SECOND
+from quorker_transport.client.route import NEXT_DIAL_SECONDS
+from quorker_transport.network.peers import PAUSE_MAX
+
+if TYPE_CHECKING:
+    from quorker_sim.real.leases import Holder
+
+LATENCIES: Final = 30  # for a handshake and three commands: a probe, the repeated request and its undoing
+
+
+def give_back_seconds(case: Case) -> float:
+    """Return how long a process may need to give something back once the faults have ended. At
+    worst, it waits for an election, gives up a silent member, dials again and repeats a command."""
+    jobs = case.jobs or JobsKnobs()
+    election_ms = 2 * timing_of(case).election_ms
+    waits_ms = election_ms + stuck_ms(jobs.ttl_ms) + SessionConfig("").retransmit_ms
+    latency_ns = max(case.network.median_ns, case.disk.median_ns)
+    return waits_ms / 1000 + PAUSE_MAX + NEXT_DIAL_SECONDS + LATENCIES * latency_ns / SECOND
+
+
+class OpenCalls:
+    """Counts the open calls of one process for each lock, or for each queue. A name that no call
+    has used is not judged, because plain commands keep locks and fetches on purpose."""
+
+    def __init__(self) -> None:
+        self.counts = Counter[str]()
+
+    @contextmanager
+    def __call__(self, name: str) -> Generator[None]:
+        """Count the block as a call that acquires, holds or releases something of this name."""
+        self.counts[name] += 1
+        try:
+            yield
+        finally:
+            self.counts[name] -= 1
+
+    def unexplained(self, names: Mapping[int, str]) -> Generator[int]:
+        """Yield the tokens or tickets that outnumber the calls, which explain the newest ones."""
+        seen = Counter[str]()
+        for number, name in sorted(names.items(), reverse=True):
+            seen[name] += 1
+            if name in self.counts and seen[name] > self.counts[name]:
+                yield number
+
+
+class Leftovers:
+    """Follows what the living processes keep without using it, while the cluster recovers."""
+
+    def __init__(self, site: Site, situations: Situations) -> None:
+        self._site, self._unstarted = site, situations.unstarted
+        self._seen_at: dict[str, float] = {}  # when each leftover was first seen
+
+    def check(self, store: JobStore, holders: Iterable[Holder]) -> str:
+        """Return one leftover, or "". Raise a violation if one has stayed for too long."""
+        now = self._site.seconds()
+        left = [f"c{each.id} keeps {what}" for each in holders for what in self._of_process(store, each)]
+        self._seen_at = {what: self._seen_at.get(what, now) for what in left}
+        for what, since in self._seen_at.items():
+            if now - since > give_back_seconds(self._site.case):
+                problem = f"{what} for {now - since:.1f} s without using it"
+                raise Violation("calls leave nothing behind", problem)
+        return left[0] if left else ""
+
+    def _of_process(self, store: JobStore, holder: Holder) -> Generator[str]:
+        if holder.process.is_dead or (session := store.sessions.get(holder.session_id)) is None:
+            return
+        locks = {each.token: each.resource for each in store.locks.values() if each.session == session.id}
+        locks |= session.waits
+        for number in holder.asking.unexplained(locks):
+            yield f"{'ticket' if number in session.waits else 'token'} {number} of the lock {locks[number]}"
+        queues = {each: store.leases[each].queue for each in session.leases if each in store.leases.fetched}
+        for token in holder.fetching.unexplained(queues):
+            yield f"token {token} of the fetched job {store.leases[token].job_id}"
+        if holder.slots:
+            yield from self._of_worker(store, holder, session)
+
+    def _of_worker(self, store: JobStore, holder: Holder, session: Session) -> Generator[str]:
+        """A busy worker may have jobs that wait for a slot, and may have lent slots."""
+        for token in session.leases:
+            is_used = token in holder.tokens or (holder.tokens and token in self._unstarted)
+            if not is_used and token not in store.leases.fetched:
+                yield f"token {token} of the job {store.leases[token].job_id}"
+        if not holder.tokens and session.asked > holder.slots:
+            yield f"slot {session.asked} of {holder.slots}"

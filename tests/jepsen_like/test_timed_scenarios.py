@@ -9,9 +9,11 @@ import pytest
 from quorker.cli import main
 from quorker.demo.ledger import Execution
 from quorker_core.errors import EXIT_USAGE
+from quorker_jepsen_like.real.opening import opening_of
 from quorker_jepsen_like.real.pace import pace_of
 from quorker_jepsen_like.real.run import cluster_for, run_real
 from quorker_jepsen_like.real.workers import job_holder
+from quorker_sim import run
 from quorker_sim.cases.real_processes import NEEDS_TIMING, obstacles
 from quorker_sim.cases.scenario import parse
 
@@ -102,3 +104,15 @@ def test_runner_names_its_missing_extra(runner):
     command = [sys.executable, "-c", code, f"quorker_jepsen_like.{runner}.run"]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.stderr == 'a run on real processes needs an extra: pip install "quorker[sim]"\n'
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(3))
+def test_opening_has_the_leader_and_the_first_worker_of_the_simulated_run(seed):
+    ops = [{"kind": "enqueue", "node": 1, "at": "2s"}]
+    simulated = run(
+        {"real": True, "timing": "fast", "chaos": "3s", "jobs": {"colocated": 0}, "ops": ops}, seed
+    )
+    opening, first = opening_of(simulated.case, seed), simulated.leaders()[0]
+    assert (opening.leader, opening.at_ns / 1e6) == (first["member"], pytest.approx(first["at_ms"]))
+    assert opening.workers[0] == simulated.leases()[0]["client"]

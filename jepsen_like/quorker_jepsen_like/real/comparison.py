@@ -26,10 +26,7 @@ from quorker_sim.stories.calls import (
 from quorker_sim.world.phrases import time_words
 
 WITH_TIMING: Final = (
-    (
-        "The real cluster has its leader and its sessions before the scenario begins. So leases are renewed "
-        "at other moments, and another worker may get a job."
-    ),
+    "Both runs begin with the same leader. But another worker may get a job, or renew at another moment.",
     "An election starts after a random time of one to two election timeouts, and may have another winner.",
     "The scenario's time stands still while a real process returns late, or a fault waits for its target.",
 )

@@ -21,7 +21,7 @@ import sys
 from dataclasses import dataclass, field, fields, replace
 from functools import cached_property, partial
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
 import trio
 
@@ -37,6 +37,7 @@ from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.comparison import compare, differences, timing_words
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.nemesis import RealNemesis
+from quorker_jepsen_like.real.opening import ANY_OPENING, Opening, opening_of
 from quorker_jepsen_like.real.pace import CHAOS_SECONDS_MAX, TimeScale, pace_of, stretch_for_leases
 from quorker_jepsen_like.real.requests import FullWorkload
 from quorker_jepsen_like.real.scripts import ScriptedWorkload
@@ -54,11 +55,11 @@ from quorker_sim.experiments.experiment import run as simulate
 from quorker_sim.faults.damage import UNNOTICED
 from quorker_sim.framework.linearizability.histories import write_history
 from quorker_sim.stories.calls import CallRecord, experience
-from quorker_sim.world.kernel import MS
 from quorker_sim.world.warning import printed_warnings
 from quorker_transport.client.client import open_client
 
 LEAD_SECONDS: Final = 4.0  # Python needs less than this to start, unless the machine is busy.
+GAP_SECONDS: Final = 0.1
 LATE_SECONDS: Final = 1.0
 LINES_TOLD: Final = 60
 
@@ -104,17 +105,9 @@ def cluster_for(case: Case, directory: Path) -> LinkedCluster:
     return cluster
 
 
-def first_leader(case: Case, seed: int) -> int | None:
-    """Return the member that the simulator elects first, if the case had no faults."""
-    chaos_ns = min(case.chaos_ns, 3 * timing_of(case).election_ms * MS)
-    start = replace(case, seed=seed % (1 << 63), plan=(), ops=(), chaos_ns=chaos_ns, restores=False)
-    leaders = simulate(Scenario("start", start)).leaders()
-    return cast("int", leaders[0]["member"]) if leaders else None
-
-
 class ScenarioPlan:
     """Runs the operations and faults of a scenario. Raises `InvalidInput` if it needs the
-    simulator. `seen` is filled for a report. The member `leader` leads at the start."""
+    simulator. `seen` is filled for a report."""
 
     def __init__(
         self,
@@ -123,14 +116,14 @@ class ScenarioPlan:
         seed: int,
         chaos_seconds_max: float | None,
         seen: Observations | None = None,
-        leader: int | None = None,
+        opening: Opening = ANY_OPENING,
     ) -> None:
         require_possible(scenario)
         self._case = case = replace(scenario.case, seed=seed)
         if case.timing and case.jobs and removes_members(case):  # A client would end with its member.
             self._case = with_jobs(case, colocated=0)
         self._seen = seen or (Observations() if case.timing else None)
-        self._leader = leader
+        self._opening = opening
         self.story: list[str] = []
         self._pace = pace_of(self._case, chaos_seconds_max)
         self._started = 0.0  # by the cluster's stopwatch
@@ -170,15 +163,14 @@ class ScenarioPlan:
         return RealNemesis(self.cluster, clients, self._workers, self._case, self._pace, holds)
 
     async def load(self, healed: trio.Event, task_status: trio.TaskStatus[None]) -> None:
-        if leader := self._leader:
+        if leader := self._opening.leader:
             await self.cluster.change(
                 MemberChange(Action.LEAD, leader), lambda status: status.leader == leader
             )
         await self._set_limits()
-        async with trio.open_nursery() as starting:
-            for worker in self._workers.values():
-                starting.start_soon(self.cluster.background.start, worker.run)
-        began, self._started = trio.current_time(), self.cluster.stopwatch.now()
+        await self._start_workers()
+        passed = self._pace.seconds(self._opening.at_ns)
+        began, self._started = trio.current_time() - passed, self.cluster.stopwatch.now() - passed
         task_status.started()
         try:
             async with trio.open_nursery() as clients:
@@ -194,6 +186,14 @@ class ScenarioPlan:
                 seen.began, seen.ended, seen.voters = began, trio.current_time(), self._case.voters
                 seen.history, seen.faults = [*self._workload.record.timed], self.nemesis.log
 
+    async def _start_workers(self) -> None:
+        """Let the workers connect just after each other, in the order of the opening."""
+        due = trio.current_time() + (self.cluster.lead_seconds if self._opening.workers else 0)
+        async with trio.open_nursery() as starting:
+            for place, number in enumerate(dict.fromkeys([*self._opening.workers, *self._workers])):
+                if worker := self._workers.get(number):
+                    starting.start_soon(self.cluster.background.start, worker.run, due + place * GAP_SECONDS)
+
     async def _set_limits(self) -> None:
         if self._case.jobs is None:
             return
@@ -204,11 +204,11 @@ class ScenarioPlan:
             await connection.submit(SetLimits(tuple([limits.get(each.name) for each in fields(StoreLimits)])))
 
     async def inject_faults(self) -> None:
-        began = trio.current_time()
+        behind = trio.current_time() - self.cluster.stopwatch.now()
         await self.nemesis.run(self._started)
         await self.cluster.stopwatch.sleep_until(self._started + self._pace.seconds(self._case.chaos_ns))
         if self._case.timing:
-            self.late_seconds = trio.current_time() - began - (self.cluster.stopwatch.now() - self._started)
+            self.late_seconds = trio.current_time() - self.cluster.stopwatch.now() - behind
 
     async def judge(self) -> RealVerdict:
         async with open_client([*self.cluster.addresses.values()], name="operator") as connection:
@@ -238,10 +238,10 @@ async def run_real(
     directory: Path,
     chaos_seconds_max: float | None = None,
     seen: Observations | None = None,
-    leader: int | None = None,
+    opening: Opening = ANY_OPENING,
 ) -> RealRun:
     """Run the whole scenario in `directory`."""
-    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max, seen, leader)
+    plan = ScenarioPlan(directory, scenario, seed, chaos_seconds_max, seen, opening)
     verdict, nemesis = await run_plan(plan), plan.nemesis
     return RealRun(
         dict(nemesis.struck),
@@ -289,10 +289,10 @@ def run_one(
     for warning in _warnings(scenario, pace):
         say(f"  warning: {warning}")
     untested: list[str] = []
-    leader = first_leader(scenario.case, seed) if scenario.case.timing else None
+    opening = opening_of(scenario.case, seed)
 
     async def run(directory: Path) -> RealVerdict:
-        found = await run_real(scenario, seed, directory, chaos_seconds_max, None, leader)
+        found = await run_real(scenario, seed, directory, chaos_seconds_max, None, opening)
         _say_counts(found, say)
         untested.extend(_untested(scenario, found))
         return found.verdict
@@ -300,7 +300,7 @@ def run_one(
     if reports is None:
         wrong = trio.run(in_new_directory, run, say).broken or untested
     else:
-        wrong = _run_with_report(scenario, seed, chaos_seconds_max, say, reports, leader)
+        wrong = _run_with_report(scenario, seed, chaos_seconds_max, say, reports, opening)
     held = "all hold, without the keys in the warning" if left_out(scenario) else "all hold"
     say(f"  {'guarantees':<60}{'; '.join(wrong) or held}")
     return not wrong
@@ -312,7 +312,7 @@ def _run_with_report(
     chaos_seconds_max: float | None,
     say: Say,
     reports: Path,
-    leader: int | None,
+    opening: Opening,
 ) -> list[str]:
     """Run the scenario in the simulator and then on real processes, and return what went wrong on
     real processes."""
@@ -323,7 +323,7 @@ def _run_with_report(
         simulated = simulate(scenario, seed)
         simulated.save_timeline(directory / "simulated-timeline.html")
         seen.differences, seen.story = differences(scenario.case, pace), simulated.tell()
-        found = trio.run(run_real, scenario, seed, directory, chaos_seconds_max, seen, leader)
+        found = trio.run(run_real, scenario, seed, directory, chaos_seconds_max, seen, opening)
         _say_counts(found, say)
         seen.comparison = compare(simulated, found.calls, found.verdict, seen, pace)
         seen.broken, seen.details = found.verdict.broken or _untested(scenario, found), found.verdict.lines()

@@ -57,7 +57,8 @@ class SupervisedWorker:
     def trouble(self) -> str:
         return "down" if self._process is None else "frozen" if self._freezes else ""
 
-    async def run(self, task_status: trio.TaskStatus[None]) -> None:
+    async def run(self, due: float, task_status: trio.TaskStatus[None]) -> None:
+        self._due = due
         if self._cluster.knobs:
             await self._cluster.links.open_lines(self._number, self._cluster.background)
         process = await self._start()

@@ -36,6 +36,7 @@ def overlaps(rows: Iterable[Overlap]) -> Drawing:
     Lines show the theoretical maximum."""
     found = list(rows)
     _, axes = _plot.subplots(figsize=(9, 3))
+    lease_ms = found[0].lease_ms if found else LEASE_MS
     skews = range(max((row.skew_ms for row in found), default=0) + 1)
     for lease_time, colour in ((LeaseTime.SUBMITTER, RED), (LeaseTime.LOG, GREEN)):
         mine = [row for row in found if row.lease_time is lease_time]
@@ -48,12 +49,12 @@ def overlaps(rows: Iterable[Overlap]) -> Drawing:
             markersize=9 if lease_time is LeaseTime.SUBMITTER else 6,
             label=f"{lease_time} time: measured",
         )
-        bounds = [bound_ms(lease_time, skew) for skew in skews]
+        bounds = [bound_ms(lease_time, skew, lease_ms) for skew in skews]
         axes.plot(skews, bounds, color=colour, label=f"{lease_time} time: upper bound")
     axes.set(
         xlabel="skew of the worker's wall clock, ms",
         ylabel="time with two holders, ms",
-        title=f"A lease of {LEASE_MS} ms",
+        title=f"A lease of {lease_ms} ms",
     )
     _tidy_axes(axes)
     return axes

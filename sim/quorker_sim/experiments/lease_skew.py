@@ -15,6 +15,7 @@ from enum import StrEnum
 from itertools import product
 from typing import Final
 
+from quorker_core.errors import InvalidInput
 from quorker_core.jobs.kernel.store import KernelStore
 from quorker_core.member.replica import Replica
 from quorker_core.packing import Decoded
@@ -40,11 +41,12 @@ from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.runs.reports import collection_paused
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.clock import EPOCH_MS
-from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.kernel import MS
 
 LEASE_MS: Final = 1_000
+LEASE_MAX_MS: Final = 60_000
 CUTS: Final = 4
-CUT_NS: Final = 3 * SECOND
+LEASES_PER_CUT: Final = 3
 HOLDER: Final = 3  # the member that is cut off with its client
 
 
@@ -66,6 +68,7 @@ class Overlap:
     seed: int
     overlap_ms: float
     handovers: int
+    lease_ms: int = LEASE_MS
 
 
 def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> float:
@@ -82,7 +85,9 @@ def bound_ms(lease_time: LeaseTime, skew_ms: int, lease_ms: int = LEASE_MS) -> f
     return max(0.0, believed - max(0, lease_ms - skew_ms))
 
 
-def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]) -> Iterator[Overlap]:
+def measure(
+    lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int], lease_ms: int = LEASE_MS
+) -> Iterator[Overlap]:
     """Run the lease experiment for each clock skew with each seed. For each run, yield how long two
     processes both believed that they held the same job.
 
@@ -90,13 +95,16 @@ def measure(lease_time: LeaseTime, skews_ms: Iterable[int], seeds: Iterable[int]
         lease_time: The clock by which leases expire.
         skews_ms: How far the wall clock of the first holder is behind.
         seeds: The seeds of the runs.
+        lease_ms: The lease, from one second to one minute. The other times grow with it.
     """
+    if not LEASE_MS <= lease_ms <= LEASE_MAX_MS:
+        raise InvalidInput(f"lease_ms is {lease_ms}: it must be from {LEASE_MS} to {LEASE_MAX_MS}")
     for skew_ms, seed in product(skews_ms, seeds):
-        yield measure_one(lease_time, skew_ms, seed)
+        yield measure_one(lease_time, skew_ms, seed, lease_ms)
 
 
-def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:
-    case = holder_cut_off(skew_ms, seed)
+def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Overlap:
+    case = holder_cut_off(skew_ms, seed, lease_ms)
     expiry_rule = nullcontext() if lease_time is LeaseTime.LOG else submitter_time()
     with expiry_rule, collection_paused():
         cluster = JobsCluster(case, Trace())
@@ -105,28 +113,37 @@ def measure_one(lease_time: LeaseTime, skew_ms: int, seed: int) -> Overlap:
         beliefs = cluster.beliefs = MeasuredBeliefs(cluster.world)
         cluster.jobs.on_revoked = beliefs.revoke
         cluster.suffer()
-    return Overlap(lease_time, skew_ms, seed, beliefs.longest_ns / MS, beliefs.handovers)
+    return Overlap(lease_time, skew_ms, seed, beliefs.longest_ns / MS, beliefs.handovers, lease_ms)
 
 
-def holder_cut_off(skew_ms: int, seed: int) -> Case:
+def holder_cut_off(skew_ms: int, seed: int, lease_ms: int = LEASE_MS) -> Case:
     """Return a case of three members with a client each. One member is cut off repeatedly while its
     client works."""
-    start_ns = SECOND + 4 * skew_ms * MS  # The clock skew only affects leases that are old enough.
+    lease_ns, cut_ns = lease_ms * MS, LEASES_PER_CUT * lease_ms * MS
+    start_ns = lease_ns + 4 * skew_ms * MS  # The clock skew only affects leases that are old enough.
     cuts = tuple(
-        Fault(start_ns + number * 2 * CUT_NS, FaultKind.ISOLATE, CUT_NS, Target.ANY, HOLDER)
+        Fault(start_ns + number * 2 * cut_ns, FaultKind.ISOLATE, cut_ns, Target.ANY, HOLDER)
         for number in range(CUTS)
     )
-    end_ns = start_ns + 2 * CUTS * CUT_NS
-    jobs = tuple(Op(at, OpKind.ENQUEUE, 1, priority=-1) for at in range(SECOND // 2, end_ns, SECOND // 4))
+    end_ns = start_ns + 2 * CUTS * cut_ns
+    jobs = tuple(Op(at, OpKind.ENQUEUE, 1, priority=-1) for at in range(lease_ns // 2, end_ns, lease_ns // 4))
     return Case(
         seed=seed,
         chaos_ns=end_ns,
         events_max=1_000_000,
-        raft=RaftKnobs(election_ms=150, heartbeat_ms=30),
+        raft=RaftKnobs(election_ms=lease_ms * 15 // 100, heartbeat_ms=lease_ms * 3 // 100),
         clocks=tuple(ClockKnobs(0, -skew_ms if node == HOLDER else 0) for node in (1, 2, 3)),
         plan=cuts,
         ops=jobs,
-        jobs=JobsKnobs(clients=3, colocated=3, ttl_ms=LEASE_MS, slots=4, work_ms=400),
+        jobs=JobsKnobs(
+            clients=3,
+            colocated=3,
+            ttl_ms=lease_ms,
+            retransmit_ms=lease_ms * 15 // 100,
+            stuck_ms=lease_ms * 4 // 10,
+            slots=4,
+            work_ms=lease_ms * 4 // 10,
+        ),
     )
 
 

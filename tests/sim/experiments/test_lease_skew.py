@@ -27,10 +27,10 @@ def test_log_time_prevents_overlapping_leases_for_any_wall_clock(skew_ms: int) -
 
 
 @pytest.mark.sim_self_test
-@pytest.mark.parametrize("skew_ms", [400, 700])
-def test_submitter_time_lets_leases_overlap_as_the_formula_predicts(skew_ms: int) -> None:
-    overlaps = [found.overlap_ms for found in measure(LeaseTime.SUBMITTER, [skew_ms], range(2))]
-    bound = bound_ms(LeaseTime.SUBMITTER, skew_ms)
+@pytest.mark.parametrize(("skew_ms", "lease_ms"), [(400, LEASE_MS), (3_500, 5_000)])
+def test_submitter_time_lets_leases_overlap_as_the_formula_predicts(skew_ms: int, lease_ms: int) -> None:
+    overlaps = [found.overlap_ms for found in measure(LeaseTime.SUBMITTER, [skew_ms], range(2), lease_ms)]
+    bound = bound_ms(LeaseTime.SUBMITTER, skew_ms, lease_ms)
     assert max(overlaps) <= bound + ROUNDING_MS
     assert max(overlaps) >= bound * 0.7
 
@@ -38,7 +38,9 @@ def test_submitter_time_lets_leases_overlap_as_the_formula_predicts(skew_ms: int
 def test_every_skew_runs_with_every_seed_if_the_seeds_are_an_iterator(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("quorker_sim.experiments.lease_skew.measure_one", lambda _, skew, seed: (skew, seed))
+    monkeypatch.setattr(
+        "quorker_sim.experiments.lease_skew.measure_one", lambda _, skew, seed, __: (skew, seed)
+    )
     assert list(measure(LeaseTime.LOG, [0, 500], iter([1, 2]))) == [(0, 1), (0, 2), (500, 1), (500, 2)]
 
 

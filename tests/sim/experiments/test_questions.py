@@ -16,7 +16,7 @@ from quorker_sim.stories.calls import CallRecord, experience, longest_outage
 pytestmark = pytest.mark.slow
 
 PAGE = Path(__file__).resolve().parents[3] / "docs/simulate/measure.md"
-STALL, FROZEN, DRAWING = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
+STALL, FROZEN, FETCHED, DRAWING = re.findall(r"(?s)```python\n(.*?)```", PAGE.read_text())
 INCIDENTS = [
     STALL,
     '''\
@@ -54,6 +54,7 @@ loss = run({"timing": "default", "chaos": "6s", "ops": writes, "plan": lies})
 assert loss.violation.oracle == "leader completeness"
 """,
     FROZEN,
+    FETCHED,
 ]
 ONE_JOB = """
 jobs = { clients = 2, colocated = 0, reliable = true }
@@ -77,6 +78,7 @@ def outcomes(finished, *kinds):
         (2, ("[1, 2]", "[1]"), ('client = 1, at = "5s"', 'client = 2, at = "5s"')),
         (3, ("leader completeness", "one vote"), None),
         (4, ("[1, 2]", "[1]"), ('for = "12s"', 'for = "2s"')),
+        (5, ("[4, 9]", "[4]"), ('invisibility = "5s"', 'invisibility = "7s"')),
     ],
 )
 def test_incident_holds_and_fails_if_it_is_wrong(number, wrong_expectation, other_incident):

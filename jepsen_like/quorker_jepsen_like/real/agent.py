@@ -2,29 +2,30 @@
 
 The calls so share the session, the connection and the fate of that process, as in the simulator.
 For each call, the runner connects to a Unix socket in a private directory, and names a method of
-`Agent`. The process answers with any number of notes, and then with the result.
+`Agent`. The process answers with any number of notes, and then with the result, in msgpack.
 """
 
 from __future__ import annotations
 
 import math
-import pickle
 import socket
 from collections.abc import AsyncGenerator, Callable
 from contextlib import asynccontextmanager, suppress
+from dataclasses import astuple
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import trio
 
 from quorker.client.lock_requests import Hold, LockRequest, hold_lock
 from quorker.errors import LockTimeout
-from quorker_core.errors import NotApplied, QuorkerError, Unknown
-from quorker_core.jobs.commands.catalogue import Command
-from quorker_core.packing import Decoded
+from quorker_core.errors import NotApplied, QuorkerError, Rejected, Unknown
+from quorker_core.jobs.commands.catalogue import Command, decode, encode
+from quorker_core.packing import Decoded, packb, unpackb
 from quorker_core.session_terms import Resolve
 from quorker_sim.cases.case import Op
+from quorker_sim.cases.data import Table, from_table
 from quorker_sim.clients.job_requests import STRANGE
 from quorker_sim.real.fetches import hold_fetch
 from quorker_transport.connection import Connection, Consistency, QueryResult
@@ -32,6 +33,22 @@ from quorker_transport.hangfire_api.transaction import LeasedJob
 from quorker_transport.lease_watch import why_lost
 
 Releases: TypeAlias = dict[int, Callable[[], None]]
+ERRORS: Final = {kind.__name__: kind for kind in (NotApplied, Unknown, Rejected, QuorkerError)}
+
+
+def _to_wire(error: Exception) -> list[str]:
+    """Return the name of the class that says the error's outcome, and its arguments."""
+    if isinstance(error, Rejected):
+        return [Rejected.__name__, error.reason, error.detail]
+    known = ([name, str(error)] for name, kind in ERRORS.items() if isinstance(error, kind))
+    return next(known, ["", repr(error)])
+
+
+def error_from(wire: list[str]) -> QuorkerError:
+    name, *arguments = wire
+    if not name:
+        raise RuntimeError(f"a client has failed with {arguments[0]}")
+    return ERRORS[name](*arguments)
 
 
 class Agent:
@@ -41,14 +58,14 @@ class Agent:
     def __init__(self, connection: Connection, locks: Releases, note: Callable[..., None]) -> None:
         self._connection, self._locks, self._note = connection, locks, note
 
-    async def submit(self, command: Command | int, seconds: float | None) -> Decoded:
-        command = STRANGE[command] if isinstance(command, int) else command
+    async def submit(self, wire: Decoded, seconds: float | None) -> Decoded:
+        command = STRANGE[wire] if isinstance(wire, int) else decode(wire)
         return await self._connection.submit(command, timeout=seconds)
 
-    async def query(self, name: str, arguments: dict[str, Any], consistency: Consistency) -> QueryResult:
-        return await self._connection.query(name, arguments, consistency=consistency)
+    async def query(self, name: str, arguments: dict[str, Any], consistency: Consistency) -> Decoded:
+        return astuple(await self._connection.query(name, arguments, consistency=consistency))
 
-    async def lock(self, request: LockRequest) -> bool:
+    async def lock(self, resource: str, wait_seconds: float) -> bool:
         """Hold a lock until `unlock`. Return whether it lasted so long."""
 
         def on_granted(_: object) -> None:
@@ -57,7 +74,7 @@ class Agent:
             resolve(held.token, None)
             self._note("on_lock", held.token)
             if not why_lost(self._connection, held):
-                self._note("on_held", f"lock {request.resource}", held.token)
+                self._note("on_held", f"lock {resource}", held.token)
 
         def release() -> None:
             if reason := why_lost(self._connection, hold.granted.result()):
@@ -66,7 +83,7 @@ class Agent:
             hold.release.set()
 
         resolve = self.begin_call("lock", "AcquireLock")
-        hold = Hold(request, lambda _: self._note("on_left", "stopped"))
+        hold = Hold(LockRequest(resource, 0, wait_seconds), lambda _: self._note("on_left", "stopped"))
         hold.granted.add_done_callback(on_granted)
         try:
             return not (await hold_lock(self._connection, hold) or hold.why_lost)
@@ -79,12 +96,12 @@ class Agent:
         if release := self._locks.pop(token, None):
             release()
 
-    async def fetch(self, op: Op, work_ms: int) -> None:
-        await hold_fetch(self._connection, op, work_ms, self)
+    async def fetch(self, op: Table, work_ms: int) -> None:
+        await hold_fetch(self._connection, from_table(Op, op, "fetch"), work_ms, self)
 
     def begin_call(self, kind: str, request: str) -> Resolve:
         self._note("on_call", kind)
-        return partial(self._note, "on_answer")
+        return lambda value, error: self._note("on_answer", value, error and _to_wire(error))
 
     def on_fetch_held(self, op: Op, job: LeasedJob) -> None:
         self._note("on_held", job.job_id, job.token)
@@ -114,7 +131,7 @@ async def _serve(connection: Connection, locks: Releases, stream: trio.SocketStr
             try:
                 sender.send_nowait(("return", await getattr(agent, name)(*arguments)))
             except Exception as error:  # noqa: BLE001  # The runner raises it.
-                sender.send_nowait(("raise", error))
+                sender.send_nowait(("raise", _to_wire(error)))
 
     async with trio.open_nursery() as nursery:
         with suppress(EOFError, trio.BrokenResourceError):
@@ -131,12 +148,12 @@ class RemoteAgent:
 
     async def submit(self, command: Command, *, timeout: float | None = None) -> Decoded:
         for position, each in enumerate(STRANGE):
-            if each is command:  # It cannot be pickled.
+            if each is command:  # It may be malformed, so it is sent as its position.
                 return await self.call("submit", position, timeout)
-        return await self.call("submit", command, timeout)
+        return await self.call("submit", encode(command), timeout)
 
     async def query(self, name: str, arguments: dict[str, Any], *, consistency: Consistency) -> QueryResult:
-        return await self.call("query", name, arguments, consistency)
+        return QueryResult(*await self.call("query", name, arguments, consistency))
 
     async def call(self, *request: object, watcher: object = None) -> Any:
         try:
@@ -151,13 +168,13 @@ class RemoteAgent:
                     if name == "return":
                         return values[0]
                     if name == "raise":
-                        raise values[0]
+                        raise error_from(values[0])
                     getattr(watcher, name)(*values)
         raise Unknown("the client has ended")
 
 
 async def _send(stream: trio.SocketStream, message: object) -> None:
-    data = pickle.dumps(message)
+    data = packb(message)
     await stream.send_all(len(data).to_bytes(4) + data)
 
 
@@ -170,4 +187,4 @@ async def _receive(stream: trio.SocketStream) -> Any:
             data += more
         return data
 
-    return pickle.loads(await read(int.from_bytes(await read(4))))
+    return unpackb(await read(int.from_bytes(await read(4))), strict_map_key=False)

@@ -149,13 +149,9 @@ class ScenarioPlan:
     def _trouble_of(self, client: int) -> str:
         if client in self._workers:
             return self._workers[client].trouble
-        return (
-            "down"
-            if client not in self.cluster.running
-            else "frozen"
-            if client in self.cluster.paused
-            else ""
-        )
+        if client not in self.cluster.running:
+            return "down"
+        return "frozen" if client in self.cluster.paused else ""
 
     @cached_property
     def nemesis(self) -> RealNemesis:

@@ -11,18 +11,18 @@ from typing import cast
 
 import trio
 
-from quorker.client.lock_requests import LockRequest
 from quorker.demo.ledger import Ending, Execution
-from quorker_core.errors import OperationError, QuorkerError, Rejected
+from quorker_core.errors import OperationError, Rejected
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.packing import Decoded
 from quorker_core.session_terms import Resolve
-from quorker_jepsen_like.real.agent import RemoteAgent
+from quorker_jepsen_like.real.agent import RemoteAgent, error_from
 from quorker_jepsen_like.real.clients import DEFINITE_SECONDS, CallLog, ScenarioClient
 from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.requests import FullWorkload
 from quorker_sim.cases.case import Case, JobsKnobs, Op, OpKind
+from quorker_sim.cases.data import to_table
 from quorker_sim.clients.requests import counter_of
 from quorker_sim.clients.scripts import CREATE, enqueueing
 from quorker_sim.framework.linearizability.histories import HistoryLine, LineKind
@@ -47,7 +47,8 @@ class LeaseWatcher:
     def on_call(self, kind: str) -> None:
         self._kind, self._resolve = kind, self._record.begin(kind)
 
-    def on_answer(self, value: Decoded, error: QuorkerError | None) -> None:
+    def on_answer(self, value: Decoded, failure: list[str] | None) -> None:
+        error = error_from(failure) if failure else None
         self._resolve(value, error)
         if isinstance(error, Rejected) and self._held:
             self._record.tell(f"The store refuses the `{self._kind}` of client {self._client}.")
@@ -161,14 +162,16 @@ class ScriptedWorkload(FullWorkload):
         ms = self._pace.ms
         scaled = replace(op, wait_for_ms=ms(op.wait_for_ms), work_ms=ms(op.work_ms))
         with self._watching(op) as watcher:
-            await self._agents[op.node].call("fetch", scaled, ms(self._knobs.work_ms), watcher=watcher)
+            await self._agents[op.node].call(
+                "fetch", to_table(scaled), ms(self._knobs.work_ms), watcher=watcher
+            )
 
     async def _lock(self, op: Op, client: ScenarioClient, connection: Connection) -> None:
         """Hold a lock. The runner orders the release, so that the history has it in time. A lock
         that may have been lost counts as never released."""
         agent, key, lines = self._agents[op.node], f"resource {op.resource}", self.record.lines
         wait_ms = op.wait_for_ms or (op.hold_ms if op.wait else 0)
-        request = LockRequest(key, 0, self._pace.seconds(wait_ms * MS))
+        wait_seconds = self._pace.seconds(wait_ms * MS)
         acquire, release = (partial(HistoryLine, self.record.number(), key=key) for _ in range(2))
         unconfirmed: list[HistoryLine] = []
 
@@ -188,7 +191,7 @@ class ScriptedWorkload(FullWorkload):
         async with trio.open_nursery() as nursery:
             with self._watching(op) as watcher, suppress(OperationError):
                 watcher.on_lock = on_lock
-                if await agent.call("lock", request, watcher=watcher):
+                if await agent.call("lock", key, wait_seconds, watcher=watcher):
                     lines.append(release(LineKind.OK, "release", True))
                     unconfirmed.clear()
             nursery.cancel_scope.cancel()

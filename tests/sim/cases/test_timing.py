@@ -81,3 +81,18 @@ def test_members_of_the_real_stack_get_the_election_timeout_and_the_lease(monkey
     jobs = {"clients": 1, "ttl": "7s"}
     run({"timing": "default", "real": True, "voters": 1, "jobs": jobs, "raft": {"election": "1.5s"}}).check()
     assert {(each.election_ms, each.session_ttl_ms) for each in timings} == {(1_500, 7_000)}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", range(2))
+def test_clients_follow_the_leader_and_outwait_an_outage_as_an_app_does(seed):
+    plan = [
+        {"kind": "isolate", "target": "follower", "at": "2.5s", "for": "2s"},
+        {"kind": "power-cut", "at": "5s", "for": "5s"},
+    ]
+    ops = [{"kind": "enqueue", "node": node, "at": "3s"} for node in (1, 2, 3)]
+    ops.append({"kind": "read-linear", "node": 1, "at": "5.5s"})
+    table = {"real": True, "timing": "fast", "chaos": "10s", "jobs": {"colocated": 0}}
+    found = run(table | {"plan": plan, "ops": ops}, seed).check()
+    assert found.longest_wait_ms("enqueue") < 100
+    assert {call["outcome"] for call in found.calls()} == {"ok"}

@@ -91,3 +91,13 @@ def test_timeline_widget_embeds_all_events_of_the_run_in_one_iframe(widgets, cra
     frame = widgets.Timeline(crash)._repr_html_()
     assert frame.count("<") == 2
     assert len(read_story(html.unescape(frame).encode()).events) == len(crash.events)
+
+
+def test_controls_of_the_real_stack_offer_what_a_real_cluster_accepts(widgets):
+    plan = [{"kind": "pause", "at": "100ms", "for": "100ms"}]
+    real = run({"real": True, "timing": "default", "voters": 1, "jobs": {"clients": 1}, "plan": plan})
+    told, drawn = [], SimpleNamespace(png=lambda: b"picture")
+    widgets.explore(real, lambda shown: told.append(shown.tell()) or drawn, election_ms=2_000, lease_ms=5_000)
+    assert "election timeout of 2 s and a lease of 5 s" in told[0]
+    with pytest.raises(InvalidInput, match="from 5000"):
+        widgets.explore(real, lease_ms=4_000)

@@ -44,6 +44,8 @@ def opening_of(case: Case, seed: int) -> Opening:
     if not found.table("role") or not found.leaders():
         return ANY_OPENING
     first = found.leaders()[0]
-    at_ns = min([int(first["at_ms"] * MS), *(each.at_ns for each in (*case.plan, *case.ops))])
+    at_ns = min(
+        [int(first["at_ms"] * MS), *(each.at_ns for each in case.plan), *(op.at_ns for op in case.ops)]
+    )
     leases = sorted(found.leases(), key=lambda each: each["token"])
     return Opening(first["member"], at_ns, tuple(dict.fromkeys(each["client"] for each in leases)))

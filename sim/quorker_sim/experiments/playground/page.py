@@ -101,7 +101,7 @@ class PlaygroundPage:
         self.setup, self.playground, self._scenario = setup, playground, scenario
         playground.work_max = WORK_MAX
         self.guide, self.is_guided = None, False
-        self._notes: list[str] = []
+        self._notes = []
         self._sessions += 1
         self._reached_ms = playground.end_ms if scenario else 0
         self._owed_ms = 0.0

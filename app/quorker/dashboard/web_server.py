@@ -12,8 +12,8 @@ from __future__ import annotations
 import inspect
 import logging
 import math
-from collections.abc import Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Generator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import Any, Final
 
@@ -37,7 +37,7 @@ GRACE_SECONDS: Final = 0.5
 # request.
 IDLE_SECONDS: Final = 5.0
 STALL_SECONDS: Final = 60.0  # A client must take each part of a response within this time.
-WAITING_MAX: Final = 512  # Beyond this number of idle and stalled connections, the oldest is closed.
+WAITING_MAX: Final = 512  # Beyond this number of idle and stalled connections, an old one is closed.
 _HYPERCORN: Final[Any] = hypercorn.trio  # Its handler of one connection is undocumented.
 
 
@@ -96,7 +96,10 @@ class WebServer:
     def _make_room(self) -> None:
         waiting = [each for each in self._open if each.scope.deadline < math.inf]
         if len(waiting) > WAITING_MAX:
-            oldest = min(waiting, key=lambda each: each.scope.deadline)
+            # Take from the larger group, so that idle connections push out no slow download.
+            downloads = [each for each in waiting if each.is_sending]
+            others = [each for each in waiting if not each.is_sending]
+            oldest = min(max(downloads, others, key=len), key=lambda each: each.scope.deadline)
             self._open.remove(oldest)
             oldest.scope.cancel()
 
@@ -113,27 +116,47 @@ class _HttpConnection:
 
     def __init__(self, site: ASGIApp, requests: SideWork, sends: SideWork) -> None:
         self.scope = trio.move_on_at(trio.current_time() + STALL_SECONDS)
+        self.is_sending = False
         self._site = site
         self._requests = requests
         self._sends = sends
         self._working = 0
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        has_more_body = True
+
+        async def receive_counted() -> Message:
+            nonlocal has_more_body
+            if not has_more_body:  # The site only watches for a disconnect.
+                return await receive()
+            with self._waiting_for_client():
+                message = await receive()
+            has_more_body = message.get("more_body", False)
+            return message
+
         self._count_working(1)
         with self._requests, suppress(ClientDisconnect):
-            await self._site(scope, receive, partial(self._send, send))
+            await self._site(scope, receive_counted, partial(self._send, send))
         self._count_working(-1)
 
     async def _send(self, send: Send, message: Message) -> None:
-        self._count_working(-1)
-        try:
+        with self._waiting_for_client():
             with self._sends:
-                return await send(message)
+                self.is_sending = True
+                await send(message)
+                self.is_sending = False
+                return
             self.scope.cancel()
             await trio.lowlevel.checkpoint()  # The site must not take the message for sent.
+
+    @contextmanager
+    def _waiting_for_client(self) -> Generator[None]:
+        self._count_working(-1)
+        try:
+            yield
         finally:
             self._count_working(1)
 
     def _count_working(self, change: int) -> None:
         self._working += change
-        self.scope.relative_deadline = math.inf if self._working else STALL_SECONDS
+        self.scope.relative_deadline = math.inf if self._working > 0 else STALL_SECONDS

@@ -5,7 +5,8 @@ from functools import partial
 
 import pytest
 import trio
-from starlette.responses import PlainTextResponse
+from starlette.requests import Request
+from starlette.responses import PlainTextResponse, StreamingResponse
 
 from quorker.dashboard import web_server
 from quorker_jepsen_like.waiting import wait_until
@@ -29,9 +30,20 @@ class Site:
         elif scope["path"] == "/large":
             self.begun.set()
             response = PlainTextResponse(bytes(32 << 20))
+        elif scope["path"] == "/form":
+            self.begun.set()
+            await Request(scope, receive).body()
+        elif scope["path"] == "/events":
+            response = StreamingResponse(self._events())
         elif scope["path"] == "/bug":
             raise KeyError(scope["query_string"])
         await response(scope, receive, send)
+
+    async def _events(self):
+        self.begun.set()
+        await self.may_end.wait()
+        self.ended.set()
+        yield "event"
 
     @asynccontextmanager
     async def request(self, data):
@@ -116,6 +128,34 @@ async def test_oldest_waiting_connection_makes_room(monkeypatch):
             assert await silent.receive_some() == b""
         site.may_end.set()
         assert (await working.receive_some()).startswith(b"HTTP/1.1 200")
+
+
+async def test_stalled_body_makes_room_but_a_stream_of_events_does_not(monkeypatch):
+    monkeypatch.setattr(web_server, "WAITING_MAX", 1)
+    async with serving() as site, site.request(http1("GET /events")):
+        await site.begun.wait()
+        site.begun = trio.Event()
+        async with site.request(b"POST /form HTTP/1.1\r\nHost: a\r\nContent-Length: 9\r\n\r\n") as stalled:
+            await site.begun.wait()
+            assert await site.status_of("/") == 200
+            async for data in stalled:
+                assert not data.startswith(b"HTTP/1.1 200")
+        site.may_end.set()
+        await site.ended.wait()
+
+
+async def test_idle_connections_do_not_push_out_a_slow_download(monkeypatch):
+    monkeypatch.setattr(web_server, "WAITING_MAX", 2)
+    async with serving() as site, site.request(http1("GET /large")) as download:
+        received = 0
+        while received < 1000:
+            received += len(await download.receive_some())
+        async with await site.dial():
+            assert await site.status_of("/") == 200
+        while received < 32 << 20:
+            data = await download.receive_some()
+            assert data
+            received += len(data)
 
 
 async def test_unknown_version_of_hypercorn_is_restarted_on_the_same_port(monkeypatch, caplog):

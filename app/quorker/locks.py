@@ -124,7 +124,8 @@ class Lock:
             return hold.why_lost or gateway.why_lost(name, held)
 
         def release(failure: BaseException | None) -> Operation[str]:
-            hold.has_failed = failure is not None
+            # After other errors, wait for the reply, or an exit would leave a lock with a ttl held.
+            hold.is_interrupted = not isinstance(failure, Exception | SystemExit | None)
             gateway.run_there(hold.release.set)
             try:
                 return str((yield holding))

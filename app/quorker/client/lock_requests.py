@@ -58,7 +58,7 @@ class Hold:
         self.request = request
         self.granted: Future[GrantedLock] = Future()
         self.release = trio.Event()
-        self.has_failed = False  # whether the block has ended with an error, such as Ctrl-C
+        self.is_interrupted = False  # whether Ctrl-C or a cancellation has ended the block
         self._on_lost = on_lost
         self.why_lost = ""
 
@@ -105,7 +105,7 @@ async def hold_lock(connection: Connection, hold: Hold) -> str:
     except trio.Cancelled:
         await release_lock(connection, resource, held.token, CLEAN_UP_SECONDS)
         raise
-    seconds = CLEAN_UP_SECONDS if hold.has_failed else JOIN_SECONDS
+    seconds = CLEAN_UP_SECONDS if hold.is_interrupted else JOIN_SECONDS
     return await release_lock(connection, resource, held.token, seconds)
 
 

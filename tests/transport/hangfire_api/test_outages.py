@@ -265,6 +265,21 @@ async def test_ctrl_c_in_a_lock_of_the_app_does_not_wait_for_the_cluster(autojum
         assert (world.took, world.held) == (pytest.approx(1), 0)
 
 
+@pytest.mark.parametrize("error", [ValueError, SystemExit])
+async def test_failed_block_releases_its_lock_before_the_program_can_exit(autojump_clock, error):
+    async def fail():
+        with suppress(error):
+            async with stack:
+                raise error
+        assert not world.held
+
+    app, stack = App("test"), AsyncExitStack()
+    async with one_job() as world, attach(app, world.client, WorkerSettings(0, None)):
+        await stack.enter_async_context(app.lock("a", ttl=3600))
+        async with trio.open_nursery() as nursery, world.outage(Mood.REFUSE, 5):
+            nursery.start_soon(fail)
+
+
 async def test_observer_cannot_fetch(autojump_clock):
     async with one_job() as world, open_client(world.members.addresses, observer=True) as observer:
         with pytest.raises(InvalidInput, match="only observes"):

@@ -68,7 +68,7 @@ async def send_and_leave(dial, streams, seed):
         resets, waits = draw.random() < 0.3, draw.random() < 0.5
         async with await dial() as stream:
             stream.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", resets, 0))
-            with suppress(trio.BrokenResourceError):
+            with suppress(trio.BrokenResourceError), trio.CancelScope() as patience:
                 await stream.send_all(data)
-                with trio.move_on_after(0.02 if waits else 0):
-                    await stream.receive_some()
+                patience.relative_deadline = 0.02 if waits else 0
+                await stream.receive_some()

@@ -7,12 +7,12 @@ can get the lease, even if it is cut off from the cluster.
 
 from __future__ import annotations
 
-import inspect
 import math
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias, cast
 
 from quorker_core.session_terms import LEASE_SHARE
+from quorker_core.signatures import signature_of
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.connection import Connection
 
@@ -69,10 +69,10 @@ def why_over(held: GrantedLease) -> str:
 def call_on_lost(on_lost: OnLost, reason: str) -> None:
     """Call the user's function, and pass the reason unless the function takes no argument."""
     try:
-        inspect.signature(on_lost, follow_wrapped=False).bind()  # A decorator may need the reason.
+        signature_of(on_lost, follow_wrapped=False).bind()  # A decorator may need the reason.
         takes_reason = any(
             each.kind not in (each.KEYWORD_ONLY, each.VAR_KEYWORD)
-            for each in inspect.signature(on_lost).parameters.values()
+            for each in signature_of(on_lost).parameters.values()
         )
     except (TypeError, ValueError):  # It needs an argument, or is built in and has no signature.
         takes_reason = True

@@ -9,7 +9,6 @@ no lifespan events.
 
 from __future__ import annotations
 
-import inspect
 import logging
 import math
 from collections.abc import Generator, Sequence
@@ -23,6 +22,7 @@ from hypercorn.config import Config
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
+from quorker_core.signatures import signature_of
 from quorker_transport.assumptions import assumption
 from quorker_transport.descriptors import PatientListener
 from quorker_transport.network.sockets import keep_from_children
@@ -43,7 +43,7 @@ _HYPERCORN: Final[Any] = hypercorn.trio  # Its handler of one connection is undo
 
 @assumption("Hypercorn's TCPServer", otherwise="a bad request can interrupt the dashboard for all its users")
 def _can_serve_one_connection() -> bool:
-    parameters = [*inspect.signature(_HYPERCORN.tcp_server.TCPServer).parameters]
+    parameters = [*signature_of(_HYPERCORN.tcp_server.TCPServer).parameters]
     is_terminated = _HYPERCORN.worker_context.WorkerContext(None).terminated.is_set()
     _HYPERCORN.wrap_app(None, 0, "asgi")
     return parameters == ["app", "config", "context", "state", "stream"] and not is_terminated
@@ -99,7 +99,8 @@ class WebServer:
             # Take from the larger group, so that idle connections push out no slow download.
             downloads = [each for each in waiting if each.is_sending]
             others = [each for each in waiting if not each.is_sending]
-            oldest = min(max(downloads, others, key=len), key=lambda each: each.scope.deadline)
+            larger = max(downloads, others, key=len)
+            oldest = min(larger, key=lambda each: each.scope.deadline)
             self._open.remove(oldest)
             oldest.scope.cancel()
 

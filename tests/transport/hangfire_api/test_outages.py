@@ -78,6 +78,15 @@ async def one_job(timeout=TIMEOUT):
         yield world
 
 
+async def leave(stack, end):
+    with trio.CancelScope() as scope, suppress(KeyboardInterrupt):
+        async with stack:
+            if end == "interrupt":
+                raise KeyboardInterrupt
+            if end == "cancel":
+                scope.cancel()
+
+
 @every_outage
 @pytest.mark.parametrize("take", [World.fetch, World.lock])
 async def test_request_that_times_out_has_an_honest_error_and_leaves_nothing(autojump_clock, mood, take):
@@ -131,12 +140,7 @@ async def test_nested_blocks_share_one_wait_and_give_everything_back(autojump_cl
         for held in [await world.fetch(), *[await world.lock(name) for name in "abc"]]:
             await stack.enter_async_context(held)
         async with world.outage(mood, 40):
-            with trio.CancelScope() as scope, suppress(KeyboardInterrupt):
-                async with stack:
-                    if end == "interrupt":
-                        raise KeyboardInterrupt
-                    if end == "cancel":
-                        scope.cancel()
+            await leave(stack, end)
         assert world.took == pytest.approx(seconds, abs=0.1)
         assert (world.held, world.has_job) == (0, True)
         await (await world.lock()).release()
@@ -168,11 +172,14 @@ async def test_requeue_that_raises_not_applied_has_no_effect(autojump_clock):
 async def test_acknowledgement_without_a_reply_is_no_loss_and_can_be_repeated(
     autojump_clock, patience, in_transaction
 ):
+    async def acknowledge():
+        with trio.move_on_after(patience), suppress(Unknown):
+            await (world.commit(fetched) if in_transaction else fetched.remove_from_queue())
+
     async with one_job() as world, await world.fetch() as fetched:
         async with fetched.renewing() as lease:
             async with world.outage(Mood.MUTE, 0.1):
-                with trio.move_on_after(patience), suppress(Unknown):
-                    await (world.commit(fetched) if in_transaction else fetched.remove_from_queue())
+                await acknowledge()
             await trio.sleep(11)
             assert not lease.is_lost
             assert [await fetched.remove_from_queue() for _ in range(2)] == [True, False]
@@ -259,9 +266,7 @@ async def test_ctrl_c_in_a_lock_of_the_app_does_not_wait_for_the_cluster(autojum
     async with one_job() as world, attach(app, world.client, WorkerSettings(0, None)):
         await stack.enter_async_context(app.lock("a"))
         async with world.outage(Mood.DEAF):
-            with suppress(KeyboardInterrupt):
-                async with stack:
-                    raise KeyboardInterrupt
+            await leave(stack, "interrupt")
         assert (world.took, world.held) == (pytest.approx(1), 0)
 
 

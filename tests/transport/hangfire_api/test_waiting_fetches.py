@@ -117,12 +117,13 @@ async def test_all_waiting_fetches_learn_that_no_member_answers(autojump_clock):
         virtual_members(1) as (members, _),
         open_client(members.addresses, default_timeout=2) as client,
     ):
-        with trio.fail_after(6):
-            async with trio.open_nursery() as nursery:
-                for n in range(30):
-                    nursery.start_soon(fetch_in_vain, client, f"q{n % 5}", "no member answered")
-                await trio.sleep(1)
-                members.all[0].mood = Mood.DEAF
+        async with trio.open_nursery() as nursery:
+            nursery.cancel_scope.relative_deadline = 6
+            for n in range(30):
+                nursery.start_soon(fetch_in_vain, client, f"q{n % 5}", "no member answered")
+            await trio.sleep(1)
+            members.all[0].mood = Mood.DEAF
+        assert not nursery.cancel_scope.cancel_called
 
 
 @pytest.mark.slow

@@ -42,7 +42,7 @@ class ScriptedFetch:
 
     def _ask(self) -> None:
         client = self._client
-        if not self._op.wait_for_ms or has_waiting(client.oracles.current_store(), [OFFERED]):
+        if not self._op.wait_for_ms or has_waiting(client.oracles.current_store(), (OFFERED,)):
             client.submit(c.FetchNext((OFFERED,)), self._op.patience_ms, self._on_fetched)
         else:
             self._on_fetched(None, None)

@@ -393,7 +393,7 @@ SESSIONS: Final = (
     bug("repeats-apply-again", "A command that comes again is applied again.",
         before(KernelStore, "_answer", lambda store, session_id, seq, _:
             session_id in store.sessions and store.sessions[session_id].replies.pop(seq, None)),
-        oracles=APPLIED_ONCE, case=cases.busy, known="summitdb 5, ra 145; counters that drift in Hangfire"),
+        oracles=(*APPLIED_ONCE, *MODEL), case=cases.busy, known="summitdb 5, ra 145; counters that drift in Hangfire"),
     bug("replies-are-not-in-snapshots", "Snapshots hold no replies, so a repeated command applies again.",
         when_restored(_forget_replies),
         oracles=DIFFERENT, case=cases.busy, known="openraft 2096, svix 1321"),

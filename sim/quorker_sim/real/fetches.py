@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext, suppress
+from contextlib import ExitStack, nullcontext, suppress
 from typing import Protocol
 
 import trio
@@ -61,11 +61,9 @@ async def _work(job: LeasedJob, op: Op, work_ms: int, watcher: FetchWatcher) -> 
     try:
         async with job.renewing(on_lost=lambda _: stop.cancel()) if op.renew else nullcontext():
             watcher.on_fetch_held(op, job)
-            try:
-                with stop:
-                    await trio.sleep(work_ms / 1000)
-            finally:
-                watcher.on_fetch_left(job, is_lost=stop.cancel_called)
+            with ExitStack() as ending, stop:
+                ending.callback(lambda: watcher.on_fetch_left(job, is_lost=stop.cancel_called))
+                await trio.sleep(work_ms / 1000)
     except (LeaseLost, OperationError):
         return False
     return True

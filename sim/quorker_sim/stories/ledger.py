@@ -176,7 +176,7 @@ class Ledger:
                 continue
             reply = replies[session, seq].pop()
             if isinstance(command, c.OpenSession) and not reply[0]:
-                self.sessions[reply[1]] = command
+                self.sessions[int(reply[1])] = command
             elif not session:
                 continue
             first = self._replies.get((session, seq))
@@ -195,7 +195,7 @@ class Ledger:
 
     def _reports_in(self, answered: Answered) -> Iterator[tuple[int, str, str]]:
         _, command, value, refusal = answered
-        refusal = refusal or ("lease_lost" if value is False else "")
+        refusal = refusal or ("lease_lost" if answered.value is False else "")
         match command:
             case c.CompleteJobs():
                 for each in command.tokens:

@@ -66,7 +66,7 @@ const LOOK = `
   const unseen = new Set(story.arrows.filter(({ from, to }) => !view.lanes[from] || !view.lanes[to]).flatMap(({ sent, arrival }) => [sent, arrival]));
   for (let event = first; event < last; event++) {
     const kind = story.kinds[story.events.kind[event]], sort = EVENT_CLASSES[looks.eventClass[story.events.kind[event]]];
-    if (sort.shape === "bar" || kind === "persist" || unseen.has(event)) continue;
+    if (sort.shape === "bar" || kind === "persist" || unseen.has(event) || !view.lanes[story.events.lane[event]]) continue;
     const x = xOfEvent(view, event), y = yOfEvent(view, looks, story, event);
     if (!near.some((right) => near.some((down) => painted.has(cellOf(x, y, right, down))))) missing.push(event + 1);
   }

@@ -262,7 +262,8 @@ def _with_calls(session: int, command: c.Command, reply: Reply) -> Iterator[Answ
 def commands_in(entry: Entry) -> Iterator[tuple[int, int, c.Command]]:
     """Yield each well-formed command of an entry, after its session and its sequence number."""
     with suppress(BadEntry):
-        for group in map(decode_group, decode_entry(batch_in(entry)).groups):
-            for seq, wire in decode_numbered(group.commands):
-                with suppress(BadCommand):
-                    yield group.session, seq, c.decode(wire)
+        groups = map(decode_group, decode_entry(batch_in(entry)).groups)
+        wires = ((group.session, *each) for group in groups for each in decode_numbered(group.commands))
+        for session, seq, wire in wires:
+            with suppress(BadCommand):
+                yield session, seq, c.decode(wire)

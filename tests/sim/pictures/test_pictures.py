@@ -140,10 +140,12 @@ def test_logs_of_a_long_run_begin_shortly_before_their_first_difference():
 @pytest.mark.sim_self_test
 def test_lease_shows_the_freeze_the_refused_token_and_the_accepted_result():
     shown = texts(ran("freeze").plot_lease())
-    story = ["worker 1", "lease expires", "release refused: lease lost", "the worker is frozen"]
+    story = ["worker 1", "lease expires", "the worker is frozen"]
     story += ["worker 2", "result accepted"]
     assert [text for text in shown if text in story] == story
     assert [text for text in shown if text.startswith("token")] == ["token 1", "token 2"]
+    # A reliable job reports nothing once it is stopped, but the jobs of this scenario do.
+    assert "result refused: lease lost" in texts(run("worker-frozen-past-its-lease").plot_lease())
 
 
 @pytest.mark.sim_self_test

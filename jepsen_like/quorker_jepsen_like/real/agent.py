@@ -163,14 +163,18 @@ class RemoteAgent:
         async with stream:
             with suppress(EOFError, trio.BrokenResourceError):
                 await _send(stream, request)
-                while True:
-                    name, *values = await _receive(stream)
-                    if name == "return":
-                        return values[0]
-                    if name == "raise":
-                        raise error_from(values[0])
-                    getattr(watcher, name)(*values)
+                return await _result(stream, watcher)
         raise Unknown("the client has ended")
+
+
+async def _result(stream: trio.SocketStream, watcher: object) -> Any:
+    while True:
+        name, *values = await _receive(stream)
+        if name == "return":
+            return values[0]
+        if name == "raise":
+            raise error_from(values[0])
+        getattr(watcher, name)(*values)
 
 
 async def _send(stream: trio.SocketStream, message: object) -> None:

@@ -169,6 +169,7 @@ async def test_scenario_of_the_manual_plays_and_every_error_of_a_file_shows(addr
     async with open_chromium() as page:
         await load(page, address)
         await choose_file(page, example)
+        await page.press("p")
         await page.wait_for("verdict.textContent.startsWith('All guarantees held')")
         assert "twins" in await text(page, "#notes")
         assert await accessibility_faults(page) == []

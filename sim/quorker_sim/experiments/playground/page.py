@@ -32,7 +32,8 @@ def _playable(text: str) -> Scenario:
         try:
             scenario = parse(tomllib.loads(checked_toml(text)) | {"real": False}, name=scenario.name)
         except InvalidInput as error:
-            raise InvalidInput(f"{NO_REAL_STACK}. The twins cannot run this file: {error}") from None
+            problem = str(error).partition(";")[0]  # Its remedy would be real = true.
+            raise InvalidInput(f"{NO_REAL_STACK}. The twins cannot run this file: {problem}") from None
         warn(f"{NO_REAL_STACK}. Here, simpler twins of the clients and workers run with the same timing.")
     if scenario.case.chaos_ns > SESSION_MS * MS:
         warn(f"The playground shows only the first {SESSION_MS // 1000} s of this scenario.")

@@ -21,6 +21,7 @@ from quorker_core.errors import InvalidInput, QuorkerError, Rejected
 from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_transport.clock import monotonic_ms
 from quorker_transport.lease_watch import WATCH_SECONDS, OnLost, why_over
+from quorker_transport.side_work import side_thread
 
 
 class HeldLock:
@@ -165,7 +166,7 @@ class LockWatch:
         self._held = held
         self._on_lost = on_lost
         self._ended = threading.Event()
-        self._thread = threading.Thread(target=self._watch, name="quorker-lock", daemon=True)
+        self._thread = side_thread("quorker-lock", self._watch)
         if on_lost is not None and held.until_ms:  # A lock of an in-memory store has no end in real time.
             self._thread.start()
 

@@ -1,4 +1,4 @@
-"""Finds the calls that start trio tasks, and raises an error in one of those tasks."""
+"""Finds the calls that start trio tasks and threads, and raises an error in one of those tasks."""
 
 import ast
 import re
@@ -14,11 +14,16 @@ import trio
 ROOT = Path(__file__).parents[2]
 SOURCE = (f"{ROOT}/app/", f"{ROOT}/transport/")
 STARTS = re.compile(r".*\.(start_soon|spawn_system_task)|(.*nursery|block|beside)\.start|self\._?start")
+NAME = r"(?:partial\(|lambda: )?(?:self\.)?([\w.]+)"
 is_subject = ContextVar("is_subject", default=True)
 
 
 class Injected(Exception):
     pass
+
+
+async def forever(*_):
+    await trio.sleep_forever()
 
 
 @cache
@@ -28,9 +33,20 @@ def sites_in(file):
     for call in ast.walk(ast.parse(path.read_text())):
         if isinstance(call, ast.Call) and call.args and STARTS.fullmatch(ast.unparse(call.func)):
             work = ast.unparse(call.args[-1 if ast.unparse(call.args[0]) == "keep_running" else 0])
-            name = re.match(r"(?:partial\(|lambda: )?(?:self\.)?([\w.]+)", work)[1]
+            name = re.match(NAME, work)[1]
             sites[call.lineno] = f"{path.parent.name}/{path.stem}: {name}"
     return sites
+
+
+def threads_in(path):
+    """Yield each call or subclass of a file that makes a thread, as "folder/module: function"."""
+    making = (
+        r"(?:\bThread\(.*?target=|\bTimer\(.*?, |start_thread_soon\(|class (?=\w+\((?:threading.)?Thread\)))"
+    )
+    text = path.read_text()
+    if "thread" in text:
+        for name in re.findall(making + NAME, re.sub(r"([(,])\n +", r"\1 ", text).replace("( ", "(")):
+            yield f"{path.parent.name}/{path.stem}: {name}"
 
 
 class Injector(trio.abc.Instrument):

@@ -10,8 +10,11 @@ as a connection, a query or a report. Its errors are logged, and the process goe
 from __future__ import annotations
 
 import logging
+import threading
+import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
 from traceback import walk_tb
 from typing import Final, cast
 
@@ -79,6 +82,23 @@ async def keep_running(what: str, work: Callable[[], Awaitable[object]]) -> None
             await work()
             return
         await trio.sleep(RESTART_SECONDS)
+
+
+def keep_running_sync(what: str, work: Callable[[], object]) -> None:
+    """Like `keep_running`, in a thread."""
+    side_work = SideWork(what)
+    while True:
+        with side_work:
+            work()
+            return
+        time.sleep(RESTART_SECONDS)
+
+
+def side_thread(name: str, work: Callable[[], object]) -> threading.Thread:
+    """Return a daemon thread, not yet started, that runs `work` again after each error."""
+    return threading.Thread(
+        target=partial(keep_running_sync, f"the thread {name}", work), name=name, daemon=True
+    )
 
 
 def cause_of(error: BaseException) -> str:

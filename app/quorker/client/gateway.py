@@ -35,6 +35,7 @@ from quorker_core.packing import Decoded, UserValue
 from quorker_transport.clock import wall_ms
 from quorker_transport.connection import Connection, Consistency
 from quorker_transport.lease_watch import why_lost
+from quorker_transport.side_work import SideWork
 
 if TYPE_CHECKING:  # Worker processes start sooner without these imports.
     from quorker_transport.client.coalescing import OnAnswer
@@ -329,6 +330,7 @@ class LoopGateway:
         self._nursery = nursery
         self._driver = driver
         self._direct = direct
+        self._explaining = SideWork("finding the cause of a failed call")
         self._unsent: dict[asyncio.AbstractEventLoop, list[tuple[_Call, asyncio.Future[object]]]] = {}
         # Only the event loop of the connection uses the next two attributes.
         self._running: set[_Call] = set()
@@ -482,7 +484,7 @@ class LoopGateway:
     async def _explain(
         self, driver: SessionDriver, call: _Call, command: Command, error: QuorkerError
     ) -> None:
-        with suppress(QuorkerError):
+        with self._explaining, suppress(QuorkerError):
             error = await driver.explain(command, error)
         self._finish(call, None, error)
 

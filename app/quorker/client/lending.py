@@ -48,6 +48,7 @@ from quorker_core.jobs.commands.catalogue import LendPlace, SetJobParameter
 from quorker_core.jobs.queries.rows import BorrowerRow
 from quorker_core.packing import Decoded
 from quorker_transport.connection import Consistency
+from quorker_transport.side_work import side_thread
 
 logger = logging.getLogger("quorker.worker")
 
@@ -245,7 +246,7 @@ def wait_blocking(gateway: Gateway, request: WaitFinished) -> Decoded:
     wait = _Wait(request, threading.current_thread(), send, partial(_at_once, time.sleep))
     lend = partial(copy_context().run, lambda: run_now(wait.lend(pause)))
     try:
-        threading.Thread(target=lend, name="quorker-lending", daemon=True).start()
+        side_thread("quorker-lending", lend).start()
         return gateway.request_blocking(request)
     finally:
         is_over.set()

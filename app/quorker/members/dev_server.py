@@ -13,7 +13,8 @@ import signal
 import subprocess
 import sys
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeAlias
 
@@ -23,6 +24,7 @@ from quorker.members.debugger import debugging_environment
 from quorker.members.local_members import LocalMembers, MemberNotStarted
 from quorker_core.raft.messages import NOBODY
 from quorker_transport.client.client import open_client
+from quorker_transport.side_work import cause_of, keep_running
 
 POLL_SECONDS: Final = 0.1
 CHECK_SECONDS: Final = 0.5
@@ -108,9 +110,14 @@ class DevServer:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._stop_on_signal, nursery.cancel_scope)
-                nursery.start_soon(self._follow)
-                nursery.start_soon(self._watch)
+                nursery.start_soon(
+                    keep_running, "showing the logs", partial(self._follow, nursery.cancel_scope)
+                )
+                nursery.start_soon(keep_running, "watching the files", self._watch)
                 await self._serve(nursery)
+        except Exception as error:
+            self._say(f"dev has stopped because of an error: {cause_of(error)}")
+            raise
         finally:
             await self._members.stop_all()
             self._show_logs()
@@ -138,7 +145,8 @@ class DevServer:
             if self._members.running and not has_greeted:
                 has_greeted = True
                 self._print_banner()
-                nursery.start_soon(self._show, tuple(self._members.addresses.values()), self._say)
+                show = partial(self._show, tuple(self._members.addresses.values()), self._say)
+                nursery.start_soon(keep_running, "the dashboard", show)
             await self._change.wait()
             changed, self._changed, self._change = self._changed, set(), trio.Event()
             self._say(f"dev: {', '.join(sorted(changed)[:FILES_NAMED])} changed")
@@ -187,14 +195,19 @@ class DevServer:
         self._say(f"n{node} | {self._members[node].ready_line.rstrip()}")
         return True
 
-    async def _follow(self) -> None:
-        while True:
-            self._show_logs()
-            for node in self._members.ended:
-                if node not in self._reported_exits:
-                    self._reported_exits.add(node)
-                    self._say(f"dev: node {node} stopped; it restarts with the next change")
-            await trio.sleep(POLL_SECONDS)
+    async def _follow(self, everything: trio.CancelScope) -> None:
+        with suppress(BrokenPipeError):  # as in `quorker dev | head`
+            while True:
+                self._show_logs()
+                self._show_exits()
+                await trio.sleep(POLL_SECONDS)
+        everything.cancel()
+
+    def _show_exits(self) -> None:
+        for node in self._members.ended:
+            if node not in self._reported_exits:
+                self._reported_exits.add(node)
+                self._say(f"dev: node {node} stopped; it restarts with the next change")
 
     def _show_logs(self) -> None:
         for node, line in self._members.new_lines():

@@ -36,6 +36,8 @@ from typing import Any, Final, NamedTuple, Protocol
 
 from django.db import OperationalError
 
+from quorker_transport.side_work import side_thread
+
 REMEDY: Final = "move the whole block into a sync task, or into one function for sync_to_async"
 _WORKER: Final = "the worker"  # stands for an unknown holder when the lease is about to end
 _UNKNOWN: Final = "another session"  # stands for an unknown holder that may need the loop
@@ -174,7 +176,7 @@ class _PostgresCalls(_Calls):
     def __enter__(self) -> None:
         if not self._is_watched:  # The async ORM creates a connection on the loop, but never uses it.
             self._is_watched = True
-            threading.Thread(target=self._watch, name="quorker-lock-waits", daemon=True).start()
+            side_thread("quorker-lock-waits", self._watch).start()
 
     def _end(self, error: BaseException | None) -> str:
         with self._cancelling:

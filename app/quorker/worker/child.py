@@ -129,7 +129,7 @@ class WorkerPipe:
     def start(self) -> None:
         # The stack is not a frame, but the worker kills this process after it has asked for it.
         faulthandler.register(STACK_SIGNAL, self._write_fd, all_threads=False)
-        self.reader = threading.Thread(target=self._read_until_closed, name="quorker-pipe", daemon=True)
+        self.reader = threading.Thread(target=self._read_or_exit, name="quorker-pipe", daemon=True)
         self.reader.start()
         self.send("ready")
 
@@ -209,6 +209,15 @@ class WorkerPipe:
         if is_read:
             self.send("log", logger, record)
         return is_read
+
+    def _read_or_exit(self) -> None:
+        """Without this thread, a job would get no answers, and would outlive its worker."""
+        try:
+            self._read_until_closed()
+        except Exception as error:  # noqa: BLE001  # The log is no option, because it may use the pipe.
+            with suppress(OSError):
+                os.write(2, f"a worker process has stopped because of an error: {error!r}\n".encode())
+            die_with_descendants()
 
     def _read_until_closed(self) -> None:
         reader = PipeFrameReader()

@@ -48,6 +48,7 @@ from quorker_core.jobs.commands.catalogue import Command, decode
 from quorker_core.jobs.commands.new_job import JobGrant
 from quorker_core.packing import Decoded
 from quorker_transport.machine import this_machine
+from quorker_transport.side_work import SideWork
 from quorker_transport.threads import in_thread
 
 logger = logging.getLogger("quorker.worker")
@@ -391,14 +392,16 @@ class Child:
         """Let an idle process exit; kill it if it does not. Cannot be cancelled."""
         self._stop_answering()
         with trio.CancelScope(shield=True):
-            await self._to_child.aclose()
-            if await self._exit_code(DISMISS_SECONDS) is None:
+            with SideWork("waiting for a worker process to exit"):
+                await self._to_child.aclose()
+                if await self._exit_code(DISMISS_SECONDS) is not None:
+                    self._close_pipes()
+                    return
                 logger.warning(
                     "killing a worker process whose on_process_stop hooks and atexit handlers took over %g s",
                     DISMISS_SECONDS,
                 )
-                await self.kill()
-            self._close_pipes()
+            await self.kill()
 
     async def kill(self) -> None:
         """End the process and the programs that it has started now. Cannot be cancelled."""

@@ -16,6 +16,7 @@ from typing import Final
 
 from quorker.durable.step_calls import is_protected
 from quorker.errors import JobInterrupted
+from quorker_transport.side_work import side_thread
 
 INTERRUPT_SIGNAL: Final[int] = getattr(signal, "SIGRTMAX", getattr(signal, "SIGUSR2", 0) + 1) - 1
 """Tasks are unlikely to use this signal. It is SIGUSR2 on systems without real-time signals.
@@ -43,7 +44,7 @@ class Interrupts:
     def request(self, reason: str) -> None:
         """Interrupt the task as soon as possible. Any thread may call this."""
         self.reason = reason
-        threading.Thread(target=self._signal_until_raised, name="quorker-interrupt", daemon=True).start()
+        side_thread("quorker-interrupt", self._signal_until_raised).start()
 
     def _signal_until_raised(self) -> None:
         main = threading.main_thread().ident

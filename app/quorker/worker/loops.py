@@ -29,6 +29,7 @@ from quorker.runtime.loop_choice import host_loop
 from quorker.values.aliases import CoroutineOf, UserFunction
 from quorker.worker.stacks import stack_of_coroutine
 from quorker_core.errors import abridged
+from quorker_transport.side_work import SideWork, keep_running_sync
 from quorker_transport.threads import in_thread
 
 logger = logging.getLogger("quorker.worker")
@@ -155,6 +156,7 @@ class _Crossing:
         self._trio = trio.lowlevel.current_trio_token()
         self._to_start: list[_AsyncioCall] = []
         self._ended: list[_AsyncioCall] = []
+        self._sending = SideWork("passing jobs to the asyncio loop")
 
     # These methods run on trio.
 
@@ -174,10 +176,10 @@ class _Crossing:
     def _send_starts(self) -> None:
         calls, self._to_start = self._to_start, []
         self.calls.update(calls)
-        try:
+        with self._sending, suppress(RuntimeError):  # The loop may be closed.
             self.loop.call_soon_threadsafe(self._create_tasks, calls)
-        except RuntimeError:
-            self._wake(calls)
+            return
+        self._wake(calls)
 
     def _wake(self, calls: list[_AsyncioCall]) -> None:
         self.calls.difference_update(calls)
@@ -212,7 +214,7 @@ def _serve(loop: asyncio.AbstractEventLoop) -> None:
     with asyncio.Runner(loop_factory=lambda: loop) as runner:
         while True:
             try:
-                runner.get_loop().run_forever()
+                keep_running_sync("the asyncio loop of the jobs", runner.get_loop().run_forever)
                 # The runner would wait for the threads of `asyncio.to_thread`, which may never end.
                 return loop.set_default_executor(ThreadPoolExecutor())
             except (KeyboardInterrupt, SystemExit) as error:

@@ -36,6 +36,7 @@ from quorker_core.jobs.commands.bounds import BadCommand
 from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob
 from quorker_transport.client.session_driver import LEVEL_HINT
 from quorker_transport.clock import wall_ms
+from quorker_transport.side_work import side_thread
 from quorker_transport.threads import in_thread
 
 if TYPE_CHECKING:
@@ -197,7 +198,7 @@ class RelayThread(threading.Thread):
         if self._outbox.has_one_connection:
             self._warn("pool", "its engine has only one connection: use a database file, or app.testing()")
             return
-        threading.Thread(target=self._watch_for_hang, name="quorker-outbox-watch", daemon=True).start()
+        side_thread("quorker-outbox-watch", self._watch_for_hang).start()
         while not self.stopping.is_set():
             self._turn_began = time.monotonic()
             try:

@@ -1,15 +1,18 @@
 """An unexpected error in a task beside a member or a worker is logged, or ends it with its cause.
 
-The tables below must name each call that starts a task in `SOURCES`, and each other one that these
-tests come across. For a new task, decide whether going on without it could damage data or break a
-lease. If not, run it with `quorker_transport.side_work`.
+The tables below must name each call that starts a task in `SOURCES`, each other one that these
+tests come across, and each thread. For a new one, decide whether going on without it could damage
+data or break a lease. If not, run it with `quorker_transport.side_work`.
 """
 
 import asyncio
+import logging
 import os
 import sys
 import time
 from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock, Mock
 
 import httpx2
 import pytest
@@ -17,34 +20,67 @@ import trio
 import trio.testing
 import trustme
 
-from quorker import App
+from quorker import App, Retry
 from quorker.cli import node, worker
+from quorker.cli.dashboard import dashboard
+from quorker.cli.machine_node import run_machine
+from quorker.cli.options import ClientOptions
+from quorker.cli.serving import until_stopped
+from quorker.client.gateway import RunThere, SubmitEach, SubmitOne, wait_for
+from quorker.contrib.broker import reader, results
+from quorker.machines import StateMachine
+from quorker.members.dev_server import DevMembers, DevServer, polled_changes
 from quorker.members.loopback_addresses import free_addresses
+from quorker.runtime.environment import ClientSettings
 from quorker.telemetry.monitor import Monitor
-from quorker_core.errors import OperationError, QuorkerError
+from quorker.worker import backlog, pool
+from quorker_core.errors import OperationError, QuorkerError, Rejected
+from quorker_core.jobs.commands.catalogue import CompleteJob, KeepAlive
 from quorker_core.member.changes import Action, MemberChange
+from quorker_core.member.disk_trouble import DiskSpeed
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport import side_work
 from quorker_transport.client.client import open_client
+from quorker_transport.client.session_driver import SessionDriver
+from quorker_transport.directory.disk_thread import DiskThread
+from quorker_transport.member.log_writer import LogWriter
+from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.network.tls import TlsPaths
-from tests.support.task_sites import ROOT, Injector, is_subject, sites_in
+from tests.support.task_sites import (
+    ROOT,
+    SOURCE,
+    Injected,
+    Injector,
+    forever,
+    is_subject,
+    sites_in,
+    threads_in,
+)
 
 pytestmark = pytest.mark.slow
 
 SOURCES = (
     *(f"transport/quorker_transport/{each}/*.py" for each in ("member", "network", "directory", "history")),
     *(f"transport/quorker_transport/client/{each}.py" for each in ("client", "route")),
-    *(f"app/quorker/{each}/**/*.py" for each in ("worker", "telemetry", "dashboard")),
-    *(f"app/quorker/cli/{each}.py" for each in ("node", "machine_node", "worker", "serving")),
+    *(f"app/quorker/{each}/**/*.py" for each in ("worker", "telemetry", "dashboard", "contrib/broker")),
+    *(
+        f"app/quorker/cli/{each}.py"
+        for each in ("node", "machine_node", "worker", "serving", "dashboard", "local")
+    ),
+    *(f"app/quorker/{each}.py" for each in ("members/dev_server", "client/gateway")),
     *(f"app/quorker/{each}.py" for each in ("connection_context", "admin/declared_schedules")),
 )
 # Each task has the method of `Situation` in which it runs.
 GOES_ON = {
     "admin/declared_schedules: _until_answered": "starting_worker",
     "admin/declared_schedules: declare": "member",
+    "broker/keeper: keeper.run": "broker",
+    "broker/reader: _keep_subscribed": "broker",
     "cli/node: _serve_pages": "with_pages",
     "cli/worker: check": "starting_worker",
     "client/client: report_certificate": "worker_with_tls",
+    "client/client: _warn_if_it_fails": "with_early_client",
+    "client/gateway: _explain": "with_failed_call",
     "client/route: _attempt": "starting_worker",
     "dashboard/web_server: _close_when_cancelled": "with_pages",
     "dashboard/web_server: accept": "with_pages",
@@ -55,6 +91,9 @@ GOES_ON = {
     "member/start: node.job_history.repair": "member",
     "member/start: node.job_history.run": "member",
     "member/start: prepared.listener.serve": "with_client",
+    "members/dev_server: _follow": "dev",
+    "members/dev_server: _watch": "dev",
+    "members/dev_server: show": "dev",
     "network/listener: trio.serve_listeners": "with_client",
     "network/peers: _keep": "with_peer",
     "network/stream: _guarded_read": "with_client",
@@ -65,6 +104,8 @@ GOES_ON = {
     "telemetry/http_server: task": "with_pages",
     "telemetry/http_server: trio.serve_listeners": "with_pages",
     "telemetry/monitor: _take_over": "sharing_metrics",
+    "worker/async_hooks: _keep_asyncio_task": "with_hooks",
+    "worker/pool: child.dismiss": "with_idle_process",
     "worker/pool: pool.retire_idle": "worker",
     "worker/worker: job_logs.send_all": "worker",
     "worker/worker: sweep": "worker",
@@ -76,6 +117,10 @@ STOPS = {
     "directory/snapshots: _load": "joining",
     "directory/snapshots: _save": "with_large_jobs",
     "member/log_writer: _prepare_segment": "with_large_jobs",
+    "member/log_writer: _disk_thread.run": "with_busy_disk",
+    "member/log_writer: _seal_in_thread": "with_slow_disk",
+    "member/machine_service: _run": "machine",
+    "member/shared_member: standby.run": "standby",
     "member/start: _announce": "joining",
     "member/start: driver.run": "member",
     "member/start: driver.run_timer": "member",
@@ -86,52 +131,69 @@ STOPS = {
     # Without these, a worker would keep jobs that it does not run, or run jobs that it has lost.
     "client/client: _run_task": "worker",
     "client/gateway: _fail_calls_at_close": "worker",
+    "worker/async_hooks: _serve_on_trio": "with_hooks",
     "worker/grace: _watch": "with_deleted_job",
     "worker/loops: nursery.run": "worker",
+    "worker/pool: _finish_load": "with_slow_load",
     "worker/pool: _grow": "with_deleted_job",
     "worker/pool: watchdog.renew": "worker",
+    "worker/reports: _send_successes_later": "prefetching",
     "worker/scopes: _run": "with_asyncio_job",
     "worker/worker: _receive": "worker",
+    "worker/worker: _release_when_overdue": "prefetching",
     "worker/worker: _runner": "worker",
     # These end the process when they should.
+    "cli/dashboard: connect": "dashboard",
+    "cli/machine_node: serve": "machine",
     "cli/node: _stop_waiting": "waiting",
     "cli/serving: _stop_at_eof": "member",
     "cli/serving: _stop_on_signal": "worker",
     "cli/worker: _print_when_connected": "starting_worker",
+    "member/start: answer_and_fail": "removed",
+    "members/dev_server: _restart": "dev",
+    "members/dev_server: _stop_on_signal": "dev",
+}
+# The error of these is raised in the call that they serve.
+FAILS_A_CALL = {
+    "broker/results: read": "reading_results",
+    "client/gateway: _perform": "calling",
+    "client/gateway: submit": "submitting",
+    "worker/children: _answer": "asking_from_a_process",
+}
+# These tasks, and all threads, get their error in the named test.
+ELSEWHERE = {
+    "broker/keeper_process: keeper.route.run": "test_lease_keeper_ends_with_the_error_of_its_connection",
+    "broker/reader: _send_when_due": "test_thread_of_a_connection_names_its_cause",
+    "client/large_values: target": "test_callers_get_quorker_errors_instead_of_driver_errors",
+    "directory/disk: _free": "test_error_of_freeing_a_file_is_logged",
+    "directory/disk_thread: call": "test_error_of_the_disk_thread_reaches_its_caller",
+    "django/first_request: _start": "test_each_failure_is_logged_once_and_only_that_of_a_member_is_an_error",
+    "member/request_handler: _send_notices_later": "test_client_whose_notices_cannot_be_sent_is_disconnected",
+    "quorker/connection_context: _run": "test_thread_of_a_connection_names_its_cause",
+    "quorker_transport/side_work: keep_running_sync": "test_side_thread_starts_again",
+    "telemetry/opentelemetry_metrics: run_in_turns": "test_error_while_collecting_is_logged_and_the_member_goes_on",
+    "worker/child: _read_or_exit": "test_worker_process_that_cannot_read_its_pipe_ends",
+    "worker/loops: _send_in_next_turn": "test_job_that_cannot_reach_the_asyncio_loop_is_postponed",
+    "worker/loops: _serve": "test_asyncio_loop_goes_on",
+    "worker/relay: RelayThread": "test_relay_opens_its_table_again",
+    "worker/second_trio_loop: _run": "test_crashed_loop_ends_its_jobs_and_is_replaced",
+    "worker/second_trio_loop: call": "test_request_from_a_nested_asyncio_loop_fails_only_its_job",
 }
 NOT_INJECTED = {
     "It only starts or holds other tasks of these tables.": (
-        "cli/machine_node: serve",
-        "member/shared_member: standby.run",
+        "client/gateway: request",
         "member/start: _run_parts",
         "member/start: work",
         "telemetry/monitor: _serve_unless_taken",
     ),
-    "It must end the process, and shares its nursery with a task of `STOPS`.": (
-        "member/log_writer: _disk_thread.run",
-        "member/log_writer: _seal_in_thread",
-        "member/machine_service: _run",
-        "member/start: answer_and_fail",
-        "worker/pool: _finish_load",
-        "worker/pool: child.dismiss",
-        "worker/reports: _send_successes_later",
-        "worker/worker: _release_when_overdue",
-    ),
-    "It is a part of a job or of a call.": (
-        "client/client: _warn_if_it_fails",
-        "client/gateway: _perform",
-        "worker/async_hooks: _keep_asyncio_task",
-        "worker/async_hooks: _serve_on_trio",
-        "worker/children: _answer",
-        "worker/loops: _send_in_next_turn",
-        "worker/second_trio_loop: call",
-    ),
-    "It goes on, and `tests/transport/test_side_work.py` or the tests of its module inject its error.": (
-        "member/request_handler: _send_notices_later",
-        "telemetry/opentelemetry_metrics: run_in_turns",
+    "The thread waits and then acts once. Python prints its error, and the process goes on.": (
+        "durable/branch: _stop_owner_thread",
+        "runtime/exiting: after",
+        "worker/child: _send",
+        "worker/child: die_with_descendants",
     ),
 }
-LISTED = {*GOES_ON, *STOPS}.union(*NOT_INJECTED.values())
+LISTED = {*GOES_ON, *STOPS, *FAILS_A_CALL, *ELSEWHERE}.union(*NOT_INJECTED.values())
 
 
 async def echo(text):
@@ -143,17 +205,42 @@ async def nap():
     await asyncio.sleep(0.1)
 
 
+async def turn():
+    await trio.lowlevel.checkpoint()
+
+
+def after_a_turn(function):
+    """The injector can strike only a task that waits."""
+
+    async def call(*arguments):
+        await turn()
+        return await function(*arguments)
+
+    return call
+
+
 def linger(mark):
     os.close(os.open(mark, os.O_CREAT))
     time.sleep(30)
 
 
-class Situation:
-    """Runs `quorker node` or `quorker worker` in this process, and arms the injector."""
+def ask():
+    with App("shop").lock("a", ttl=60):
+        pass
 
-    def __init__(self, home, injector, nursery):
+
+class Nothing(StateMachine):
+    apply = read = snapshot = restore = lambda *_: None
+
+
+class Situation:
+    """Runs a command, such as `quorker node`, in this process, and arms the injector."""
+
+    def __init__(self, home, injector, nursery, monkeypatch):
+        self.patch, self.running = monkeypatch.setattr, trio.CancelScope()
         self.app = App("shop", large_values=str(home / "values"))
         self.echo, self.linger = self.app.task(timeout=60)(echo), self.app.task(linger)
+        self.ask = self.app.task(retry=Retry(max=0))(ask)
         self.home, self.injector, self.nursery = home, injector, nursery
         self.own, self.other, self.third, self.fourth = free_addresses(4)
         self.opened, self.ended, self.error = [], trio.Event(), None
@@ -161,7 +248,8 @@ class Situation:
     async def _run(self, command, options):
         is_subject.set(True)
         try:
-            await command(self.app, options, self.opened)
+            with self.running:
+                await command(self.app, options, self.opened)
         except Exception as error:  # noqa: BLE001  # The test judges it.
             self.error = error
         self.ended.set()
@@ -173,6 +261,10 @@ class Situation:
     def _start_worker(self, **options):
         options = worker.WorkerOptions(address=(self.other,), workers="1", stop_at_eof=True, **options)
         self.nursery.start_soon(self._run, worker._run_worker, options)
+
+    def _start_armed(self, command):
+        self.injector.arm()
+        self.nursery.start_soon(self._run, lambda *_: command(), None)
 
     async def _start_other(self, **options):
         async def run(task_status):
@@ -279,13 +371,120 @@ class Situation:
         async with Monitor(self.third).serve_when_free():
             await self.injector.struck.wait()
 
+    async def with_busy_disk(self):
+        self.patch(DiskThread, "is_needed", lambda *_: True)
+        self.patch(DiskThread, "run", after_a_turn(DiskThread.run))
+        await self.member()
+
+    async def with_slow_disk(self):
+        self.patch(LogWriter, "_has_stalled", property(lambda _: True, lambda *_: None), raising=False)
+        self.patch(DiskSpeed, "is_slow", lambda *_: True)
+        self.patch(DiskThread, "run", after_a_turn(DiskThread.run))
+        await self.member()
+
+    async def removed(self):
+        self.patch(RequestHandler, "wait_sent", after_a_turn(RequestHandler.wait_sent))
+        await self.with_peer()
+        await self.opened[0].connection.change_member(MemberChange(Action.REMOVE, 1))
+
+    async def machine(self):
+        options = node.NodeOptions(data=self.home / "own", listen=self.own, profile="fast")
+        self._start_armed(lambda: run_machine(Nothing, options))
+
+    async def standby(self):
+        async def share():
+            sharing = self.app.node(self.home / "other", listen=self.other, profile="fast", workers=0)
+            async with until_stopped("the program", at_eof=False), sharing:
+                await trio.sleep_forever()
+
+        await self._start_other()
+        self._start_armed(share)
+
+    async def with_hooks(self):
+        self.app.on_worker_start(nap, runs_in="asyncio")
+        self.app.on_worker_start(turn, runs_in="trio")
+        await self.worker()
+
+    async def with_slow_load(self):
+        self.patch(pool.ChildPool, "_loaded", forever)
+        self.patch(pool, "SPARE_SECONDS", 0.1)
+        await self.worker()
+        await self.linger.using(timeout=60).aenqueue("")
+
+    async def with_idle_process(self):
+        self.patch(pool.ChildPool, "_after_job", lambda self, child, *_: self._dismiss(child))
+        await self.worker()
+        await self.asking_from_a_process()
+
+    async def prefetching(self):
+        self.patch(backlog, "WINDOW_SECONDS", 60)  # A slow machine prefetches too.
+        await self.worker()
+        while not self.injector.struck.is_set():
+            jobs = await self.app.aenqueue_many([self.echo.call("a") for _ in range(50)])
+            await jobs[-1].aresult()
+
+    async def with_early_client(self):
+        await self.member()
+        is_subject.set(True)
+        async with open_client([self.own], wait=False) as client:
+            assert (await client.status()).leader == 1
+
+    async def with_failed_call(self):
+        await self.member()
+        is_subject.set(True)
+        self.patch(SessionDriver, "explain", after_a_turn(SessionDriver.explain))
+        with pytest.raises(Rejected):
+            await wait_for(self.opened[0]._gateway.start(SubmitOne(CompleteJob("none", 1, b""))))
+
+    async def calling(self):
+        await wait_for(self.opened[0]._gateway.start(RunThere(forever)))
+
+    async def submitting(self):
+        await wait_for(self.opened[0]._gateway.start(SubmitEach([KeepAlive()])))
+
+    async def reading_results(self):
+        await results._read_singly(self.opened[0], ["key"])
+
+    async def asking_from_a_process(self):
+        await (await self.ask.aenqueue()).aresult(timeout=60)
+
+    async def broker(self):
+        await self.member()
+        is_subject.set(True)
+        self.patch(reader, "LoopThread", Mock())  # The injector sees only the loop of the test.
+        settings, arrived = ClientSettings((self.own,), None, None, None), []
+        session = reader._Session(settings, ("a",), reader.Prefetch(1), arrived.extend, runs_tasks=True)
+        async with session._open():
+            await self.injector.struck.wait()
+            session.change(("b",), reader.Prefetch(1), at_once=False)
+            await self.echo.using(queue="b").aenqueue("a")
+            await wait_until(lambda: arrived, "the job of the new queue")
+
+    async def dashboard(self):
+        self._start_armed(lambda: dashboard(listen=self.own, client=ClientOptions(address=(self.other,))))
+
+    async def dev(self):
+        self.patch("quorker.members.dev_server.source_changes", polled_changes)
+        members = MagicMock(
+            DevMembers, addresses={1: self.own}, running=[], ended=[], new_lines=list, directory=""
+        )
+        server = DevServer("shop:app", members, self.home, logging.getLogger().warning, forever)
+        server._can_import = AsyncMock(return_value=True)
+        members.start = after_a_turn(AsyncMock(side_effect=members.running.append))
+        self._start_armed(server.run)
+        await self.injector.struck.wait()
+        while server._can_import.call_count < 2:
+            (self.home / "shop.py").write_text(str(trio.current_time()))
+            await trio.sleep(0.1)
+        self.running.cancel()
+
 
 @pytest.fixture
 def stdin(monkeypatch):
     """Closing this file stops the command."""
     read, write = os.pipe()
-    with open(read) as reader, open(write, "w") as writer:
-        monkeypatch.setattr(sys, "stdin", reader)
+    with open(read) as piped, open(write, "w") as writer:
+        monkeypatch.setattr(sys, "stdin", piped)
         yield writer
 
 
@@ -300,7 +499,7 @@ def injecting(tmp_path, monkeypatch, stdin):
         trio.lowlevel.add_instrument(injector := Injector(site))
         with trio.fail_after(90):
             async with trio.open_nursery() as nursery:
-                yield (situation := Situation(tmp_path, injector, nursery))
+                yield (situation := Situation(tmp_path, injector, nursery, monkeypatch))
                 await situation.ended.wait()
                 nursery.cancel_scope.cancel()
         assert injector.struck.is_set()
@@ -312,7 +511,26 @@ def injecting(tmp_path, monkeypatch, stdin):
 def test_each_task_is_listed():
     files = [file for pattern in SOURCES for file in ROOT.glob(pattern)]
     found = {site for file in files for site in sites_in(file).values()}
-    assert found == {site for site in LISTED if not site.startswith("client/gateway")}
+    threads = {site for folder in SOURCE for file in Path(folder).rglob("*.py") for site in threads_in(file)}
+    assert found | threads == LISTED
+
+
+def test_named_tests_exist():
+    tests = "".join(file.read_text() for file in ROOT.glob("tests/**/test_*.py"))
+    assert not [name for name in ELSEWHERE.values() if f"def {name}(" not in tests]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("site", FAILS_A_CALL)
+async def test_error_of_a_call_reaches_only_its_caller(site, injecting, stdin):
+    async with injecting(site) as situation:
+        await situation.member()
+        is_subject.set(True)
+        with pytest.raises((Injected, ExceptionGroup, QuorkerError)) as raised:
+            await getattr(situation, FAILS_A_CALL[site])()
+        assert site in side_work.cause_of(raised.value)
+        stdin.close()
+    assert situation.error is None
 
 
 @pytest.mark.trio

@@ -814,7 +814,9 @@ async def open_client(
             if wait:
                 await connecting()
             elif warns:
-                nursery.start_soon(_warn_if_it_fails, connecting)
+                nursery.start_soon(
+                    keep_running, "the check of the connection", partial(_warn_if_it_fails, connecting)
+                )
             yield client
             await client.close()
         except Exception as error:  # noqa: BLE001  # raised again below, without the nursery's wrapping

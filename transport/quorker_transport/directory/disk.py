@@ -32,6 +32,7 @@ from quorker_transport.directory.errors import NO_SPACE, advising, errors_naming
 from quorker_transport.file_locks import lock_file
 from quorker_transport.forks import call_in_forked_child
 from quorker_transport.machine import LockedDirectory, this_machine
+from quorker_transport.side_work import SideWork
 from quorker_transport.syncs import opened_directory, sync_data, sync_directory, sync_file
 
 LOCK: Final = "LOCK"
@@ -145,6 +146,7 @@ class RealFileSystem:
         self._spares = SpareDescriptors(root)
         self._handles: set[int] = set()
         self._freeing = threading.Lock()  # the space of only one file is freed at a time
+        self._freeing_errors = SideWork("freeing a removed file in steps", expected=True)
         self.removed: set[int] = set()  # handles of removed files whose space is not freed yet
         self.notes: tuple[str, ...] = ()
         _open_here.add(self)
@@ -271,7 +273,7 @@ class RealFileSystem:
         the disk has discarded the freed blocks. A file that this process still has open elsewhere,
         or that has another hard link, is only closed."""
         try:
-            with self._freeing:
+            with self._freeing, self._freeing_errors:
                 found = os.fstat(handle)
                 if found.st_nlink or any(os.path.sameopenfile(handle, each) for each in [*self._handles]):
                     return

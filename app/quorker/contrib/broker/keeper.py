@@ -28,6 +28,7 @@ from quorker.runtime.interpreter import python_executable
 from quorker_core.jobs.commands.catalogue import KeepAlive
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_transport.client.client import Client
+from quorker_transport.side_work import keep_running
 
 log = logging.getLogger("quorker.broker")
 
@@ -149,7 +150,7 @@ async def open_keeper(client: Client, settings: ClientSettings) -> AsyncGenerato
     keeper.start()
     try:
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(keeper.run)
+            nursery.start_soon(keep_running, "informing the lease keeper", keeper.run)
             yield keeper
             nursery.cancel_scope.cancel()
     finally:

@@ -42,6 +42,7 @@ from quorker_core.jobs.commands.catalogue import (
 )
 from quorker_transport.client.client import Client
 from quorker_transport.client.session_driver import JobReceiver
+from quorker_transport.side_work import keep_running
 
 log = logging.getLogger("quorker.broker")
 
@@ -255,7 +256,7 @@ class _Session:
         ):
             self._receiver.on_arrival = self._on_grants
             await self._client.submit(KeepAlive())  # Wait until the store has applied the subscription.
-            nursery.start_soon(self._keep_subscribed)
+            nursery.start_soon(keep_running, "updating the subscription", self._keep_subscribed)
             nursery.start_soon(self._send_when_due)
             yield OpenConnection(LoopGateway(self._client, nursery, NO_MEMBERS), "", 0)
             self._send_reports(self._take_reports())

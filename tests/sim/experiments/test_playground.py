@@ -74,6 +74,7 @@ def random_session(seed):
 
 @pytest.mark.sim_self_test
 @pytest.mark.parametrize("seed", range(3))
+@pytest.mark.filterwarnings("ignore:chaos. .* started after its end")  # An export ends while jobs wait.
 def test_random_playground_session_keeps_the_guarantees_and_can_be_replayed(seed):
     page = random_session(seed)
     view, playground = ask(page, "play", 100), page.playground

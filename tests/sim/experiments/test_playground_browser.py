@@ -100,6 +100,7 @@ async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_scree
 
 
 @pytest.mark.sim_self_test
+@pytest.mark.filterwarnings("ignore:chaos. .* started after its end")  # An export ends while jobs wait.
 async def test_session_played_with_mouse_and_keyboard_can_be_shared_and_exported(address, open_chromium):
     async with open_chromium() as page:
         await load(page, address)

@@ -4,7 +4,8 @@ In trio, the error of one task ends all tasks beside it. That is right for tasks
 apply it or guard a lease, because going on could damage data. All other work is *side work*, such
 as a connection, a query or a report. Its errors are logged, and the process goes on.
 
-`tests/app/cli/test_side_work.py` lists each task as one or the other (decision 128).
+`tests/app/cli/test_side_work.py` lists each task as one or the other (decision 128). The functions
+import trio themselves, because worker processes start sooner without it.
 """
 
 from __future__ import annotations
@@ -17,8 +18,6 @@ from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from traceback import walk_tb
 from typing import Final, cast
-
-import trio
 
 from quorker_core.errors import QuorkerError, StorageFailed
 from quorker_transport.clock import monotonic_ms
@@ -50,6 +49,8 @@ class SideWork:
         if error is None or any(isinstance(each, StorageFailed) for each in _leaves(error)):
             return False
         if isinstance(error, BaseExceptionGroup):
+            import trio
+
             # A cancellation may be dropped from a group, because trio repeats it at the next await.
             error = cast("BaseExceptionGroup[BaseException]", error).split(trio.Cancelled)[1]
         if not isinstance(error, Exception):
@@ -76,6 +77,8 @@ class SideWork:
 
 async def keep_running(what: str, work: Callable[[], Awaitable[object]]) -> None:
     """Run side work until it returns, and start it again after each error."""
+    import trio
+
     side_work = SideWork(what)
     while True:
         with side_work:
@@ -103,6 +106,8 @@ def side_thread(name: str, work: Callable[[], object]) -> threading.Thread:
 
 def cause_of(error: BaseException) -> str:
     """Describe the error that ends a process, or all errors of a group, without tracebacks."""
+    import trio
+
     causes = [each for each in _leaves(error) if not isinstance(each, trio.Cancelled)]
     texts = [str(each) if isinstance(each, QuorkerError | OSError) else repr(each) for each in causes]
     return "; ".join(dict.fromkeys(texts))

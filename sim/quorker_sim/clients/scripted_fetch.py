@@ -100,6 +100,8 @@ class ScriptedFetch:
 
     def _settle(self, then: str) -> None:
         if command := settlement(then, self._job_id, self._token):
-            self._client.submit(command, self._op.patience_ms, lambda *_: self._client.fetches.remove(self))
+            self._client.submit(
+                command, self._op.patience_ms, lambda _value, _error: self._client.fetches.remove(self)
+            )
         else:
             self._client.fetches.remove(self)

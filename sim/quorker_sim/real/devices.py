@@ -188,6 +188,7 @@ class Process:
         self.files.before = self._before_file_call
         self.history = HistoryDisk(site.scratch / self.name)
         self._is_in_thread = False
+        self.held_back: list[tuple[Socket, bytes, Sequence[Sent]]] | None = None  # during a stalled sync
         self.on_io: Callable[[], None] = lambda: None
         self.on_trouble: Callable[[Trouble], None] = lambda _: None
         self.before_call: dict[str, Callable[[], None]] = {}  # runs once before the named file operation
@@ -264,6 +265,10 @@ class Process:
         if self in self.site.frozen:
             self.site.frozen.remove(self)
             self.resumed_at = self.site.seconds()
+            held_back, self.held_back = self.held_back or [], None
+            for socket, data, sent in held_back:
+                if not (data and self.is_dead):
+                    socket.arrive(data, sent)
             # Keep trio busy for one iteration of its loop, so that the process resumes before the
             # clock jumps ahead.
             self.site.nursery.start_soon(trio.lowlevel.checkpoint)
@@ -308,6 +313,9 @@ class Process:
         self.on_io()
         if operation == "fdatasync" and self.computer.is_disk_stalled and not self._is_in_thread:
             self.freeze()  # A blocked event loop does nothing else.
+            # The running task cannot be frozen before it waits, so what it sends must wait instead.
+            if self.site.case.timing and self.held_back is None:
+                self.held_back = []
         if operation == "pwrite" and path.startswith(SNAPSHOT_DIRECTORY) and self._is_in_thread:
             self._fail_snapshot()
         if strike := self.before_call.pop(operation, None):
@@ -460,6 +468,9 @@ class Socket(trio.abc.Stream):
             self.other.arrive(b"", ())
 
     def arrive(self, data: bytes, sent: Sequence[Sent]) -> None:
+        if (held_back := self.other.process.held_back) is not None:
+            held_back.append((self, data, sent))
+            return
         site = self._site
         delay, per_byte = site.delays.get((self.other.process.name, self.process.name), (0, 0))
         self._busy_until = max(self._busy_until, site.seconds()) + per_byte * len(data)

@@ -52,6 +52,7 @@ def answers(scenario):
         )
 
 
+@pytest.mark.filterwarnings("ignore:.*(syncs its log in no time|default shutdown timeout)")
 @pytest.mark.parametrize("colocated", [0, 3], ids=["remote", "embedded"])
 @pytest.mark.parametrize("kind", SHARED)
 def test_both_engines_acknowledge_the_same_calls_and_repeat_the_same_jobs(kind, colocated, request):
@@ -97,3 +98,19 @@ def test_jobs_that_the_end_of_the_chaos_cuts_short_cause_a_warning(real):
     run(scenario | {"chaos": "4s"}).check()
     with pytest.warns(SimulationWarning, match="chaos: 2 jobs started after its end at 2s"):
         run(scenario | {"chaos": "2s"}).check()
+
+
+@pytest.mark.parametrize("real", [False, True])
+@pytest.mark.parametrize(("voters", "stalled"), [(1, [1]), (3, [1, 2]), (3, [1, 3]), (3, [2, 3])])
+def test_no_call_is_acknowledged_while_the_disks_of_a_majority_stall(real, voters, stalled):
+    result = run({
+        "real": real,
+        "timing": "default",
+        "voters": voters,
+        "jobs": {"clients": 1, "colocated": 0},
+        "plan": [{"kind": "disk-stall", "node": node, "at": "5s", "for": "500ms"} for node in stalled],
+        "ops": [{"kind": "enqueue", "node": 1, "at": "5010ms", "patience": "2s"}],
+    }).check()  # fmt: skip
+    (call,) = result.calls()
+    assert call["outcome"] == "ok"
+    assert call["wait_ms"] >= 490

@@ -111,3 +111,11 @@ def test_script_that_cannot_work_says_why():
         parse(scenario([{"kind": "increment", "node": 1, "at": "1s", "counter": "\x1b[2J"}]))
     with pytest.warns(SimulationWarning, match="only the jobs of `offer`"):
         parse(scenario([FETCH]))
+
+
+def test_story_of_many_writes_tells_the_scripted_read(play):
+    writes = {"kind": "increment", "at": "2s", "counter": "hits", "every": "20ms", "times": 20}
+    read = {"kind": "read-linear", "node": 2, "at": "2900ms", "counter": "hits"}
+    assert (
+        "Worker 2 reads 40" in play([writes | {"node": 1}, writes | {"node": 2, "at": "2010ms"}, read]).tell()
+    )

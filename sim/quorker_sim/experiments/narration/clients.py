@@ -20,18 +20,22 @@ from quorker_sim.stories.story import StoryEvent
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import time_words
 
-MAJOR_MAX: Final = 3  # Further moves, repeats and stale reads are minor sentences.
+MAJOR_MAX: Final = 3  # Further moves, repeats and reads are minor sentences.
 REQUESTS: Final = ("attach", "request", "query")
 
 
 class ClientNews:
     """Follows the clients with these `lanes`, and so neither probes nor the operator.
+    `counters` are those that the scenario names.
     `first_members` has the member that each client used first."""
 
-    def __init__(self, lanes: Container[str], ledger: Ledger, board: JobBoard, say: Say) -> None:
+    def __init__(
+        self, lanes: Container[str], counters: Container[str], ledger: Ledger, board: JobBoard, say: Say
+    ) -> None:
         self.first_members: dict[str, str] = {}
         self.stale_ns: list[int] = []  # the age of each stale read
         self._lanes, self._ledger, self._board, self._say = lanes, ledger, board, say
+        self._counters = counters
         self._newest: dict[str, tuple[int, str]] = {}  # each client's newest request, and its member
         self._sessions: dict[str, int] = {}  # of the running processes
         self._writes = defaultdict[str, list[tuple[int, int]]](list)  # index and time, by job or key
@@ -62,6 +66,8 @@ class ClientNews:
         if missed < len(writes) and writes[missed][1] < asked_ns:
             self.stale_ns.append(age_ns := event.at_ns - writes[missed][1])
             self._say_first_few("read", f"{text}, which has been stale for {time_words(age_ns)}.")
+        elif event.details["about"] in self._counters:
+            self._say_first_few("fresh read", f"{text}.", tone="")
         elif writes:
             self._say(f"{text}.", is_minor=True)
 
@@ -104,6 +110,6 @@ class ClientNews:
             case _:
                 return ""
 
-    def _say_first_few(self, sort: str, text: str) -> None:
+    def _say_first_few(self, sort: str, text: str, tone: str = "warn") -> None:
         self._told[sort] += 1
-        self._say(text, "warn", is_minor=self._told[sort] > MAJOR_MAX)
+        self._say(text, tone, is_minor=self._told[sort] > MAJOR_MAX)

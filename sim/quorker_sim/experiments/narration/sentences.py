@@ -77,7 +77,8 @@ class Narration:
             }
         self.ledger = Ledger(story.facts)
         self.board = JobBoard(story.facts, self.ledger, self._say)
-        self.clients = ClientNews(story.facts.hosts, self.ledger, self.board, self._say)
+        counters = {op.counter for op in case.ops if op.counter}
+        self.clients = ClientNews(story.facts.hosts, counters, self.ledger, self.board, self._say)
         self.has_jobs = case.jobs is not None
         self.election_ms = (timing_of(case) if case.real else case.raft).election_ms
         self._case, self._story, self._own_instants = case, story, own_instants

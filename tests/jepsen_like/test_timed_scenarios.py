@@ -1,8 +1,11 @@
 """A scenario with `timing` means the same on real processes as in the simulator."""
 
+import os
 import re
+import signal
 import subprocess
 import sys
+import time
 
 import pytest
 
@@ -116,3 +119,24 @@ def test_opening_has_the_leader_and_the_first_worker_of_the_simulated_run(seed):
     opening, first = opening_of(simulated.case, seed), simulated.leaders()[0]
     assert (opening.leader, opening.at_ns / 1e6) == (first["member"], pytest.approx(first["at_ms"]))
     assert opening.workers[0] == simulated.leases()[0]["client"]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("send", "number"), [("kill", signal.SIGTERM), ("killpg", signal.SIGINT)])
+def test_signal_to_the_command_ends_the_run_and_ctrl_c_keeps_its_report(tmp_path, send, number):
+    (tmp_path / "mine.toml").write_text('timing = "default"\nvoters = 1\nchaos = "30s"')
+    command = [sys.executable, "-m", "quorker", "sim", "run", "mine.toml", "--processes", "--report", "runs"]
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)  # A background job ignores it.
+    process = subprocess.Popen(command, cwd=tmp_path, stderr=subprocess.PIPE, start_new_session=True)
+    signal.signal(signal.SIGINT, before)
+    with process:
+        while process.poll() is None and not any(
+            log.stat().st_size for log in tmp_path.glob("runs/*/n1.log")
+        ):
+            time.sleep(0.1)
+        getattr(os, send)(process.pid, number)
+        assert b"Traceback" not in process.communicate()[1]
+    unfinished = [
+        "the run did not finish" in page.read_text() for page in tmp_path.glob("runs/*/report.html")
+    ]
+    assert unfinished == ([True] if number == signal.SIGINT else [])

@@ -27,7 +27,7 @@ import trio
 
 from quorker.demo.ledger import read_ledger
 from quorker.values.checks import LEASE_SECONDS
-from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_core.jobs.commands.catalogue import SetLimits
 from quorker_core.jobs.records.limits import StoreLimits
 from quorker_core.member.changes import Action, MemberChange
@@ -447,4 +447,8 @@ def main(arguments: list[str] | None = None) -> int:
 
 
 if __name__ == "__main__":
-    raise SystemExit(main())
+    try:
+        code = main()
+    except* KeyboardInterrupt:
+        code = EXIT_INTERRUPTED
+    raise SystemExit(code)

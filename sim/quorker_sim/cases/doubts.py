@@ -51,6 +51,24 @@ def doubts_of(case: Case, *, is_handwritten: bool = True) -> Iterator[str]:
         yield f"ops[{kinds.index(OpKind.FETCH)}].kind: a fetch takes only the jobs of `offer`; add that operation"
 
 
+def doubts_of_forecast(case: Case, written: Container[str]) -> Iterator[str]:
+    """Yield where the real stack with `timing` will not answer as a real cluster does. `written`
+    has the keys of the scenario."""
+    if not (case.real and case.timing and case.jobs) or case.simulation:
+        return
+    kinds, jobs = {fault.kind for fault in case.plan}, case.jobs
+    if K.DISK_SLOW in kinds or "disk.median" in written:
+        yield (
+            "real: the real stack syncs its log in no time, so `disk-slow` and `disk.median` hardly delay "
+            "its calls; to measure a slow disk, leave `real` out"
+        )
+    if K.STOP in kinds and jobs.colocated and jobs.work_ms > jobs.grace_ms and "jobs.grace" not in written:
+        yield (
+            f"jobs.grace: a member that stops gives its jobs only {jobs.grace_ms}ms to finish; "
+            'for the default shutdown timeout of real workers, set grace = "15s"'
+        )
+
+
 def doubts_of_amount(fault: Fault) -> Iterator[str]:
     rule = rule_of(fault.kind)
     if rule.needs_amount and not fault.amount:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
 import sys
 from collections.abc import Sequence
@@ -35,6 +36,7 @@ from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
+from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.keys import NOTES, sections
 from quorker_sim.cases.limits import check_case, checked_seed
@@ -50,6 +52,7 @@ from quorker_sim.mutants.matrix import Row
 from quorker_sim.mutants.mutant import Mutant
 from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import plain_name
+from quorker_sim.world.warning import warn
 
 SEEDS: Final = 3  # `check-determinism` runs this many seeds of each profile.
 
@@ -112,7 +115,13 @@ def _run_on_processes(file: str, **options: object) -> int:
     """Start the runner as a program, because its package imports this one."""
     given = [f"--{name}={value}" for name, value in options.items() if value is not None]
     command = [sys.executable, "-P", "-m", "quorker_jepsen_like.real.run", *given, "--", file]
-    return subprocess.run(command, check=False).returncode
+    runner = subprocess.Popen(command)
+    before = signal.signal(signal.SIGTERM, lambda *_: runner.terminate())
+    try:
+        return runner.wait()
+    finally:
+        runner.wait()  # Ctrl-C also reaches the runner, which must stop its members.
+        signal.signal(signal.SIGTERM, before)
 
 
 def _print_runs(scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str], *, counts: bool) -> None:
@@ -138,6 +147,8 @@ def _for_real_stack(scenario: Scenario) -> Scenario:
     if case.real:
         return scenario
     check_case(real, scenario.name)
+    for doubt in doubts_of_forecast(real, scenario.written or ()):
+        warn(doubt)
     unused = [key for key in unused_settings(case) if key in (scenario.written or ())]
     factor = real.chaos_ns // case.chaos_ns
     print_note(

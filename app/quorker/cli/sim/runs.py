@@ -41,8 +41,9 @@ from quorker_sim.cases.course import change_of_course, found_in
 from quorker_sim.cases.expansion import PROFILES, SHORT, expand
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of, replay_line
-from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, load, save
+from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, is_handwritten, load, save
 from quorker_sim.cases.units import duration_text
+from quorker_sim.experiments.experiment import warn_of_idle_faults
 from quorker_sim.experiments.narration.summary import narrated, run_and_tell
 from quorker_sim.framework.races.saved import is_saved_races
 from quorker_sim.framework.simulation import simulation_at
@@ -324,6 +325,8 @@ def replay(
         else:
             report = run_traced(case, trace=trace, output=output)
             warn_unused("no story is printed", full=full or None)
+    if is_file and is_handwritten(scenario):
+        warn_of_idle_faults([report], scenario)
     judged = Judged(report, f"breaks {report.violation}" if report.violation else "", mutant)
     change = note_course(scenario, [report], mutant)
     if output != "table":

@@ -22,6 +22,7 @@ from typing import Final
 from quorker_core.timing import TIMINGS
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.doubts import idle_guarantees
+from quorker_sim.cases.long_work import CUT_SHORT
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.scenario import Scenario, unreached
 from quorker_sim.cases.sizes import resized
@@ -43,6 +44,7 @@ SHORT_LOG: Final = 6  # entries
 PANELS_MAX: Final = 6
 REPEATS_MAX: Final = 4  # of one sort of sentence, in a run that is too long to tell in full
 SITUATIONS: Final = {
+    CUT_SHORT: "A job starts after the end of `chaos`, so the simulator skips its work.",
     "answer lost with its line": "A connection breaks, and a client never gets the answer to its command.",
     "batch succeeded after it had failed": "A failed job of a batch is retried, and the batch succeeds.",
     "callback of a batch granted": "All jobs of a batch have ended, so its callback starts.",
@@ -165,9 +167,10 @@ def _last_event(story: Story) -> int:
 
 
 def _situations(scenario: Scenario, story: Story) -> Iterator[Sentence]:
-    """Tell the first time that the run reaches each situation which the scenario is about."""
+    """Tell the first time that the run reaches each situation which the scenario is about, and
+    the first job that is cut short."""
     firsts = {mark.text: mark.at_ns for mark in reversed(story.marks)}
-    for name in scenario.sometimes:
+    for name in (*scenario.sometimes, CUT_SHORT):
         if name in firsts and name in SITUATIONS:
             yield Sentence(firsts[name], SITUATIONS[name], "warn")
 

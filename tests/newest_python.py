@@ -28,7 +28,7 @@ HOME: Final = ROOT / ".venv/newest"
 PACKAGES: Final = (
     *(
         "-e",
-        ".[celery,cli,django,faults,otel,sim]",
+        ".[celery,cli,dashboard,django,faults,otel,sim]",
         "pytest",
         "pytest-timeout",
         "pytest-trio",

@@ -74,6 +74,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Generator[str]:
     assert found, line
     yield found[1]
     process.terminate()
+    process.wait(60)  # `communicate` closes its input, which would be a second reason to stop.
     rest, _ = process.communicate(timeout=60)
     assert (process.returncode, rest) == (EXIT_OK, "node 1 stops on SIGTERM\n")
 

@@ -14,6 +14,7 @@ from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.scenario import parse
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.violation import Violation
 from quorker_sim.world.warning import SimulationWarning
 from tests.sim.framework.targets import TARGETS
 
@@ -260,11 +261,16 @@ upgrades_to = 7
 """
 
 
-def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug():
+def test_failure_that_an_earlier_release_has_saved_still_reaches_its_bug(tmp_path):
+    """The file keeps the meaning of its times, but not its exact course."""
     simulation = simulation_at(str(Path(__file__).parents[3] / "examples/tickets/tickets.py"))
     case = parse(SAVED_BY_0_5_0).case
-    assert simulation.run(case).violation.oracle == "ExactlyOnce"
-    assert simulation.run(replace(case, cold_start=False)).violation is None
+    (saved := tmp_path / "saved.toml").write_text(SAVED_BY_0_5_0)
+    with pytest.raises(Violation, match="ExactlyOnce"):
+        simulation.check_regression(saved)
+    warm = simulation.run(replace(case, cold_start=False))
+    assert warm.violation is None
+    assert warm.report.digest != simulation.run(case).report.digest
 
 
 def test_shrinker_keeps_the_hosts_of_a_simulation():

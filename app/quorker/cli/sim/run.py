@@ -116,7 +116,7 @@ def _run_on_processes(file: str, **options: object) -> int:
     given = [f"--{name}={value}" for name, value in options.items() if value is not None]
     command = [sys.executable, "-P", "-m", "quorker_jepsen_like.real.run", *given, "--", file]
     runner = subprocess.Popen(command)
-    before = signal.signal(signal.SIGTERM, lambda *_: runner.terminate())
+    before = signal.signal(signal.SIGTERM, lambda _number, _frame: runner.terminate())
     try:
         return runner.wait()
     finally:

@@ -66,7 +66,7 @@ class ClientNews:
         if missed < len(writes) and writes[missed][1] < asked_ns:
             self.stale_ns.append(age_ns := event.at_ns - writes[missed][1])
             self._say_first_few("read", f"{text}, which has been stale for {time_words(age_ns)}.")
-        elif event.details["about"] in self._counters:
+        elif str(event.details["about"]) in self._counters:
             self._say_first_few("fresh read", f"{text}.", tone="")
         elif writes:
             self._say(f"{text}.", is_minor=True)

@@ -6,8 +6,7 @@ import sys
 import textwrap
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import asdict, dataclass
-from enum import StrEnum
+from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Final
 
@@ -25,33 +24,14 @@ from quorker_sim.framework.seed_runs import stop_after
 from quorker_sim.guarantees.fuzz import FailedSeed, FuzzPlan, Totals
 from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.sources import SourceKind
-from quorker_sim.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
+from quorker_sim.guarantees.table import GROUPS, GUARANTEES, selected
+from quorker_sim.guarantees.verdicts import Row, Verdict, rows_of
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.phrases import counted
 
 FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.
 SHRINK_SECONDS: Final = 30
 SENTENCE_WIDTH: Final = 72
-
-
-class Verdict(StrEnum):
-    HELD = "held"
-    BROKEN = "broken"
-    NOT_TESTED = "not tested"
-    UNDECIDED = "undecided"  # Another failure has ended the runs, and may concern this guarantee too.
-
-
-@dataclass(frozen=True, slots=True)
-class Row:
-    """Holds the verdict on one guarantee. If it was not tested, `reason` says why, and `command`
-    tests it."""
-
-    name: str
-    sentence: str
-    at_stake: int
-    verdict: Verdict
-    reason: str = ""
-    command: str = ""
 
 
 def verify(
@@ -85,7 +65,7 @@ def verify(
     keeper = run_campaign(
         options, plan, totals, schedule.chunks(totals.at_stake, is_endless=time is not None)
     )
-    rows = _rows(wanted, totals)
+    rows = rows_of(wanted, totals)
     if output == "table":
         _print_rows(rows)
         _print_reasons(rows, has_failed=bool(totals.failures))
@@ -108,24 +88,6 @@ def verify(
         return EXIT_INTERRUPTED
     verdicts = {row.verdict for row in rows if not GUARANTEES[row.name].command}
     return EXIT_OK if verdicts == {Verdict.HELD} else EXIT_REFUSED
-
-
-def _rows(wanted: Sequence[Guarantee], totals: Totals) -> list[Row]:
-    """Return the rows of the wanted guarantees, and of any other that a run has broken."""
-    rows = (_row(each, totals) for each in GUARANTEES.values())
-    return [row for row in rows if GUARANTEES[row.name] in wanted or row.verdict is Verdict.BROKEN]
-
-
-def _row(guarantee: Guarantee, totals: Totals) -> Row:
-    name, sentence, runs = guarantee.name, guarantee.sentence, totals.at_stake[guarantee.name]
-    if guarantee.command:
-        return Row(name, sentence, 0, Verdict.NOT_TESTED, f"it needs {guarantee.needs}", guarantee.command)
-    if any(guarantee.has_oracle(failure.oracle) for failure in totals.failures):
-        return Row(name, sentence, max(runs, 1), Verdict.BROKEN)
-    if not runs:
-        reason = f"it needs a run in which {guarantee.stake}"
-        return Row(name, sentence, 0, Verdict.NOT_TESTED, reason, f"quorker sim verify {name}")
-    return Row(name, sentence, runs, Verdict.UNDECIDED if totals.failures else Verdict.HELD)
 
 
 def _print_rows(rows: Sequence[Row]) -> None:

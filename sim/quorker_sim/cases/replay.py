@@ -77,19 +77,21 @@ def code_hash() -> str:
 
 def replay_line(case: Case, mutant: str = "") -> str:
     """Return the command that repeats this case, with its planted bug."""
-    options = {"--simulation": case.simulation, "--mutant": mutant}
-    given = "".join(f" {option} {shlex.quote(value)}" for option, value in options.items() if value)
-    return f"quorker sim replay '{token_of(case)}'{given}"
+    return f"quorker sim replay '{token_of(case)}'{_options(simulation=case.simulation, mutant=mutant)}"
 
 
-def file_line(file: str | Path) -> str:
+def file_line(file: str | Path, mutant: str = "") -> str:
     """Return the command that repeats a saved file."""
-    return f"quorker sim replay {shlex.quote(Path(file).as_posix())}"
+    return f"quorker sim replay {shlex.quote(Path(file).as_posix())}{_options(mutant=mutant)}"
 
 
-def seed_line(seed: int, profile: str) -> str:
+def seed_line(seed: int, profile: str, mutant: str = "") -> str:
     """Return the command that repeats a seed and prints its events."""
-    return f"quorker sim replay --seed {seed} --profile {profile} --trace"
+    return f"quorker sim replay --seed {seed}{_options(profile=profile, mutant=mutant)} --trace"
+
+
+def _options(**values: str) -> str:
+    return "".join(f" --{name} {shlex.quote(value)}" for name, value in values.items() if value)
 
 
 def simulation_seed_line(seed: int, simulation: str) -> str:

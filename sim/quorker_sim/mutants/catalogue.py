@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import cache
 from typing import Final
@@ -20,7 +21,7 @@ from quorker_sim.mutants import (
     real_stack,
     upgrades,
 )
-from quorker_sim.mutants.mutant import Mutant
+from quorker_sim.mutants.mutant import Mutant, planted
 
 AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "elections": raft.ELECTIONS,
@@ -67,6 +68,11 @@ def mutant_named(name: str, where: str) -> Mutant:
     if name not in MUTANTS:
         raise InvalidInput(f"{where}: there is no planted bug {name!r}; `quorker sim ls` lists them")
     return MUTANTS[name]
+
+
+def with_bug(name: str) -> AbstractContextManager[None]:
+    """Return a context in which this bug is planted, or no bug for "". Raises `InvalidInput`."""
+    return planted(mutant_named(name, "--mutant")) if name else nullcontext()
 
 
 def fast() -> list[Mutant]:

@@ -20,7 +20,6 @@ from quorker.cli.sim.runs import (
     check_budget,
     check_writable,
     process_count,
-    with_bug,
     writing,
 )
 from quorker.cli.values import DurationOption, option
@@ -40,6 +39,7 @@ from quorker_sim.framework.simulation_run import (
     SimulationRun,
 )
 from quorker_sim.framework.tracebacks import traceback_lines
+from quorker_sim.mutants.catalogue import with_bug
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search

@@ -206,7 +206,7 @@ class ProgressLine:
 
 
 def failure_document(failure: FailedSeed) -> dict[str, object]:
-    return {**asdict(failure), "replay": replay_line(failure.case)}
+    return {**asdict(failure), "replay": replay_line(failure.case, failure.mutant)}
 
 
 def print_failure(failure: FailedSeed) -> None:
@@ -215,8 +215,8 @@ def print_failure(failure: FailedSeed) -> None:
         print(line)
     print(failure.raised, end="")
     if failure.profile in PROFILES:
-        print(f"  {seed_line(failure.seed, failure.profile)}")
-    print(f"  {replay_line(failure.case)}")
+        print(f"  {seed_line(failure.seed, failure.profile, failure.mutant)}")
+    print(f"  {replay_line(failure.case, failure.mutant)}")
 
 
 def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:

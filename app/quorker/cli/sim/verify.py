@@ -12,7 +12,7 @@ from typing import Annotated, Final
 
 from quorker.cli.output import print_json, print_note, print_table
 from quorker.cli.sim.fuzz import FuzzOptions, failure_document, print_failure, run_campaign
-from quorker.cli.sim.runs import Jobs, Output, check_budget, print_story, process_count
+from quorker.cli.sim.runs import Bug, Jobs, Output, check_budget, print_story, process_count
 from quorker.cli.values import DurationOption, check_range, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED
 from quorker_sim.campaign.shrink import Interrupted, describe, shrink
@@ -26,6 +26,7 @@ from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.sources import SourceKind
 from quorker_sim.guarantees.table import GROUPS, GUARANTEES, selected
 from quorker_sim.guarantees.verdicts import Row, Verdict, rows_of
+from quorker_sim.mutants.catalogue import with_bug
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.phrases import counted
 
@@ -46,6 +47,7 @@ def verify(
     shrink_time: Annotated[
         DurationOption, option(f"Stop shrinking after this time. Default: {SHRINK_SECONDS}s.")
     ] = None,
+    mutant: Bug = "",
     output: Output = "table",
 ) -> int:
     """Test quorker's guarantees, such as those on leases, fetches and durability.
@@ -60,8 +62,9 @@ def verify(
     wanted = selected(guarantees)
     check_budget(None, time, jobs)
     check_range("--first", first, 0, FIRST_MAX)
+    bug = with_bug(mutant)
     options, schedule = FuzzOptions(failures=failures), Schedule(wanted, first)
-    totals, plan = options.begin(), FuzzPlan((), None, seconds=time, jobs=process_count(jobs))
+    totals, plan = options.begin(), FuzzPlan((), None, seconds=time, jobs=process_count(jobs), mutant=mutant)
     keeper = run_campaign(
         options, plan, totals, schedule.chunks(totals.at_stake, is_endless=time is not None)
     )
@@ -77,7 +80,8 @@ def verify(
             print_failure(failure)
             print(*(f"written: {path}" for path in keeper.files), sep="\n", flush=True)
         seconds = 0 if keeper.is_interrupted else SHRINK_SECONDS if shrink_time is None else shrink_time
-        shrunk = _tell(_shrunk(failure, seconds), keeper.files, output)
+        with bug:
+            shrunk = _tell(failure, _shrunk(failure, seconds), keeper.files, output)
     if output != "table":
         print_json(
             _document(rows, schedule, totals) | {"shrunk": shrunk, "interrupted": keeper.is_interrupted},
@@ -158,13 +162,17 @@ def _shrunk(failure: FailedSeed, seconds: float) -> RunReport:
         return end.found.report
 
 
-def _tell(report: RunReport, files: Sequence[Path], output: Output) -> dict[str, object]:
+def _tell(failure: FailedSeed, report: RunReport, files: Sequence[Path], output: Output) -> dict[str, object]:
     """Save a shrunk run beside the file of its failure, print its story, and return its JSON."""
     scenario = Scenario(
-        "shrunk failure", report.case, f"This case broke {report.violation}", found=found_in(report)
+        "shrunk failure",
+        report.case,
+        f"This case broke {report.violation}",
+        expect=failure.expect,
+        found=found_in(report),
     )
     path = _save_beside(files[0], scenario) if files else None
-    replay = file_line(path) if path else replay_line(report.case)
+    replay = file_line(path, failure.mutant) if path else replay_line(report.case, failure.mutant)
     if output == "table":
         print()
         print_story(scenario, report.case, "add --full to the command below")

@@ -3,19 +3,20 @@
 import json
 import re
 import shlex
+from pathlib import Path
 
 import pytest
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
+from quorker_sim.cases.scenario import load
 from quorker_sim.guarantees.fuzz import Chunk
 from quorker_sim.guarantees.schedule import Schedule
-from quorker_sim.mutants.catalogue import MUTANTS
-from quorker_sim.mutants.mutant import planted
 
 pytestmark = pytest.mark.slow
 
+BUG = "acknowledge-before-fsync"
 POWER_CUT = Chunk("scenario power-cut", 0, 2)
 
 
@@ -61,22 +62,21 @@ def test_command_fails_at_once_if_it_can_test_nothing(verify):
 
 
 def test_failure_is_shrunk_and_told_and_its_commands_repeat_it(verify):
-    with planted(MUTANTS["acknowledge-before-fsync"]):
-        code, text = verify("durability")
-        commands = [shlex.split(each) for each in re.findall(r"quorker (sim replay .*)", text)]
-        assert {main(each) for each in commands} == {code} == {EXIT_REFUSED}
+    code, text = verify(f"durability --mutant {BUG}")
+    commands = [shlex.split(each) for each in re.findall(r"quorker (sim replay .*)", text)]
+    assert {main(each) for each in commands} == {code} == {EXIT_REFUSED}
     assert re.search(r"(?m)^D1 .* broken$", text)
     assert not re.search(r"(?m)held$", text)
     assert "A failure has ended the runs.\n" in text
     assert re.findall(r"(..) was not tested", text) == ["D7"]
     assert "shrunk to 0 operations" in text
-    assert commands[-1][-1].endswith("-shrunk.toml")
-    assert {main(each) for each in commands} == {EXIT_OK}
+    assert commands[-1][2].endswith("-shrunk.toml")
+    assert [load(path).expect.mutant for path in Path("failures").iterdir()] == [BUG, BUG]
+    assert {main([word for word in each if word not in ("--mutant", BUG)]) for each in commands} == {EXIT_OK}
 
 
 def test_broken_guarantee_gets_a_row_although_it_was_not_asked_for(verify):
-    with planted(MUTANTS["acknowledge-before-fsync"]):
-        code, document = verify("D3 --shrink-time 0 -o json")
+    code, document = verify(f"D3 --shrink-time 0 -o json --mutant {BUG}")
     assert (code, verdicts(document)["D1"]) == (EXIT_REFUSED, "broken")
     assert document["shrunk"]["file"].startswith("failures")
 
@@ -104,7 +104,8 @@ def test_ctrl_c_reports_the_runs_so_far(verify):
 
 
 @pytest.mark.parametrize(
-    ("line", "named"), [("T9", "'T9'"), ("--time 0", "--time"), ("--first=-1", "--first")]
+    ("line", "named"),
+    [("T9", "'T9'"), ("--time 0", "--time"), ("--first=-1", "--first"), ("--mutant none", "'none'")],
 )
 def test_bad_input_is_refused(verify, line, named):
     code, text = verify(line)

@@ -182,10 +182,15 @@ class FileDisk(SimDisk):
         before = self.fs.image()
         if self._found_damaged is None and self.damaged:
             self._found_damaged = self.fs.at_rest()
+        attempted = before
         try:
-            storage = self._recover()
+            if self._below(8) == 0:
+                self._crash_in_recovery()
+                attempted = self.fs.image()  # A power cut changes files, and the member is not to blame.
+            with self._trouble():
+                storage = self._open_files()
         except CorruptionError as error:
-            self._refuse(str(error), before)
+            self._refuse(str(error), attempted)
             return False
         except (DiskFull, StorageFailed):
             self.fs.kill()
@@ -203,16 +208,13 @@ class FileDisk(SimDisk):
             self.on_recovered(crashed)
         return True
 
-    def _recover(self) -> LogStorage:
-        if self._below(8) == 0:
-            self.trouble.calls_left = self._below(60)
-            try:
-                self._open_files()
-            except (MachineDied, DiskFull, StorageFailed):
-                self.happened.append("recovery interrupted")
-            self._die()
-        with self._trouble():
-            return self._open_files()
+    def _crash_in_recovery(self) -> None:
+        self.trouble.calls_left = self._below(60)
+        try:
+            self._open_files()
+        except (MachineDied, DiskFull, StorageFailed):
+            self.happened.append("recovery interrupted")
+        self._die()
 
     def _open_files(self) -> LogStorage:
         settings = replace(self._settings, supports=self.supports)

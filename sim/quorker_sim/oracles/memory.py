@@ -3,8 +3,8 @@
 A member with a job store is checked every sixteenth time that it becomes idle. The check covers all
 bounded queues, their byte counts and the stored replies of sessions. After a snapshot, the log in
 memory reaches back at most to the fifth newest snapshot and the `keep_entries` entries before it.
-When all faults have ended, at most 16 items may wait in each queue. A client that sends faster than
-it is answered has no limit.
+When all faults have ended and lost requests were sent again, at most 16 items may wait in each
+queue. A client that sends faster than it is answered has no limit.
 """
 
 # pyright: reportPrivateUsage=false
@@ -82,8 +82,13 @@ class LogShare:
         _at_most(node_id, "entries behind its snapshots", last_index - first_index + 1, kept_max)
 
 
-def weigh_at_rest(node_id: int, replica: Replica) -> None:
-    """Check that a member's internal queues are nearly empty after the cluster has recovered."""
+def has_backlog(replicas: Iterable[Replica], sessions: Iterable[ClientSession]) -> bool:
+    """Return whether more waits at these members or clients than is allowed at rest."""
+    counts = [count for replica in replicas for count in _waiting(replica).values()]
+    return any(count > AT_REST for count in (*counts, *(each.unanswered for each in sessions)))
+
+
+def _waiting(replica: Replica) -> dict[str, int]:
     raft = replica.raft
     acting = raft.acting_as
     waiting = {
@@ -95,7 +100,12 @@ def weigh_at_rest(node_id: int, replica: Replica) -> None:
     }
     if isinstance(acting, Leader):
         waiting["reads"] = len(acting.reads.waiting) + len(acting.queued_reads)
-    for what, count in waiting.items():
+    return waiting
+
+
+def weigh_at_rest(node_id: int, replica: Replica) -> None:
+    """Check that a member's internal queues are nearly empty after the cluster has recovered."""
+    for what, count in _waiting(replica).items():
         _at_most(node_id, f"{what} at rest", count, AT_REST)
     for session in replica.store.sessions.values():
         kept = [seq for seq in session.replies if seq < session.acked_below]

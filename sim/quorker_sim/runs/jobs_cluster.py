@@ -17,7 +17,7 @@ from quorker_core.jobs.records.lifecycle import DELETED, QUARANTINED
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.log_time import batch_in, founding_in, level_in
 from quorker_core.raft.messages import NodeId
-from quorker_sim.cases.case import FaultKind, Op
+from quorker_sim.cases.case import FASTEST_PPM, FaultKind, Op
 from quorker_sim.clients.client import SimClient
 from quorker_sim.clients.durable_client import DurableClient
 from quorker_sim.disks.disk import DurableLog, SimDisk
@@ -31,7 +31,7 @@ from quorker_sim.oracles.beliefs import Beliefs
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
-from quorker_sim.oracles.memory import weigh_at_rest, weigh_client
+from quorker_sim.oracles.memory import has_backlog, weigh_at_rest, weigh_client
 from quorker_sim.runs.client_cluster import ClientCluster
 from quorker_sim.runs.phases import Recovery
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, install_version, owed_raise
@@ -213,8 +213,16 @@ class JobsRecovery:
         self._why = "there is no leader"
         self._since_wt = self._wall_ms()
         self._judged_until_ns = self._world.kernel.now + JUDGED_NS if cluster.judges_lateness else 0
+        self._at_rest_ns = self._world.kernel.now + self._resend_ns()
         for node in self._nodes.values():
             node.on_read = lambda node_id, _: self._read.add(node_id)
+
+    def _resend_ns(self) -> int:
+        """Return the time in which each lost request is sent again and answered, on the slowest
+        clock. A follower repeats a read at the first heartbeat after an election timeout."""
+        raft = self._world.case.raft
+        due_ms = max(raft.election_ms + raft.heartbeat_ms, self._cluster.knobs.retransmit_ms)
+        return due_ms * MS * 10**6 // (10**6 - FASTEST_PPM) + POLL_MS * MS
 
     def watch(self) -> ProcessGenerator:
         kernel = self._world.kernel
@@ -310,6 +318,10 @@ class JobsRecovery:
         # the same.
         if owing and self._cluster.jobs.compares_entries:
             return f"answers to callers that wait at {owing}"
+        sessions = [client.session for client in self._clients.values()]
+        is_at_rest = self._world.kernel.now >= self._at_rest_ns
+        if not is_at_rest and has_backlog([node.replica for node in members], sessions):
+            return "requests that are not due to be sent again yet"
         for node in members:
             weigh_at_rest(node.id, node.replica)
             self._cluster.jobs.on_state(node.id, node.replica.store.applied_index, node.replica.store)

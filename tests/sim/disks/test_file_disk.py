@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from quorker_core.disk.filesystem import SECTOR_BYTES
+from quorker_core.disk.identity import IDENT
 from quorker_core.disk.storage_open import Trust
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import ConfState, DataLoss, Entry, HardState, SnapshotMeta
@@ -323,6 +324,19 @@ def test_modifying_damaged_files_during_recovery_is_a_violation(monkeypatch: pyt
         monkeypatch.setattr(machine.disk, method, tidy_up_first)
         with pytest.raises(Violation, match="damage is left as it is"):
             machine.restart()
+
+
+def test_member_is_not_blamed_for_what_a_power_cut_during_its_recovery_loses(monkeypatch) -> None:
+    disk = Machine().disk
+    disk.crash()
+    disk.damaged, disk.damaged_files = "by hand", {IDENT}
+    disk.fs.overwrite(IDENT, b"rot", 20)
+    disk.fs.pwrite(disk.fs.create("unsynced"), b"only in the page cache", 0)
+    draws = iter((0, 0, 3))  # The recovery crashes at its first call, and all unsynced data is lost.
+    monkeypatch.setattr(disk, "_below", lambda _: next(draws))
+    assert not disk.open()
+    assert "unsynced" not in disk.fs.image()
+    assert disk.happened[-2:] == ["recovery interrupted", "recovery refused"]
 
 
 def test_member_with_a_damaged_disk_restarts_empty_and_keeps_the_old_files() -> None:

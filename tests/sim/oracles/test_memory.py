@@ -18,9 +18,14 @@ from quorker_core.raft.config import DurableState, RaftConfig
 from quorker_core.raft.messages import ConfState, Entry, HardState, SnapshotMeta
 from quorker_core.raft.roles import Leader, ReadRequest
 from quorker_core.session import ClientSession, SessionConfig
+from quorker_sim.cases.case import Case, JobsKnobs, RaftKnobs
 from quorker_sim.cases.expansion import JOBS, expand
+from quorker_sim.members.host import leader_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.memory import AT_REST, LogShare, weigh, weigh_at_rest, weigh_client
+from quorker_sim.runs.jobs_cluster import JobsCluster
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.kernel import MS, SECOND
 
 CONFIG = ReplicaConfig(
     RaftConfig(node_id=1), pending_groups_max=2, reserved_groups=1, pending_bytes_max=20, reserved_bytes=10
@@ -122,6 +127,28 @@ def test_oracle_rejects_too_many_reads_waiting_on_an_idle_leader(replica: Replic
     weigh_at_rest(1, replica)
     leader.queued_reads.append(ReadRequest(1, 99))
     rejects("reads at rest", lambda: weigh_at_rest(1, replica))
+
+
+def recover_from_lost_reads() -> None:
+    """A follower forwards many reads, which are lost just before all faults end."""
+    cluster = JobsCluster(Case(seed=1, jobs=JobsKnobs(), raft=RaftKnobs(election_ms=600)), Trace())
+    cluster.start()
+    cluster.phase("chaos", 3 * SECOND)
+    leader = leader_of(cluster.nodes)
+    follower = next(node for node in cluster.nodes.values() if node is not leader)
+    cluster.world.network.cut([(follower.id, leader.id)])
+    for context in range(2 * AT_REST):
+        follower.read((1 << 41) + context)
+    cluster.phase("chaos", 5 * MS)
+    assert len(follower.raft.acting_as.forwarded_reads) > AT_REST
+    cluster.phase("calm", 30 * SECOND, cluster.begin_recovery())
+
+
+def test_lost_reads_count_only_when_they_were_due_to_be_sent_again(monkeypatch) -> None:
+    recover_from_lost_reads()
+    monkeypatch.setattr("quorker_core.raft.reads.resend_forwarded", lambda _: None)
+    with pytest.raises(Violation, match="reads at rest"):
+        recover_from_lost_reads()
 
 
 def test_oracle_rejects_keeping_log_entries_from_before_the_five_newest_snapshots() -> None:

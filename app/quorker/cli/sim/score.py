@@ -7,6 +7,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import asdict
+from functools import partial
 from typing import Annotated, Final
 
 from quorker.cli.output import print_fields, print_json, print_line, print_table
@@ -17,6 +18,7 @@ from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.pairs import OCCASIONS, Pairs, possible_pairs
 from quorker_sim.cases.expansion import FEATURES, PROFILES, expand
 from quorker_sim.cases.replay import seed_line
+from quorker_sim.guarantees.scored_runs import runs_of_verify
 from quorker_sim.selftest.score import mutations
 from quorker_sim.selftest.score.decisions import (
     FLOORS,
@@ -28,7 +30,7 @@ from quorker_sim.selftest.score.decisions import (
     undecided,
 )
 from quorker_sim.selftest.score.lines import GOALS, LineCoverage, measure_lines
-from quorker_sim.selftest.score.measure import RAFT_RUNS, measure
+from quorker_sim.selftest.score.measure import RAFT_RUNS, measure, measure_on
 from quorker_sim.selftest.score.mutations import Mutation
 from quorker_sim.selftest.score.verdicts import MutantVerdict, Result, shares
 
@@ -38,6 +40,7 @@ PROFILES_OF_SCORE: Final = (
 PROFILES_OF_LINES: Final = f"product,workflows,history,api,{PROFILES_OF_SCORE}"
 
 SHOWN_MAX: Final = 10
+SEEDS_OF_SCORE: Final = 6
 SEEDS_OF_FLOORS: Final = 10
 
 
@@ -45,16 +48,24 @@ def score(
     *,
     sample: Annotated[int, option("How many mutants to try.")] = 250,
     sample_seed: Annotated[int, option("Seed that selects the mutants.")] = 0,
-    only: Annotated[str, option("Beginnings of mutant names, such as raft/,session.py:120:")] = "",
+    only: Annotated[
+        str, option("Beginnings of mutant names, such as raft/,transport/,app/locks.py:90:")
+    ] = "",
     profile: Annotated[str, option("Profiles, separated by commas.")] = PROFILES_OF_SCORE,
-    seeds: Annotated[int, option(f"Seeds of each profile; {RAFT_RUNS} times more without a job store.")] = 6,
+    seeds: Annotated[
+        int, option(f"Seeds of each profile; {RAFT_RUNS} times more without a job store.")
+    ] = SEEDS_OF_SCORE,
+    verify: Annotated[
+        bool, option("Use the runs of `quorker sim verify`, instead of --profile and --seeds.", negative="")
+    ] = False,
     runs: Annotated[int, option(f"Runs for each mutant; {RAFT_RUNS} without a job store count as one.")] = 6,
     jobs: Annotated[int, option("Number of processes. 0: one for each core.")] = 0,
     output: Output = "table",
 ) -> int:
-    """Generate bugs (mutants) in quorker_core, and measure the share that simulated runs find.
+    """Generate bugs (mutants) in quorker, and measure the share that simulated runs find.
 
-    Each mutant drops a condition, drops a statement or moves a bound. No file is changed.
+    Each mutant drops a condition, drops a statement or moves a bound. It lies in the core, or in
+    code of the transport or the worker that the real stack runs. No file is changed.
 
     The default of 250 mutants takes about 5 CPU minutes. A mutant that changed nothing is not
     necessarily harmless: the digest of a run covers the times of events, the outcomes of log
@@ -64,11 +75,16 @@ def score(
     plan = FuzzOptions(seeds=seeds, profile=profile, jobs=jobs).plan()
     check_range("--sample", sample, 1)
     check_range("--runs", runs, 1)
-    generated = _selected(mutations.generate, only)
+    if verify and (profile, seeds) != (PROFILES_OF_SCORE, SEEDS_OF_SCORE):
+        raise InvalidInput("--verify has its own runs: leave out --profile and --seeds")
+    generated = _selected(partial(mutations.generate, files=mutations.simulated_files()), only)
+    chosen = mutations.sample(generated, sample, sample_seed)
+    if verify:
+        measured = measure_on(chosen, runs_of_verify(), runs, plan.jobs)
+    else:
+        measured = measure(chosen, plan.profiles, seeds, runs, plan.jobs)
     results: list[Result] = []
-    for result in measure(
-        mutations.sample(generated, sample, sample_seed), plan.profiles, seeds, runs, plan.jobs
-    ):
+    for result in measured:
         results.append(result)
         if output == "table":
             mutant, detail = result.mutation, result.detail and f" ({result.detail})"
@@ -86,7 +102,7 @@ def _selected(find: Callable[[tuple[str, ...]], list[Mutation]], only: str) -> l
     for prefix in prefixes:
         if not any(each.name.startswith(prefix) for each in found):
             raise InvalidInput(
-                f"--only {prefix!r} matches no mutant: give a path in the core, such as raft/log.py"
+                f"--only {prefix!r} matches no mutant: give the beginning of a path, such as raft/log.py"
             )
     return found
 

@@ -1,9 +1,9 @@
 """Measures the simulator itself: which functions of the core it runs, and which bugs it finds.
 
 Planted bugs are written together with the runs that find them, so they cannot show what the runs
-never do. This package generates mutants from the syntax of the core instead.
+never do. This package generates mutants from the syntax of the core, the transport and the worker.
 
-Both measurements recompile the core in memory, with calls to a probe (`instrument`). `functions`
+Both measurements recompile the code in memory, with calls to a probe (`instrument`). `functions`
 puts a call at the start of each function. `mutations` puts a switch at each sampled mutant. While a
 switch is off, the code behaves as usual, and the probe counts how often the mutant would have
 decided otherwise. Runs are deterministic, so a run in which that never happens cannot show the

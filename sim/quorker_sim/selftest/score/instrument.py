@@ -17,6 +17,8 @@ from typing import Final, TypeAlias
 import quorker_core
 
 CORE: Final = Path(quorker_core.__file__).parent
+AROUND_CORE: Final = {"transport": "quorker_transport", "app": "quorker"}
+"""The path of a file outside the core begins with one of these names for its package."""
 PLACEHOLDER: Final = "<probe>"
 """Stands for the probe object in a syntax tree, which can hold only literals. The object replaces
 this text in the compiled code."""
@@ -30,8 +32,19 @@ def core_files() -> list[str]:
     return sorted(path.relative_to(CORE).as_posix() for path in CORE.rglob("*.py"))
 
 
+def _package_and_rest(file: str) -> tuple[str, str]:
+    top, _, rest = file.partition("/")
+    return (AROUND_CORE[top], rest) if top in AROUND_CORE else ("quorker_core", file)
+
+
+def path_of(file: str) -> Path:
+    """Return where a file such as `raft/log.py` or `transport/grants.py` is installed."""
+    package, rest = _package_and_rest(file)
+    return Path(import_module(package).__path__[0], rest)
+
+
 def parse(file: str) -> ast.Module:
-    return ast.parse((CORE / file).read_text(encoding="utf-8"))
+    return ast.parse(path_of(file).read_text(encoding="utf-8"))
 
 
 def functions_in(node: ast.AST, prefix: str = "") -> Iterator[tuple[str, ast.FunctionDef]]:
@@ -52,11 +65,11 @@ def probe_call(method: str, *arguments: ast.expr | str | bool) -> ast.Call:
 
 
 def compile_functions(trees: Mapping[str, ast.Module], probe: object) -> dict[Place, CodeType]:
-    """Compile the changed syntax trees of these files of the core, and return the code of their
-    functions."""
+    """Compile the changed syntax trees of these files, and return the code of their functions."""
     for file in trees:
-        import_module(f"quorker_core/{file}".removesuffix(".py").removesuffix("/__init__").replace("/", "."))
-    return compile_files({CORE / file: tree for file, tree in trees.items()}, probe)
+        module = "/".join(_package_and_rest(file)).removesuffix(".py").removesuffix("/__init__")
+        import_module(module.replace("/", "."))
+    return compile_files({path_of(file): tree for file, tree in trees.items()}, probe)
 
 
 def compile_files(trees: Mapping[Path, ast.Module], probe: object) -> dict[Place, CodeType]:

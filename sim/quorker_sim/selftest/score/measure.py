@@ -1,4 +1,4 @@
-"""Tries generated mutants on the runs of ordinary profiles, each mutant in a forked process."""
+"""Tries generated mutants on ordinary runs, each mutant in a forked process."""
 
 from __future__ import annotations
 
@@ -18,8 +18,9 @@ from operator import itemgetter
 from typing import Any, Final, TypeVar
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import PROFILES, expand
-from quorker_sim.cases.replay import seed_line
+from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.selftest.score.mutations import Mutation, Switches, switchable
 from quorker_sim.selftest.score.verdicts import MutantVerdict, Result
@@ -38,6 +39,15 @@ R = TypeVar("R")
 
 
 @dataclass(frozen=True, slots=True)
+class Runs:
+    """Names some seeds of a profile, or of another source that makes a case from a seed."""
+
+    source: str
+    case: Callable[[int], Case]
+    seeds: Sequence[int]
+
+
+@dataclass(frozen=True, slots=True)
 class Baseline:
     """Describes a run without an active mutant. `effects` counts how often each mutant would have
     behaved differently from the original code."""
@@ -49,47 +59,59 @@ class Baseline:
     cpu_s: float
     effects: Mapping[str, int]
     is_clean: bool = True
-
-    @property
-    def weight(self) -> int:
-        return RAFT_RUNS if PROFILES[self.profile].jobs else 1
+    weight: int = 1  # `RAFT_RUNS` for a run with a job store
 
 
 def measure(
     mutations: Sequence[Mutation], profiles: Sequence[str], seeds: int, runs: int, jobs: int = 1
 ) -> Iterator[Result]:
-    """Yield the verdict on each mutant, which is tried on up to `runs` of the profiles' runs.
+    """Yield the verdict on each mutant, which is tried on up to `runs` of the profiles' runs."""
+    counts = {name: seeds if PROFILES[name].jobs else RAFT_RUNS * seeds for name in profiles}
+    sources = [Runs(name, partial(expand, profile=PROFILES[name]), range(counts[name])) for name in counts]
+    return measure_on(mutations, sources, runs, jobs)
+
+
+def measure_on(
+    mutations: Sequence[Mutation], sources: Sequence[Runs], runs: int, jobs: int
+) -> Iterator[Result]:
+    """Yield the verdict on each mutant, which is tried on up to `runs` of the sources' runs.
 
     Raise `InvalidInput` if a run fails without a mutant, because it would detect every mutant.
     """
-    if any(PROFILES[name].real for name in profiles):
-        import_module("quorker_sim.real.cluster")  # Otherwise each fork would import it.
+    import_module("quorker_sim.real.cluster")  # Otherwise each fork would import it.
     with switchable(mutations) as switches:
         baselines: list[Baseline] = []
-        for profile, recorded in in_forks(partial(_record, switches, seeds), profiles, jobs):
-            baselines += _require_clean(profile, recorded)
-        for mutation, result in in_forks(partial(_try, switches, baselines, runs), mutations, jobs):
+        for source, recorded in in_forks(partial(_record, switches), sources, jobs):
+            baselines += _require_clean(source, recorded)
+        by_name = {each.source: each for each in sources}
+        for mutation, result in in_forks(partial(_try, switches, by_name, baselines, runs), mutations, jobs):
             yield result or Result(mutation, MutantVerdict.CRASHED, "its process hung or died")
 
 
-def _record(switches: Switches, seeds: int, name: str) -> list[Baseline]:
-    profile, runs = PROFILES[name], list[Baseline]()
-    for seed in range(seeds if profile.jobs else RAFT_RUNS * seeds):
-        switches.effects = Counter()
-        begun = time.process_time()
-        report = run_case(expand(seed, profile))
+def _record(switches: Switches, runs: Runs) -> list[Baseline]:
+    found: list[Baseline] = []
+    for seed in runs.seeds:
+        switches.effects = effects = Counter[str]()
+        case, begun = runs.case(seed), time.process_time()
+        report = run_case(case)
         cpu_s, is_clean = time.process_time() - begun, report.violation is None
-        runs.append(Baseline(name, seed, report.digest, report.events, cpu_s, switches.effects, is_clean))
-    return runs
+        weight = RAFT_RUNS if case.jobs else 1
+        found.append(
+            Baseline(runs.source, seed, report.digest, report.events, cpu_s, effects, is_clean, weight)
+        )
+    return found
 
 
-def _require_clean(profile: str, runs: list[Baseline] | None) -> list[Baseline]:
-    if runs is None:
-        raise InvalidInput(f"a run crashes without a mutant. Find it: quorker sim fuzz --profile {profile}")
-    for run in runs:
+def _require_clean(runs: Runs, recorded: list[Baseline] | None) -> list[Baseline]:
+    is_profile = runs.source in PROFILES
+    if recorded is None:
+        command = f"fuzz --profile {runs.source}" if is_profile else "verify"
+        raise InvalidInput(f"a run crashes without a mutant. Find it: quorker sim {command}")
+    for run in recorded:
         if not run.is_clean:
-            raise InvalidInput(f"a run fails without a mutant. Fix it first: {seed_line(run.seed, profile)}")
-    return runs
+            replay = seed_line(run.seed, runs.source) if is_profile else replay_line(runs.case(run.seed))
+            raise InvalidInput(f"a run fails without a mutant. Fix it first: {replay}")
+    return recorded
 
 
 def runs_for(name: str, baselines: Iterable[Baseline], runs: int) -> Iterator[Baseline]:
@@ -114,7 +136,13 @@ def runs_for(name: str, baselines: Iterable[Baseline], runs: int) -> Iterator[Ba
             yield run
 
 
-def _try(switches: Switches, baselines: Sequence[Baseline], runs: int, mutation: Mutation) -> Result:
+def _try(
+    switches: Switches,
+    sources: Mapping[str, Runs],
+    baselines: Sequence[Baseline],
+    runs: int,
+    mutation: Mutation,
+) -> Result:
     if not any(mutation.name in each.effects for each in baselines):
         return Result(mutation, MutantVerdict.UNREACHED)
     switches.active = mutation.name
@@ -125,7 +153,7 @@ def _try(switches: Switches, baselines: Sequence[Baseline], runs: int, mutation:
         where = f"{run.profile} seed {run.seed}"
         signal.setitimer(signal.ITIMER_PROF, HANG_FACTOR * run.cpu_s + HANG_S)
         try:
-            report = run_case(expand(run.seed, PROFILES[run.profile]))
+            report = run_case(sources[run.profile].case(run.seed))
         except Exception as error:  # noqa: BLE001  a mutant can raise anything
             return Result(mutation, MutantVerdict.CRASHED, f"{where}: {type(error).__name__}")
         if report.violation is not None:

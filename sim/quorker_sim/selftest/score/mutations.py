@@ -1,4 +1,4 @@
-"""Generates mutants from the functions of the core, and compiles them as switches.
+"""Generates mutants from functions, and compiles them as switches.
 
 * A dropped condition: a guard never leaves, an `if` always takes one branch, or one operand of
   `and` or `or` is ignored. The condition is still evaluated, so its side effects stay.
@@ -8,6 +8,7 @@
 
 Assignments to local names and in `__init__` are not dropped. Nearly all such mutants would crash at
 once, and flatter the score. Assertions and invariants are not mutated, because they are checks.
+Calls of a logger are left out too.
 """
 
 from __future__ import annotations
@@ -19,11 +20,28 @@ from collections.abc import Container, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
-from quorker_sim.selftest.score.instrument import compile_functions, core_files, installed, parse, probe_call
+from quorker_sim.selftest.score.instrument import (
+    compile_functions,
+    core_files,
+    installed,
+    parse,
+    path_of,
+    probe_call,
+)
 from quorker_sim.world.randomness import key
 
+NOT_SIMULATED: Final = (
+    "client/direct_sender.py", "member/machine_*", "member/memory.py", "member/shared_member.py",
+    "network/certificate*", "network/credential_files.py", "network/sockets.py", "network/tls.py",
+)  # fmt: skip
+"""The real stack runs little or nothing of these files of the transport."""
+WORKER_FILES: Final = (
+    "locks.py", "worker/attempts.py", "worker/backlog.py", "worker/executor.py", "worker/grace.py",
+    "worker/large_values.py", "worker/reports.py", "worker/scopes.py", "worker/worker.py",
+)  # fmt: skip
+"""The real stack runs these files of the worker. It has no child processes and no watchdog."""
 CHECKING_FILES: Final = ("raft/invariants.py",)
 CHECKING_FUNCTIONS: Final = ("problems",)
 LEAVING: Final = (ast.Return, ast.Raise, ast.Continue, ast.Break)
@@ -34,6 +52,8 @@ BOUNDS: Final[dict[type[ast.cmpop], tuple[str, str]]] = {
     ast.GtE: (">=", ">"),
 }
 COMPARISONS: Final = {"<": operator.lt, "<=": operator.le, ">": operator.gt, ">=": operator.ge}
+
+Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,7 +99,7 @@ class Mutator(ast.NodeTransformer):
     def __init__(self, file: str, chosen: Container[str] = ()) -> None:
         self.found: list[Mutation] = []
         self._file, self._chosen = file, chosen
-        self._function: ast.FunctionDef | None = None
+        self._function: Function | None = None
         self._in_line: Counter[int] = Counter()
 
     def _offer(self, node: ast.expr | ast.stmt, change: str) -> str:
@@ -93,9 +113,9 @@ class Mutator(ast.NodeTransformer):
 
     def visit(self, node: ast.AST) -> Any:
         match node:
-            case ast.Assert():
+            case ast.Assert() | ast.Expr(ast.Call(ast.Attribute(ast.Name("log" | "logger")))):
                 return node
-            case ast.FunctionDef():
+            case ast.FunctionDef() | ast.AsyncFunctionDef():
                 return self._enter(node)
             case ast.Compare():
                 return self._comparison(node)
@@ -109,7 +129,7 @@ class Mutator(ast.NodeTransformer):
                 self._drop_conditions(node)
                 return self.generic_visit(node)
 
-    def _enter(self, function: ast.FunctionDef) -> ast.FunctionDef:
+    def _enter(self, function: Function) -> Function:
         if not function.name.endswith(CHECKING_FUNCTIONS):
             outer, self._function = self._function, function
             function.body = [self.visit(each) for each in function.body]
@@ -121,7 +141,7 @@ class Mutator(ast.NodeTransformer):
             stored = [each for target in node.targets for each in getattr(target, "elts", [target])]
             initializes = self._function is not None and self._function.name == "__init__"
             return not initializes and not any(isinstance(each, ast.Name) for each in stored)
-        is_call = isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)
+        is_call = isinstance(node, ast.Expr) and isinstance(node.value, ast.Call | ast.Await)
         return is_call or isinstance(node, ast.AugAssign | ast.Delete)
 
     def _drop_conditions(self, node: ast.AST) -> None:
@@ -175,11 +195,20 @@ class Mutator(ast.NodeTransformer):
         return ast.copy_location(ast.BoolOp(ast.And(), pairs) if pairs[1:] else pairs[0], node)
 
 
-def generate(prefixes: tuple[str, ...] = ("",)) -> list[Mutation]:
-    """Return all mutants of the core whose names begin with one of the prefixes."""
+def simulated_files() -> list[str]:
+    """Return the files of the core, and those around it that the real stack runs."""
+    folder = path_of("transport")
+    paths = sorted(path.relative_to(folder) for path in folder.rglob("*.py"))
+    transport = [f"transport/{path.as_posix()}" for path in paths if not any(map(path.match, NOT_SIMULATED))]
+    return [*core_files(), *transport, *(f"app/{file}" for file in WORKER_FILES)]
+
+
+def generate(prefixes: tuple[str, ...] = ("",), files: Sequence[str] = ()) -> list[Mutation]:
+    """Return all mutants whose names begin with one of the prefixes, from `files` or else from the
+    core."""
     paths = tuple(each.partition(":")[0] for each in prefixes)
     found: list[Mutation] = []
-    for file in core_files():
+    for file in files or core_files():
         if file.startswith(paths) and file not in CHECKING_FILES:
             mutator = Mutator(file)
             mutator.visit(parse(file))

@@ -1,10 +1,13 @@
 """`quorker sim score`, and `quorker sim fuzz --require-functions`."""
 
 import json
+from dataclasses import replace
 
 import pytest
 
 from quorker.cli import main
+from quorker.cli.sim.score import score
+from quorker_sim.guarantees.scored_runs import runs_of_verify
 from quorker_sim.selftest.score.functions import function_probe
 from quorker_sim.selftest.score.mutations import generate
 
@@ -25,9 +28,24 @@ def test_sim_score_detects_generated_bugs_in_the_raft_log(capsys, monkeypatch):
     assert document["shares"]["changed a run"]["detected"] > 0
 
 
+@pytest.mark.slow
+@pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
+def test_runs_of_verify_detect_generated_bugs_in_the_transport_and_the_worker(capsys, monkeypatch):
+    few = [replace(each, seeds=each.seeds[:1]) for each in runs_of_verify() if each.source == "real"]
+    monkeypatch.setitem(score.__globals__, "runs_of_verify", lambda: few)
+    files = ("transport/member/log_writer.py", "app/worker/worker.py")
+    dropped = ("`self._replica.persisted(", "`nursery.start_soon(self._receive)")
+    names = [each.name for each in generate(files, files) if each.change.startswith(dropped)]
+    assert main(["sim", "score", "--verify", "--only", ",".join(names), "--jobs", "1", "-o", "json"]) == 0
+    mutants = json.loads(capsys.readouterr().out)["mutants"]
+    detected = [each["name"] for each in mutants if each["verdict"].startswith(("found", "crashed"))]
+    assert {name.partition(":")[0] for name in detected} == {*files}
+
+
 @pytest.mark.parametrize(
     ("options", "text"),
     [
+        ("--verify --seeds 2", "leave out --profile and --seeds"),
         ("--sample 0", "--sample is 0"),
         ("--runs 0", "--runs is 0"),
         ("--profile none", "--profile 'none' does not exist"),

@@ -40,7 +40,6 @@ def switches(monkeypatch):
         return SimpleNamespace(digest=switches.active == "changes", events=10, violation=violation)
 
     monkeypatch.setattr(measuring, "switchable", lambda _: nullcontext(switches))
-    monkeypatch.setattr(measuring, "expand", lambda *_: None)
     monkeypatch.setattr(measuring, "run_case", run_case)
     monkeypatch.setattr(measuring, "HANG_S", 0.5)
     return switches
@@ -62,7 +61,8 @@ def test_run_that_fails_without_a_mutant_stops_the_measurement(switches):
 def test_mutant_is_tested_only_with_runs_that_it_affects_and_within_its_budget():
     rows = [("jobs", 250, 10), ("short", 100, 1), ("short", 100, 0), ("short", 100, 5), ("short", 100, 2)]
     runs = [
-        Baseline(name, seed, "", events, 0, {"m": hits}) for seed, (name, events, hits) in enumerate(rows)
+        Baseline(name, seed, "", events, 0, {"m": hits}, weight=10 if name == "jobs" else 1)
+        for seed, (name, events, hits) in enumerate(rows)
     ]
     assert [each.seed for each in runs_for("m", runs, 2)] == [3, 4, 0, 1]
     assert [each.seed for each in runs_for("m", runs, 1)] == [3, 4, 1]

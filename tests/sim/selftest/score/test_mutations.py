@@ -8,8 +8,16 @@ import pytest
 from quorker_core.raft.log import RaftLog
 from quorker_sim.cases.expansion import SHORT, expand
 from quorker_sim.runs.cluster import run_case
-from quorker_sim.selftest.score.instrument import compile_functions
-from quorker_sim.selftest.score.mutations import Mutator, Switches, generate, sample, switchable
+from quorker_sim.selftest.score.instrument import compile_functions, path_of
+from quorker_sim.selftest.score.mutations import (
+    NOT_SIMULATED,
+    Mutator,
+    Switches,
+    generate,
+    sample,
+    simulated_files,
+    switchable,
+)
 
 FILE = "prng.py"
 SOURCE = """
@@ -61,6 +69,17 @@ def test_mutant_that_is_reached_but_changes_nothing_is_recorded_with_zero_effect
     admit(1, [], False)
     assert dict(switches.effects)[names["`size == 99` is always False"]] == 0
     assert names["`seen.append(size)` is dropped"] not in switches.effects
+
+
+def test_awaited_calls_are_dropped_and_log_lines_are_not():
+    lister = Mutator(FILE)
+    lister.visit(ast.parse("async def stop(job):\n    log.info('stops')\n    await job.stop()"))
+    assert [each.change for each in lister.found] == ["`await job.stop()` is dropped"]
+
+
+def test_files_that_are_listed_by_name_exist():
+    assert all(path_of(file).is_file() for file in simulated_files())
+    assert all(any(path_of("transport").glob(pattern)) for pattern in NOT_SIMULATED)
 
 
 def test_random_sample_of_mutants_depends_only_on_its_seed():

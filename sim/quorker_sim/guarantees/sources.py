@@ -44,7 +44,7 @@ class Source:
     def at_stake(self, report: RunReport) -> list[str]:
         """Return the guarantees that a run of this source could have broken. The situation alone
         is not enough, because another source may lack the code or the oracle of the guarantee."""
-        return [each.name for each in self.guarantees if each.is_at_stake(report.sometimes)]
+        return [each.name for each in self.guarantees if each.is_at_stake(report)]
 
 
 @cache
@@ -63,6 +63,11 @@ def source_named(name: str) -> Source:
         return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs)
     tested = [each for each in GUARANTEES.values() if name in each.profiles]
     return Source(name, SourceKind.PROFILE, partial(expand, profile=PROFILES[name]), tested)
+
+
+def first_source(guarantee: Guarantee) -> Source:
+    """Return the case that is aimed at the production code of a simulated guarantee."""
+    return source_named(f"{SourceKind.CASE} {MUTANTS[guarantee.mutant].case.__name__}")
 
 
 def all_sources() -> list[Source]:

@@ -13,10 +13,18 @@ from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.case import RunReport
 from quorker_sim.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name
 
 TABLE: Final = Path(__file__).with_name("table.toml")
+BEYOND_TWINS: Final = (
+    "quorker.",
+    "quorker_transport.",
+    "quorker_core.history",
+    "quorker_core.member.restore",
+)
+"""The simulator's twins replace or omit the modules whose names begin like this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,6 +36,8 @@ class Guarantee:
     groups: Sequence[str] = ()  # the words that select it on the command line
     oracles: Sequence[str] = ()  # A violation of one of these oracles breaks the guarantee.
     bugs: Sequence[str] = ()  # the names or areas of its planted bugs that other oracles report
+    code: Sequence[str] = ()  # the production packages and modules that keep it
+    mutant: str = ""  # a planted bug in that code, beyond the twins if possible; its case runs first
     stake: str = ""  # what must happen in a run before the run can break the guarantee
     situations: Sequence[str] = ()  # A run notes one of these situations if that happens.
     profiles: Sequence[str] = ()  # measured: each of these has found one of its planted bugs
@@ -37,17 +47,29 @@ class Guarantee:
     blind_spots: str = ""
     tests: Sequence[str] = ()  # its ordinary tests in a checkout
 
+    @property
+    def real_code(self) -> list[str]:
+        """Return the part of its code that needs a run on the real stack."""
+        return [name for name in self.code if name.startswith(BEYOND_TWINS)]
+
+    @property
+    def condition(self) -> str:
+        """Return the words that complete "a run in which"."""
+        return f"{self.stake}, on the real stack" if self.real_code else self.stake
+
     def has_oracle(self, oracle: str) -> bool:
         return plain_name(oracle) in self.oracles
 
     def has_bug(self, bug: Mutant) -> bool:
         """Return whether this planted bug breaks the guarantee. The first oracle of a bug is the
         one that usually reports it."""
-        is_named = bug.name in self.bugs or bug.area in self.bugs
+        is_named = bug.name in (self.mutant, *self.bugs) or bug.area in self.bugs
         return not bug.equivalent and (is_named or self.has_oracle(bug.oracles[0]))
 
-    def is_at_stake(self, reached: Iterable[str]) -> bool:
-        return any(situation in self.situations for situation in reached)
+    def is_at_stake(self, report: RunReport) -> bool:
+        """Return whether the guarantee's production code met one of its situations in this run."""
+        has_code = report.case.real or not self.real_code
+        return has_code and any(situation in report.sometimes for situation in self.situations)
 
 
 GUARANTEES: Final = {

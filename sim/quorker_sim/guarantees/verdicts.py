@@ -43,6 +43,8 @@ def _row(guarantee: Guarantee, totals: Totals) -> Row:
     if any(guarantee.has_oracle(failure.oracle) for failure in totals.failures):
         return Row(name, sentence, max(runs, 1), Verdict.BROKEN)
     if not runs:
-        reason = f"it needs a run in which {guarantee.stake}"
+        reason = f"it needs a run in which {guarantee.condition}"
+        if guarantee.real_code:
+            reason += f" (other runs leave out {', '.join(guarantee.real_code)})"
         return Row(name, sentence, 0, Verdict.NOT_TESTED, reason, f"quorker sim verify {name}")
     return Row(name, sentence, runs, Verdict.UNDECIDED if totals.failures else Verdict.HELD)

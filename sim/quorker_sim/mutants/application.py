@@ -3,7 +3,7 @@ seeds of the profiles `product`, `workflows`, `history`, `store` and `steps` mus
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
@@ -53,6 +53,10 @@ def of_workflows(seed: int) -> Case:
 
 def of_product(seed: int) -> Case:
     return expand_plain(seed, PRODUCT)
+
+
+def with_bodies(seed: int) -> Case:
+    return expand_plain(seed, STEPS)
 
 
 def of_api(seed: int) -> Case:
@@ -128,6 +132,9 @@ HISTORY_ON_DISK: Final = (
         instead(Archive, "uncover", always(None)), oracles=MISREAD, case=of_history),
     bug("history-recalls-an-outdated-record", "A late recall brings back an earlier run of a job.",
         instead(recall, "_may_be_replaced", always(answer=False)), oracles=(KEPT,), budget=120, case=of_history),
+    bug("history-drops-a-record", "Of the jobs that leave the memory together, a member does not write the first.",
+        around("quorker_transport.member.job_history.HistoryService", "add", lambda add, history, records: add(history, records[1:])),
+        oracles=MISREAD, case=with_bodies),
     bug("commands-ignore-the-history", "A requeue does not look for its job on disk.",
         instead(recall, "CHECKED_FIRST", ()), oracles=(KEPT, "jobs on disk get the same answers"), case=of_history),
 )
@@ -193,10 +200,6 @@ def durable_clients(seed: int) -> Case:
     return Case(seed=seed, voters=1, jobs=JobsKnobs(durable_jobs=8))
 
 
-def with_bodies(seed: int) -> Case:
-    return expand_plain(seed, STEPS)
-
-
 def _any_token_writes(held_by: Original, tables: Tables, command: object) -> object:
     if isinstance(command, c.WriteStep) and command.job_id in tables.jobs:
         return None, tables.jobs[command.job_id]
@@ -214,6 +217,22 @@ async def _send_then_record(
 def _time_out_locally(ended: Original, branch: object, record: c.StepRecord) -> object:
     is_late = record.kind == "receive" and record.state == "waiting" and record.delay_ms is not None
     return ended(branch, record._replace(state="timed_out") if is_late else record)
+
+
+def _forget_the_last(start: Original, run: BodyRun, records: Iterable[StepRecord], *release: str) -> object:
+    kept = [*records]
+    return start(run, kept[:-1] if kept and kept[-1].kind == "step" else kept, *release)
+
+
+async def _wait_again(
+    wait: Callable[..., Awaitable[object]], waits: object, name: str, *rest: object, **named: object
+) -> object:
+    record = await wait(waits, name, *rest, **named)
+    return await wait(waits, name, *rest, **named) if record and name.startswith("receive:") else record
+
+
+def _never_park(end: Original, run: BodyRun, how: str, **details: object) -> object:
+    return how == "park" or end(run, how, **details)
 
 
 def _only_if_recorded(calls_to_undo: Callable[..., list[StepCall]], run: BodyRun) -> list[StepCall]:
@@ -251,6 +270,12 @@ DURABLE_JOBS: Final = (
     bug("timeouts-are-not-recorded", "A worker decides by itself that a receive has timed out.",
         around("quorker.durable.branch.Branch", "ended", _time_out_locally), oracles=(WOKEN, RECEIVED, RECORDED),
         case=with_bodies),
+    bug("replay-misses-the-last-record", "A replay does not load the newest record, if that is a step.",
+        around("quorker.durable.run.BodyRun", "start_from", _forget_the_last), oracles=(RECORDED, UNDONE), case=with_bodies),
+    bug("receive-drops-a-signal", "A receive takes a signal, drops it and waits for the next one.",
+        around("quorker.durable.body.TimedWaits", "wait", _wait_again), oracles=(RECEIVED,), case=with_bodies),
+    bug("body-continues-after-a-cancel", "A body that learns of its cancel goes on to its next step.",
+        around("quorker.durable.run.BodyRun", "end", _never_park), oracles=(CANCELLED, RECORDED, UNDONE), case=with_bodies),
     bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
         around(Steps, "take_signal", _take_the_newest),
         oracles=(RECEIVED, "store invariant"), case=durable_clients),

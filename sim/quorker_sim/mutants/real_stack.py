@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
 from unittest.mock import patch
@@ -72,6 +73,10 @@ async def _trust_the_index(client: Argument, seen_index: int) -> int:
 
 def real(seed: int) -> Case:
     return expand_plain(seed, REAL)
+
+
+def real_restore(seed: int) -> Case:
+    return replace(real(seed), restores=True)
 
 
 def trial(seed: int) -> Case:
@@ -146,6 +151,12 @@ def _spare_sessions_at_first(maintain: Original, replica: Replica) -> object:
         return maintain(replica)
     with patch.object(type(sessions), "timed_out", always(())):
         return maintain(replica)
+
+
+def _sleep_if_alone(set_alarm: Original, driver: Argument) -> object:
+    raft = driver.replica.raft
+    is_alone = [*raft.conf_state.voters] == [raft.leader]
+    return driver.alarm.set(driver._checks_at_ms) if is_alone else set_alarm(driver)
 
 
 async def _extend_without_renewing(lease: Argument) -> None:
@@ -250,6 +261,8 @@ REAL_STACK: Final = (
         after(ClientSession, "on_reconnected", _trust_the_connection), oracles=LATE_HOLDER, budget=30, case=trial, known="curator 980"),
     bug("real-new-leader-extends-sessions", "A new leader ends no session for one time to live.",
         around(Replica, "_maintain", _spare_sessions_at_first), oracles=LATE_END, budget=30, case=trial, known="etcd 20273"),
+    bug("real-lone-leader-oversleeps", "The driver of a leader without followers wakes only once a second.",
+        around(DRIVER, "_set_alarm", _sleep_if_alone), oracles=LATE_END, budget=30, case=trial),
     bug("real-worker-subscribes-once", "A worker does not subscribe again in its next session.",
         around(SESSION, "on_lost", _lose_without_subscribing), oracles=("liveness",), case=real),
     bug("real-worker-completes-stopped-jobs", "A job that was stopped or timed out is reported as a success.",
@@ -260,6 +273,6 @@ REAL_STACK: Final = (
         around(CLIENT, "copy_store", _copy_local_state),
         oracles=(LOST,), budget=60, case=real),
     bug("real-restore-reuses-tokens", "A restored cluster continues at the log position of its backup.",
-        instead(restore, "first_position", _after_the_backup), oracles=("tokens grow [C6]", "liveness"), case=real),
+        instead(restore, "first_position", _after_the_backup), oracles=("tokens grow [C6]", "liveness"), case=real_restore),
 )
 # fmt: on

@@ -6,6 +6,8 @@ A profile belongs to a guarantee if its runs put the guarantee at stake, and if 
 guarantee's planted bugs within `SECONDS` of CPU time. The bugs take turns, one run each. A main
 profile has `MAIN_SECONDS`. The results replace the lines `profiles` of `table.toml`, and
 `costs.toml`. Without arguments, everything is measured.
+
+If a guarantee needs the real stack, a profile of twins only has to find a bug.
 """
 
 import json
@@ -55,7 +57,8 @@ def bug_found(profile, guarantee):
     """Return the name of a bug of the guarantee that the profile finds, or None. Bugs come first
     if their own cases run the same code as the profile, and need few runs."""
     make, is_main = source_named(profile).case, profile in guarantee.mainly
-    if not is_main and not guarantee.is_at_stake(sample(profile)[1]):
+    only_hunts = guarantee.real_code and not make(0).real
+    if not (is_main or only_hunts or {*guarantee.situations} & sample(profile)[1]):
         return None
     layers, first_case = layers_of(make(0)), cache(lambda make: make(0))
     bugs = [bug for bug in MUTANTS.values() if guarantee.has_bug(bug)]

@@ -19,7 +19,7 @@ from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.guarantees.schedule import COSTS, Schedule
-from quorker_sim.guarantees.sources import SourceKind, all_sources, source_named
+from quorker_sim.guarantees.sources import SourceKind, all_sources, first_source, source_named
 from quorker_sim.guarantees.table import GROUPS, GUARANTEES, selected
 from quorker_sim.mutants.catalogue import AREAS, MUTANTS
 from quorker_sim.world.violation import plain_name
@@ -42,7 +42,8 @@ def test_table_has_the_sentence_and_tests_of_each_guarantee_in_the_manual():
 
 def row_of(each):
     how = each.stake or f"(It needs {each.needs}: `{each.command}`.)"
-    return f"| {each.name} | {', '.join(each.groups)} | {how} | {each.blind_spots} |\n"
+    mark = "†" if each.real_code else ""
+    return f"| {each.name}{mark} | {', '.join(each.groups)} | {how} | {each.blind_spots} |\n"
 
 
 def test_manual_has_the_row_of_each_guarantee():
@@ -60,7 +61,7 @@ def test_entry_names_only_what_exists_and_has_a_planted_bug(name):
     assert set() < {*entry.mainly} <= {*entry.profiles} <= {*PROFILES}
     assert {*entry.oracles} <= {*map(plain_name, ORACLES)}
     assert {*entry.bugs} <= {*MUTANTS, *AREAS}
-    assert any(map(entry.has_bug, MUTANTS.values()))
+    assert entry.has_bug(MUTANTS[entry.mutant])
 
 
 def test_oracle_with_the_code_of_a_guarantee_belongs_to_it():
@@ -132,9 +133,10 @@ def test_schedule_runs_every_source_and_no_seed_twice(words):
     assert {source_named(name).kind for name, _ in {*runs} & {*later}} <= {SourceKind.SCENARIO}
 
 
-def test_schedule_begins_with_scenarios_and_cases_and_a_time_limit_only_extends_it():
+def test_schedule_has_scenarios_last_and_a_time_limit_only_extends_it():
     chunks = [*Schedule(selected(["D1"]), 0).chunks(GUARANTEES, is_endless=False)]
-    assert [*dict.fromkeys(source_named(each.profile).kind for each in chunks)] == [*SourceKind]
+    kinds = dict.fromkeys(source_named(each.profile).kind for each in chunks)
+    assert [*kinds] == ["case", "profile", "scenario"]
     *same, further = islice(
         Schedule(selected(["D1"]), 0).chunks(GUARANTEES, is_endless=True), len(chunks) + 1
     )
@@ -142,12 +144,21 @@ def test_schedule_begins_with_scenarios_and_cases_and_a_time_limit_only_extends_
     assert further not in chunks
 
 
+def test_schedule_begins_with_the_first_source_of_each_guarantee_until_it_is_at_stake():
+    chunks = Schedule(selected([]), 0).chunks(tested := set(), is_endless=False)
+    while waiting := {*SIMULATED} - tested:
+        chunk = next(chunks)
+        served = {name for name in waiting if first_source(GUARANTEES[name]).name == chunk.profile}
+        assert served
+        assert chunk.count == 1
+        tested |= served
+
+
 def test_guarantee_gets_further_seeds_until_it_is_at_stake_but_not_for_ever():
-    usual = [*Schedule(selected(["W7"]), 0).chunks({"W7"}, is_endless=False)]
     longest = [*Schedule(selected(["W7"]), 0).chunks((), is_endless=False)]
-    assert {each.profile for each in longest[len(usual) :]} == {"steps"}
+    assert {each.profile for each in longest[-20:]} == {first_source(GUARANTEES["W7"]).name}
     chunks = Schedule(selected(["W7"]), 0).chunks(tested := set(), is_endless=False)
-    assert [*islice(chunks, len(usual) + 2)] == longest[: len(usual) + 2]
+    assert [*islice(chunks, len(longest) - 20)] == longest[:-20]
     tested.add("W7")
     assert [*chunks] == []
 

@@ -248,7 +248,7 @@ def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Seque
         print(f"never came up: {'; '.join(of_leases)}")
     for name, guarantee in GUARANTEES.items():
         if {*guarantee.profiles} & {*plan.profiles}:
-            print(f"guarantee {name} was at stake in {totals.at_stake[name]} runs: {guarantee.stake}")
+            print(f"guarantee {name} was at stake in {totals.at_stake[name]} runs: {guarantee.condition}")
     for failure in totals.failures:
         print_failure(failure)
     for path in files:

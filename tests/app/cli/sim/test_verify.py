@@ -17,7 +17,7 @@ from quorker_sim.guarantees.schedule import Schedule
 pytestmark = pytest.mark.slow
 
 BUG = "acknowledge-before-fsync"
-POWER_CUT = Chunk("scenario power-cut", 0, 2)
+POWER_CUT = Chunk("scenario rack-loses-power", 0, 2)
 
 
 @pytest.fixture

@@ -79,7 +79,7 @@ HISTORY: Final = (
 KINDS: Final = (*FAULTS, *3 * (*LIKELY_FAULTS, F.DISK_STALL, F.CLIENT_CRASH, F.CLIENT_PAUSE, F.STOP))
 AIMED_KINDS: Final = (*4 * (F.LINE_STALL,), F.LINE_RESET, F.CLIENT_PAUSE, F.CRASH)
 """These faults also strike between a call and its answer, which a random time rarely does."""
-DISTURBING: Final = ("restore", "hand-over", "restart-worker", "stop-worker")
+DISTURBING: Final = ("restore", "hand-over", "restart-worker", "stop-worker", "shorten-timeouts")
 """These actions delay or repeat jobs, as a fault does."""
 EVENTS_MAX: Final = 60_000
 FILL_EVERY: Final = 16  # One in this many seeds keeps the default sizes, and fills whole chunks.

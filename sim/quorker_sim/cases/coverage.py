@@ -156,6 +156,7 @@ OTHER_TURNS: Final = (
     "found no room", "full leader handed over",
     "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
     "stopped leader handed over", "truncated", "wall clock set back",
+    "session ended before its local deadline", "call failed without an answer", "read on a later connection",
     "enqueue reported an existing job", "slot of a schedule with dates", "no leader to strike", "write failed",
     "member added", "member removed", "fsync of a file failed", "leader's queue was full",
     "idle tenant was passed", "tenant got a further slot", "job waited in its line", "debounced call merged",

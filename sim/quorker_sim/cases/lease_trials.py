@@ -428,6 +428,7 @@ class _Trial:
             self._take_free_lock(at, endless)
         self._take_lock(self._inside(), HOLDER, 4, self._draw.choice((20, endless)))
         if self._case.application:
+            self._use(-self._draw.between(20, 300), "lock-line")
             self._use(-110, "storage-lock")
             self._use(self._draw.choice((-130, -70, -70)), "storage-lock", RIVAL)
 

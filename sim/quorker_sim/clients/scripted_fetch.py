@@ -18,7 +18,8 @@ from quorker_core.session_terms import FETCH_RENEW_MS_MAX, LEASE_SHARE
 from quorker_sim.cases.case import JobsKnobs, Op
 from quorker_sim.clients.requests import OUTCOME_MS
 from quorker_sim.clients.scripts import OFFERED, POLL_MS, settlement
-from quorker_sim.oracles.beliefs import Beliefs, fetch_of
+from quorker_sim.oracles.beliefs import Beliefs
+from quorker_sim.stories.ledger import fetch_of
 
 if TYPE_CHECKING:
     from quorker_sim.clients.client import SimClient

@@ -1,11 +1,11 @@
-"""Defines what `offer` and `fetch` do with `jobs.reliable`, for every kind of client."""
+"""Defines what `offer`, `fetch` and `lock` do with `jobs.reliable`, for every kind of client."""
 
 from __future__ import annotations
 
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
-from quorker_sim.cases.case import HOUR_MS, Case, OpKind
+from quorker_sim.cases.case import HOUR_MS, Case, Op, OpKind
 
 OFFERED: Final = "offered"  # No worker serves this queue, so its jobs wait for a fetch.
 CREATE: Final = c.CreateJob("", "task", b"contract", OFFERED, (), 24 * HOUR_MS)
@@ -24,6 +24,11 @@ def settlement(then: str, job_id: str, token: int) -> c.Command | None:
         done = (c.SetJobState(job_id, "Succeeded", "", ()), c.AckFetched(token))
         return c.Transaction((c.LeaseHeld(token),), done)
     return c.RequeueFetched(token) if then == "requeue" else None
+
+
+def lock_wait_ms(op: Op) -> int:
+    """Return how long a real client waits for the lock of this operation."""
+    return op.wait_for_ms or (op.hold_ms if op.wait else 0)
 
 
 def disturbs_fetches(case: Case) -> bool:

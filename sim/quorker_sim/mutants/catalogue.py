@@ -18,6 +18,7 @@ from quorker_sim.mutants import (
     lessons,
     ordinary,
     raft,
+    real_clients,
     real_stack,
     upgrades,
 )
@@ -41,6 +42,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "client": drivers.CLIENT,
     "replica": drivers.REPLICA,
     "transport": (*drivers.TRANSPORT, *real_stack.REAL_STACK),
+    "real clients": real_clients.REAL_CLIENTS,
     "damage": raft.DAMAGE,
     "batches": jobs.BATCHES,
     "starts": jobs.STARTS,

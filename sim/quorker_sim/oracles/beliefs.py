@@ -16,10 +16,6 @@ from quorker_sim.stories.trace import Trace
 TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
 
 
-def fetch_of(job_id: str) -> str:
-    return f"the fetch of {job_id}"
-
-
 class Believer(Protocol):
     """Describes a process that may hold jobs or locks. `waking` means that it was frozen and has
     not read its clock since."""

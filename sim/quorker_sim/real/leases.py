@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
-from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation
+from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
 from quorker_core.timing import TIMINGS
@@ -36,6 +36,7 @@ from quorker_transport.member.node import Node
 OVERDUE_MS: Final = 1_000
 OVERDUE_ENTRIES: Final = 8
 LATENCIES_PER_LEASE: Final = 500  # Even the slowest answer of a healthy cluster renews such a lease.
+RECONNECT_MS: Final = 400  # After a short outage, TCP and the holder have repeated a renewal by then.
 REPLACE_MS: Final = 250  # In a healthy cluster, a restarted process ends its former session sooner.
 
 
@@ -49,12 +50,14 @@ class LeaseChecks:
         self.first_token = 0  # Lower tokens are from before a restore, which voids guarantee T3.
         self._site, self._processes = site, processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
+        self._asked_ms: dict[int, int] = {}  # the `ttl` for which each ticket has asked
         self._overdue = Counter[str]()  # for how many entries each lease has been overdue
         self._leftovers = Leftovers(site, self.situations)
         self._local_deadlines, self._leader_delays = LocalDeadlines(site, self.holders), LeaderDelays(site)
 
     def on_applied(self, store: JobStore, outcome: ApplyResult) -> None:
         """Check the holders and the leases after a committed entry."""
+        self._check_passed_locks(store, outcome)
         self._follow_ends(store, outcome)
         self.situations.on_applied(store, outcome)
         self.beliefs.check()
@@ -64,6 +67,19 @@ class LeaseChecks:
         for holder in self.holders.values():
             holder.check_session(store)
             self._check_replaced(store, holder)
+
+    def _check_passed_locks(self, store: JobStore, outcome: ApplyResult) -> None:
+        """Check that a waiter gets a lock for as long as it has asked, whoever had it before."""
+        for _, _, news in outcome.notices:
+            lock = store.locks.get(news.resource) if isinstance(news, LockGrant) else None
+            if lock is None or not lock.session or (ttl_ms := self._asked_ms.get(lock.ticket)) is None:
+                continue
+            if lock.expires_lt != (ttl_ms and store.lt + ttl_ms):
+                problem = f"gets {lock.resource} at log time {store.lt} until {lock.expires_lt}"
+                raise Violation("leases last [T2]", f"a waiter with a ttl of {ttl_ms} ms {problem}")
+        self._asked_ms = {
+            each.ticket: each.ttl_ms for lock in store.locks.values() for each in lock.waiters.values()
+        }
 
     def _follow_ends(self, store: JobStore, outcome: ApplyResult) -> None:
         """Tell `beliefs` which leases the entry has ended. An App gives nothing back that it still
@@ -149,6 +165,13 @@ def _answers_promptly(case: Case, lease_ms: int) -> bool:
     is_fast = max(case.network.median_ns, case.disk.median_ns) * LATENCIES_PER_LEASE <= lease_ms * MS
     is_alone = case.jobs is not None and not case.jobs.colocated
     return spares_members and is_fast and is_alone and not case.machine.snapshot_failure_ppm
+
+
+def _is_short_outage(case: Case, lease_ms: int) -> bool:
+    """Return whether the faults leave time to renew this lease. A renewal is due after a third of
+    the lease, and more than another third remains until the local deadline."""
+    is_outage = all(fault.kind is FaultKind.CLIENT_ISOLATE for fault in case.plan) and not case.simulation
+    return is_outage and sum(fault.for_ns / MS + RECONNECT_MS for fault in case.plan) <= lease_ms / 3
 
 
 def _spares_leases(case: Case) -> bool:
@@ -237,8 +260,11 @@ class Holder:
             self._site.fail(Violation("renewals keep a fetch", f"c{self.id} is healthy, but {problem}"))
 
     def _is_undisturbed(self, lease_ms: int) -> bool:
-        is_struck = self.process.name in self._site.struck or self._leases.first_token
-        return not is_struck and _answers_promptly(self._site.case, lease_ms)
+        case = self._site.case
+        is_struck = self.process.name in self._site.struck and not _is_short_outage(
+            case, min(lease_ms, self._ttl_ms)
+        )
+        return not is_struck and not self._leases.first_token and _answers_promptly(case, lease_ms)
 
     def check_session(self, store: JobStore) -> None:
         """Check that a healthy process keeps a session in which it holds or awaits something."""
@@ -256,9 +282,7 @@ class Holder:
 
     def _on_lost(self, what: str) -> None:
         if self.process.is_running and self._is_undisturbed(self._ttl_ms):
-            self._site.fail(
-                Violation("leases last [T2]", f"no fault has struck c{self.id}, but it loses {what}")
-            )
+            self._site.fail(Violation("leases last [T2]", f"no fault explains why c{self.id} loses {what}"))
 
     def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""

@@ -55,7 +55,7 @@ def test_runs_call_every_public_method_that_is_not_excused(monkeypatch):
         owner, attribute = name.split(".")
         monkeypatch.setattr(owners[owner], attribute, noting(name, method))
     monkeypatch.setattr("quorker_sim.real.application.actions.API_CALLS", 2 * len(OPERATIONS))
-    case = using("batch", "workflow", "batch", "recipe", "api", "chain")
+    case = using("batch", "workflow", "batch", "recipe", "api", "chain", "lock-line")
     for seed in (6, 21, 36, 51):  # These seeds register all hooks and a recurring job.
         assert run_case(replace(case, seed=seed)).violation is None
         if uncalled <= {*NOT_SIMULATED}:

@@ -39,9 +39,9 @@ from quorker_core.jobs.commands.catalogue import (
 from quorker_core.jobs.commands.new_job import grant_from_wire
 from quorker_core.jobs.queries.rows import JobDetailRow, StateRow
 from quorker_core.packing import Decoded
+from quorker_core.session_terms import OUTCOME_DEADLINE_MS
 from quorker_transport.client.client import Client, open_client
 from quorker_transport.client.direct_sender import DirectSender
-from quorker_transport.client.session_driver import OUTCOME_DEADLINE_MS
 from quorker_transport.connection import Consistency
 from quorker_transport.forks import call_in_forked_child
 from quorker_transport.network.endpoint import parse_addresses

@@ -44,7 +44,6 @@ from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import (
     FETCH_QUEUE,
     HOUR_MS,
-    hold_eventful_fetch,
     hold_fetched_job,
     hold_renewed_fetch,
     hold_storage_lock,
@@ -55,6 +54,7 @@ from quorker_sim.real.application.workflows import SentSignal
 from quorker_sim.real.threads import run_in_thread
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.randomness import Stream
+from quorker_transport.client.client import Client
 
 ACTOR: Final = "simulation"
 API_CALLS: Final = 16  # in one action
@@ -62,6 +62,7 @@ CHANGES: Final = tuple(
     f"JobHandle.{each}" for each in ("cancel", "delete", "requeue", "reschedule", "restore")
 )
 READS: Final = tuple(f"JobHandle.{each}" for each in ("state", "result", "log", "steps", "published"))
+SHORT_TIMEOUT_SECONDS: Final = 0.15
 STORE_LIMITS: Final = {"max_jobs": 1_000_000, "piece": 500}
 
 
@@ -258,6 +259,14 @@ class Actions:
     async def session_lock(self) -> None:
         await LockUser(self._program, self._draw, LOCKS[0]).hold_with_session()
 
+    async def lock_line(self) -> None:
+        """Let callers with and without a `ttl` follow each other on one lock, in all four ways."""
+        async with trio.open_nursery() as nursery:
+            for has_ttl in (True, False, False, True, True, False):
+                user = LockUser(self._program, Stream(self._draw.below(1 << 32), "lock"), self._name)
+                nursery.start_soon(_ignoring_errors, partial(user.hold_in_line, has_ttl=has_ttl))
+                await trio.sleep(0.005)
+
     async def storage_lock(self) -> None:
         await hold_storage_lock(self._program, self._draw)
 
@@ -267,9 +276,16 @@ class Actions:
     async def brief_fetches(self) -> None:
         await hold_fetches_briefly(self._program, self._name, self._draw)
 
-    async def eventful_fetch(self) -> None:
-        with self._program.holder.fetching(FETCH_QUEUE):
-            await hold_eventful_fetch(self._program, self._draw)
+    async def shorten_timeouts(self) -> None:
+        """Let the calls of a client time out long before its lease, until all faults end."""
+        client, end = self._program.connection, self._program.process.site.case.chaos_ns / SECOND
+        if not isinstance(client, Client) or (usual := client.default_timeout) == SHORT_TIMEOUT_SECONDS:
+            return
+        client.default_timeout = client.driver.default_timeout = SHORT_TIMEOUT_SECONDS
+        try:
+            await trio.sleep_until(end)
+        finally:
+            client.default_timeout = client.driver.default_timeout = usual
 
     async def fetch(self) -> None:
         with self._program.holder.fetching(FETCH_QUEUE):

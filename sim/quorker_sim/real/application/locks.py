@@ -2,19 +2,36 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, cast
 
 import trio
 
+from quorker.client.gateway import Gateway, wait_for
+from quorker.client.operations import _answer_blocking  # pyright: ignore[reportPrivateUsage]
 from quorker.errors import LockLost, LockTimeout
-from quorker.locks import HeldLock
+from quorker.locks import HeldLock, Lock
+from quorker_core.errors import OperationError
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import written
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_ASKED, require
+from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.world.randomness import Stream
 
 LOCKS: Final = ("door", "gate")
 NOTICE_SECONDS: Final = 0.3  # Without faults, `on_lost` is called within this time.
+WAKE_MS: Final = 2_000  # Without faults, a waiter learns of its grant or its timeout within this time.
+
+
+def answer_in_thread(request: Any, gateway: Gateway) -> Any:
+    """Answer a request of sync code. The event loop stands still while a simulated thread runs, so
+    the thread lets the loop wait for a future."""
+    if isinstance(request, Future):
+        return call_in_loop(partial(wait_for, cast("Future[object]", request)))
+    return _answer_blocking(request, gateway)
 
 
 class LockUser:
@@ -24,13 +41,20 @@ class LockUser:
         self._program, self._ledger, self._draw = program, program.ledger, draw
         self._name = name or draw.choice((*LOCKS, LOCKS[0]))
         self._ttl_ms, self._timeout_ms = draw.choice((0, 0, 200, 900)), draw.choice((None, 0, 300, 1_200))
-        self._era, self._began = self._ledger.era, trio.current_time()
+        self._era, self._began = self._ledger.era, self._ledger.site.seconds()
         self._losses: list[str] = []
-        self._holder, self._token, self._was_taken = program.holder, 0, False
+        self._holder, self._token = program.holder, 0
+        self._granted_ms: dict[int, int] = {}  # when each token of the lock was first seen
+        self._is_brief = False
 
     async def hold_with_session(self) -> None:
         """Wait for the lock without a timeout, and hold it without a `ttl`."""
         self._ttl_ms, self._timeout_ms = 0, None
+        await self.hold()
+
+    async def hold_in_line(self, *, has_ttl: bool) -> None:
+        """Wait for the lock without a timeout, and soon pass it on."""
+        self._ttl_ms, self._timeout_ms, self._is_brief = has_ttl * (self._ttl_ms or 200), None, True
         await self.hold()
 
     async def hold(self) -> None:
@@ -41,19 +65,31 @@ class LockUser:
         lock = self._program.app.lock(self._name, ttl, timeout=timeout, on_lost=self._on_lost)
         try:
             with self._ledger.watching(self._program.process, self._look), self._holder.asking(self._name):
-                async with lock as held:
-                    is_lost = await self._work(held)
+                is_lost = await (
+                    self._enter(lock) if draw.below(3) else run_in_thread(partial(self._enter_sync, lock))
+                )
         except LockTimeout:
-            is_due = timeout_ms is not None and self._elapsed_ms() >= timeout_ms - 10
+            is_due = timeout_ms is not None and -10 <= self._elapsed_ms() - timeout_ms <= WAKE_MS
             self._require_without_faults(
-                is_due and self._was_taken, f"times out after {self._elapsed_ms()} ms"
+                is_due and self._granted_ms, f"times out after {self._elapsed_ms()} ms"
             )
         except LockLost:
             self._check_loss()
+        except OperationError as error:
+            self._require_without_faults(self._program.process.stopping.is_set(), f"fails with {error!r}")
+            raise
         else:
             require(not is_lost, AS_ASKED, f"the block of the lost lock {self._name} ends without an error")
             row = self._row()
-            self._require_without_faults(not row or row["token"] != held.fence, "is held after its block")
+            self._require_without_faults(not row or row["token"] != self._token, "is held after its block")
+
+    async def _enter(self, lock: Lock) -> bool:
+        async with lock as held:
+            return await self._work(held)
+
+    def _enter_sync(self, lock: Lock) -> bool:
+        with lock as held:
+            return call_in_loop(partial(self._work, held))
 
     def _on_lost(self, reason: str) -> None:
         self._losses.append(reason)
@@ -61,6 +97,8 @@ class LockUser:
 
     async def _work(self, held: HeldLock) -> bool:
         """Check the lock from time to time, and return whether it is lost."""
+        late_ms = self._elapsed_ms() - self._granted_ms.get(held.fence, self._elapsed_ms())
+        self._require_without_faults(late_ms <= WAKE_MS, f"is entered {late_ms} ms after its grant")
         if not held.is_lost:
             self._token = held.fence
             self._holder.hold(f"lock {self._name}", held.fence)
@@ -71,7 +109,7 @@ class LockUser:
 
     async def _watch(self, held: HeldLock) -> bool:
         pauses = self._draw.sample((0.02, 0.12, 0.12, 0.25), self._draw.below(3))
-        for seconds in (self._holder.work_seconds(0), *pauses):
+        for seconds in (0.02 if self._is_brief else self._holder.work_seconds(0), *pauses):
             await trio.sleep(seconds)
             if not held.is_lost:
                 held.check()
@@ -79,6 +117,9 @@ class LockUser:
         if held.is_lost:
             await trio.sleep(NOTICE_SECONDS)
             self._require_without_faults(len(self._losses) == 1, f"is lost, and on_lost got {self._losses}")
+            with suppress(LockLost):
+                held.check()
+                raise Violation(AS_ASKED, f"{held} passes its check")
         return held.is_lost
 
     def _check_options(self, held: HeldLock) -> None:
@@ -92,7 +133,8 @@ class LockUser:
         self._require_without_faults(has_expired, f"is lost after {self._elapsed_ms()} ms")
 
     def _look(self) -> None:
-        self._was_taken |= self._name in self._ledger.store.locks
+        if lock := self._ledger.store.locks.get(self._name):
+            self._granted_ms.setdefault(lock.token, self._elapsed_ms())
 
     def _row(self) -> Any:
         if not self._program.process.is_dead:
@@ -100,7 +142,7 @@ class LockUser:
         return self._ledger.store.query("lock", {"resource": self._name})
 
     def _elapsed_ms(self) -> int:
-        return round(1000 * (trio.current_time() - self._began))
+        return round(1000 * (self._ledger.site.seconds() - self._began))
 
     def _require_without_faults(self, holds: object, problem: str) -> None:
         intents = self._ledger.intents

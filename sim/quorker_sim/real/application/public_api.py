@@ -34,7 +34,6 @@ NOT_SIMULATED: Final[Mapping[str, str]] = {
     "App.connected_cluster": "only calls that mix two Apps need it, and each process has one",
     "App.testing": "it replaces the cluster with a store in memory",
     "App.loop_of": "it chooses between asyncio and trio, and all tasks of a run name trio",
-    "Lock.__enter__": "its thread would wait for the event loop, which stands still while a thread runs",
 }
 """Maps each public method that no run calls to the reason."""
 

@@ -28,6 +28,7 @@ SMALL: Final = {
     "quorker_core.history.backups.COPY_BYTES": (1, 600),
     # Each single record must fit, or its command would wait until the client repeats it.
     "quorker_core.history.recalls.RECALL_BYTES_MAX": (8_000, 12_000),
+    "quorker_transport.lock_waits.TICKETS_MAX": (2, 4),
 }
 """Maps each constant to the range of its small values."""
 

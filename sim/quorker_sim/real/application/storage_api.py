@@ -17,9 +17,11 @@ from quorker.admin.reads import run
 from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import RequeueFetched
 from quorker_sim.cases.case import JobsKnobs
+from quorker_sim.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, require
 from quorker_sim.real.leases import Holder
+from quorker_sim.stories.ledger import fetch_of
 from quorker_sim.world.randomness import Stream
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import (
@@ -37,7 +39,6 @@ from quorker_transport.member.memory import MemoryStore
 HOUR_MS: Final = 3_600_000
 FETCH_QUEUE: Final = "fetches"  # No worker serves this queue.
 STORAGE_LOCK: Final = "hatch"
-FETCH_EVENTS: Final = ("entered late", "taken back", "kept by a refused commit", "cleaned up after a cancel")
 LONGEST_FETCH_MS: Final = 1_000  # No holder waits for the end of a longer lease.
 _WRITES: Final[tuple[Callable[[WriteTransaction, str, str], None], ...]] = (
     lambda write, key, _: write.increment_counter(key),
@@ -232,7 +233,7 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
     storage, holder = StorageConnection(program.connection), program.holder
     lease_ms = await _set_fetch_lease(program)
     async with await _offer_and_fetch(storage) as fetched:
-        what, work = f"the fetch of {fetched.job_id}", trio.CancelScope()
+        what, work = fetch_of(fetched.job_id), trio.CancelScope()
 
         def on_lost(reason: str) -> None:
             work.cancel()
@@ -249,19 +250,40 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
             require(is_settled or not lease.is_lost, AS_ASKED, f"{what} is lost without an error")
 
 
-async def hold_eventful_fetch(program: Program, draw: Stream) -> None:
+async def hold_eventful_fetch(program: Program, number: int, draw: Stream) -> None:
     """Hold a renewed fetch in one of the rarer states of its block."""
-    lease_ms, event = await _set_fetch_lease(program), draw.choice(FETCH_EVENTS)
+    with program.holder.fetching(FETCH_QUEUE):
+        await _hold_through(FETCH_EVENTS[number % len(FETCH_EVENTS)], program, draw)
+
+
+async def _hold_through(event: str, program: Program, draw: Stream) -> None:
+    lease_ms = await _set_fetch_lease(program)
     async with await _offer_and_fetch(StorageConnection(program.connection)) as fetched:
         program.tell(f"has the fetch of {fetched.job_id}, which is {event}")
         if event == "entered late":
             await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000 * draw.choice((0.5, 0.9, 1.2)))
         with suppress(LeaseLost):
-            await _renew_through(event, program, fetched, lease_ms)
+            hold = _settle_in_doubt if event.endswith("in doubt") else _renew_through
+            await hold(event, program, fetched, lease_ms)
+
+
+async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
+    """Cancel an acknowledgement or a requeue before its reply. That is no loss of the lease, and
+    the next call reports the success, once."""
+    settle = fetched.requeue if event == "requeued in doubt" else fetched.remove_from_queue
+    async with fetched.renewing() as lease:
+        with trio.move_on_after(0):
+            await settle()
+        was_lost = lease.is_lost
+        await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000)
+        answers = was_lost or lease.is_lost, await settle(), await settle()
+        if answers != (False, True, False):
+            problem = f"is_lost and two more calls return {answers} for {fetched.job_id}, which is {event}"
+            program.holder.on_fetch_lost(problem, lease_ms)
 
 
 async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
-    what, work, holder = f"the fetch of {fetched.job_id}", trio.CancelScope(), program.holder
+    what, work, holder = fetch_of(fetched.job_id), trio.CancelScope(), program.holder
     seconds = min(lease_ms, LONGEST_FETCH_MS) / 1000
     with trio.CancelScope() as block:
         async with fetched.renewing(on_lost=lambda _: work.cancel()) as lease:
@@ -269,6 +291,7 @@ async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease
                 await program.connection.submit(RequeueFetched(fetched.token))
                 await trio.sleep(seconds)
                 require(lease.is_lost or lease_ms > LONGEST_FETCH_MS, AS_ASKED, f"{what} is lost unnoticed")
+                require(not await fetched.remove_from_queue(), AS_ASKED, f"{what} is lost and acknowledged")
                 return
             if event == "kept by a refused commit":
                 await _commit_in_vain(StorageConnection(program.connection), fetched)
@@ -284,7 +307,7 @@ async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease
 
 
 async def _work_on(holder: Holder, fetched: LeasedJob, work: trio.CancelScope, seconds: float) -> None:
-    what = f"the fetch of {fetched.job_id}"
+    what = fetch_of(fetched.job_id)
     holder.hold(what, fetched.token)
     try:
         with work:

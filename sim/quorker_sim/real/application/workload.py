@@ -36,12 +36,13 @@ from quorker_sim.real.application.actions import ACTOR, STORE_LIMITS, Actions
 from quorker_sim.real.application.bodies import APPROVAL
 from quorker_sim.real.application.calls import IDLE
 from quorker_sim.real.application.connections import broadcast, misconnect
+from quorker_sim.real.application.ended_sessions import end_session
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES, Facts, Ledger, position_of
-from quorker_sim.real.application.locks import LOCKS
+from quorker_sim.real.application.locks import LOCKS, answer_in_thread
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.recipes import BODIES, RecipeJobs, add_recipes
 from quorker_sim.real.application.sizes import small_sizes
-from quorker_sim.real.application.storage_api import FETCH_QUEUE
+from quorker_sim.real.application.storage_api import FETCH_QUEUE, hold_eventful_fetch
 from quorker_sim.real.application.tasks import FOLDER, open_program, run_worker
 from quorker_sim.real.application.timeline import ENDED, KEPT, LOST, JobTimeline, name_of, require
 from quorker_sim.real.cancellation import cancellable
@@ -67,6 +68,7 @@ def open_workload(deployment: Deployment, operator: Operator) -> Generator[AppWo
     with ExitStack() as undo:
         workload = AppWorkload(deployment, operator)
         patches = replacements() | {"quorker.worker.backlog.STREAK_MIN": STREAK_MIN}
+        patches["quorker.client.operations._answer_blocking"] = answer_in_thread
         patches |= small_sizes(deployment.site.case.seed)
         for target, replacement in patches.items():
             if not (workload.has_default_sizes and isinstance(replacement, int)):
@@ -171,6 +173,8 @@ class AppWorkload(RealWorkload):
             "recipe": partial(self._recipes.enqueue, program, draw),
             "recall-many": partial(histories.recall_many, program, draw),
             "broadcast": partial(broadcast, program, name, draw),
+            "end-session": partial(end_session, program, name, choice),
+            "eventful-fetch": partial(hold_eventful_fetch, program, choice, draw),
             "misconnect": partial(misconnect, program, name, draw),
         }
         client.start(others.get(action) or getattr(Actions(program, name, draw), action.replace("-", "_")))

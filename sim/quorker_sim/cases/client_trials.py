@@ -1,0 +1,145 @@
+"""Plans short runs of the real stack, each of which repeats one situation of a client many times.
+
+The trials of `lease_trials.py` keep a few leases through one long trouble. So their locks seldom
+change hands, their calls seldom time out, and the checks that need a healthy cluster are off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any, Final
+
+from quorker_sim.cases.case import (
+    DRAW_MAX,
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    NetworkKnobs,
+    Op,
+    OpKind,
+    by_time,
+)
+from quorker_sim.cases.fault_table import OF_CLIENTS
+from quorker_sim.cases.lease_situations import FETCH_EVENTS
+from quorker_sim.cases.real_stack import CALM_NS
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.randomness import MILLION, Stream
+
+F, K = FaultKind, OpKind
+START_MS: Final = 1_000  # By then, the cluster works. The times below count from here.
+SLOW_DISK_NS: Final = 10 * MS  # A member writes to such a disk in a thread, and meanwhile serves clients.
+
+
+def lock_lines(seed: int) -> Case:
+    """Return a run without faults, in which locks pass between all kinds of holders."""
+    draw = Stream(seed, "lock lines")
+    actions = ("lock-line", "lock", "storage-lock", "brief-locks")
+    return _case(seed, 1_000, [*_uses(draw, 1, actions), *_uses(draw, 2, actions)])
+
+
+def healthy_fetches(seed: int) -> Case:
+    """Return a run without faults, in which renewed fetches are in all their states."""
+    draw = Stream(seed, "healthy fetches")
+    events = [_op(0, K.USE, action="eventful-fetch", draw=number) for number in range(len(FETCH_EVENTS))]
+    others = _uses(draw, 1, ("renewed-fetch", "brief-fetches", "fetch"))
+    return _case(seed, 1_000, [*events, *others], clients=1, invisibility_ms=draw.between(500, 700))
+
+
+def ended_sessions(seed: int) -> Case:
+    """Return a run in which sessions end long before the local deadlines of their holders."""
+    return _case(seed, 500, [_op(0, K.USE, action="end-session", draw=draw) for draw in range(4)], clients=1)
+
+
+def short_outage(seed: int) -> Case:
+    """Return a run in which renewals time out, while there is still time to repeat them."""
+    draw = Stream(seed, "short outage")
+    lease_ms = draw.between(3_000, 3_600)
+    ops = [_op(200, K.USE, action="shorten-timeouts"), *_uses(draw, 1, ("renewed-fetch", "session-lock"))]
+    cut = _fault(lease_ms // 3 - 100, F.CLIENT_ISOLATE, draw.between(450, 600))
+    leases = {"ttl_ms": lease_ms, "invisibility_ms": lease_ms, "endless_ppm": MILLION}
+    return _case(seed, lease_ms, ops, [cut], clients=1, **leases)
+
+
+def late_messages(seed: int) -> Case:
+    """Return a run in which workers give up their connections, whose last messages may arrive after
+    those of the next ones. Meanwhile, jobs are granted to these workers."""
+    draw = Stream(seed, "late messages")
+    ttl_ms = draw.between(2_000, 2_500)
+    healed = 2 * ttl_ms // 5
+    ops = [_op(0, K.INCREMENT, 4), _op(healed - 20, K.SEND, 4, count=3)]
+    plan = [_fault(healed - 30, F.DISK_STALL, 150)]  # It delays the grants until those messages arrive.
+    for client in (1, 2, 3):
+        plan.append(_fault(0, F.CLIENT_ISOLATE, healed, client=client))
+        ops += [_op(-80, K.INCREMENT, client), _op(draw.between(1, 100), K.INCREMENT, client)]
+    case = _case(seed, ttl_ms, ops, plan, clients=4, visitors=1, slots=1, ttl_ms=ttl_ms)
+    # A client gives up a member only if it has another address, which the spare provides.
+    return replace(case, spares=1, disk=replace(case.disk, median_ns=SLOW_DISK_NS))
+
+
+def prefetch_runs(seed: int) -> Case:
+    """Return a run in which a worker takes short jobs in runs, and may be disturbed in one."""
+    draw = Stream(seed, "prefetch runs")
+    at, ops = draw.between(220, 320), [_op(0, K.SEND, 2, count=72)]
+    ops += [_op(draw.between(170, at), K.DELETE, 2, job=draw.between(20, 60)) for _ in range(6)]
+    ops += [_op(at, K.CLOSE)] * draw.below(2)
+    plan = [_fault(at, draw.choice((F.CLIENT_PAUSE, F.CLIENT_ISOLATE)), draw.choice((200, 1_100)))]
+    return _case(seed, 1_500, ops, plan * draw.below(2), visitors=1, slots=1, work_ms=3)
+
+
+def calls_in_doubt(seed: int) -> Case:
+    """Return a run in which enqueues time out or lose their session, before and after they were
+    sent. Some are alone, and others share a command."""
+    draw = Stream(seed, "calls in doubt")
+    plan = [
+        _fault(0, F.CLIENT_ISOLATE, 200),
+        _fault(400, draw.choice((F.CRASH, F.PAUSE, F.FILE_FULL)), 200),
+        _fault(1_200, F.CLIENT_ISOLATE, 1_200),
+    ]
+    times = [start + offset for start in (0, 400, 1_200) for offset in (-2, -1, -1, 1, 80)]
+    ops = [_op(at, K.ENQUEUE, patience_ms=draw.choice((60, 60, 2_000))) for at in times]
+    return _case(seed, 2_600, ops, plan, clients=1, work_ms=0)
+
+
+def roaming_readers(seed: int) -> Case:
+    """Return a run in which readers move from member to member, one of which is behind. Client 1
+    writes all the time, client 2 now and then, and the others never."""
+    draw = Stream(seed, "roaming readers")
+    plan = [_fault(-200, F.TRANSFER, 1, node=1), _fault(0, F.DEAF, 900, node=draw.between(2, 3))]
+    plan += [_fault(at, F.LINE_RESET, 1, node=node) for at in range(150, 900, 150) for node in (1, 2, 3)]
+    ops = [_op(at + 130, K.SEND, 2) for at in range(0, 900, 300)]
+    for at in range(0, 900, 50):
+        ops.append(_op(at + 30, K.INCREMENT))
+        kinds = (K.READ_LOCAL, K.READ_LOCAL, K.READ_LINEAR)
+        ops += [_op(at + draw.between(28, 36), draw.choice(kinds), client) for client in (2, 3, 4)]
+    return replace(_case(seed, 900, ops, plan, clients=4, colocated=1, visitors=3, work_ms=0), voters=3)
+
+
+def _case(seed: int, length_ms: int, ops: list[Op], plan: Iterable[Fault] = (), **knobs: Any) -> Case:
+    return Case(
+        seed,
+        voters=1,
+        chaos_ns=(START_MS + length_ms) * MS,
+        calm_ns=CALM_NS,
+        network=NetworkKnobs("normal", MS),
+        disk=DiskKnobs("normal", MS, files=True, segment_bytes=1 << 16),
+        plan=by_time(plan),
+        ops=by_time(ops),
+        jobs=replace(JobsKnobs(clients=2, colocated=0, audit=False), **knobs),
+        real=True,
+        application=ops[0].kind is K.USE,
+    )
+
+
+def _op(at: int, kind: OpKind, client: int = 1, **fields: Any) -> Op:
+    return Op((START_MS + at) * MS, kind, client, **fields)
+
+
+def _uses(draw: Stream, client: int, actions: Iterable[str]) -> list[Op]:
+    return [_op(draw.below(30), K.USE, client, action=each, draw=draw.below(DRAW_MAX)) for each in actions]
+
+
+def _fault(at: int, kind: FaultKind, length: int, *, client: int = 1, node: int = 1) -> Fault:
+    return Fault((START_MS + at) * MS, kind, length * MS, node=node, client=client * (kind in OF_CLIENTS))

@@ -30,7 +30,6 @@ from quorker_sim.world.randomness import MILLION, Stream
 
 F, K = FaultKind, OpKind
 START_MS: Final = 1_000  # By then, the cluster works. The times below count from here.
-SLOW_DISK_NS: Final = 10 * MS  # A member writes to such a disk in a thread, and meanwhile serves clients.
 
 
 def lock_lines(seed: int) -> Case:
@@ -67,16 +66,14 @@ def late_messages(seed: int) -> Case:
     """Return a run in which workers give up their connections, whose last messages may arrive after
     those of the next ones. Meanwhile, jobs are granted to these workers."""
     draw = Stream(seed, "late messages")
-    ttl_ms = draw.between(2_000, 2_500)
-    healed = 2 * ttl_ms // 5
-    ops = [_op(0, K.INCREMENT, 4), _op(healed - 20, K.SEND, 4, count=3)]
-    plan = [_fault(healed - 30, F.DISK_STALL, 150)]  # It delays the grants until those messages arrive.
-    for client in (1, 2, 3):
-        plan.append(_fault(0, F.CLIENT_ISOLATE, healed, client=client))
-        ops += [_op(-80, K.INCREMENT, client), _op(draw.between(1, 100), K.INCREMENT, client)]
-    case = _case(seed, ttl_ms, ops, plan, clients=4, visitors=1, slots=1, ttl_ms=ttl_ms)
-    # A client gives up a member only if it has another address, which the spare provides.
-    return replace(case, spares=1, disk=replace(case.disk, median_ns=SLOW_DISK_NS))
+    # TCP repeats every 100 ms. The old connections next do so at 800, the new ones at about 720.
+    ttl_ms, healed = draw.between(2_030, 2_080), 710
+    ops = [_op(0, K.INCREMENT, 4), *(_op(at, K.SEND, 4) for at in range(797, 803))]
+    plan = [_fault(0, F.CLIENT_ISOLATE, healed, client=client) for client in (1, 2, 3)]
+    ops += [_op(at, K.INCREMENT, client) for at in (-30, 1) for client in (1, 2, 3)]
+    plan.append(_fault(795, F.PAUSE, 15))  # The member reads the old messages together with new jobs.
+    case = _case(seed, 1_500, ops, plan, clients=4, visitors=1, ttl_ms=ttl_ms)
+    return replace(case, spares=1)  # A client gives up a member only if it has another address.
 
 
 def prefetch_runs(seed: int) -> Case:

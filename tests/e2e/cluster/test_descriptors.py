@@ -54,6 +54,17 @@ async def main():
 
 trio.run(main)
 """
+DIRECTORY = """
+from quorker_transport.descriptors import SPARES
+from quorker_transport.directory.disk import lock_directory, read_lock
+
+files = lock_directory(sys.argv[1])
+print(len({read_lock(sys.argv[1]) for _ in range(100)}))
+for _ in range(2 * SPARES):
+    take_all()
+    names = files.listdir("")
+print(len(names))
+"""
 WORKER = """
 import queue
 from quorker import App, NO_RETRY
@@ -96,6 +107,10 @@ def run(tmp_path: Path, script: str) -> list[str]:
     ran = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120)
     assert ran.returncode == 0, ran.stderr
     return ran.stdout.splitlines()
+
+
+def test_directory_leaks_no_file_descriptor_and_keeps_its_spare_ones(tmp_path: Path) -> None:
+    assert run(tmp_path, DIRECTORY) == ["1", "1"]
 
 
 def test_member_works_while_no_file_descriptors_are_left(tmp_path: Path) -> None:

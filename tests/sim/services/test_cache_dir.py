@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from importlib import import_module
+from importlib.util import cache_from_source
 from io import StringIO
 from pathlib import Path
 from zipfile import ZipFile
@@ -21,19 +22,19 @@ from tests.support.postgres import needs_postgres
 
 SETUP = """
 import contextlib, importlib.metadata, os, pathlib, pkgutil, sqlite3, psycopg, kept_library, kept_steps
+import prometheus_client
 
 for name in ("kept_local", "kept_steps.optional"):
     with contextlib.suppress(ImportError):
         __import__(name)
 with contextlib.suppress(OSError):
     open("missing.json")
-with contextlib.suppress(OSError):
-    pathlib.Path("/proc/stat").read_bytes()
+prometheus_client.ProcessCollector(registry=None).collect()  # as its import does
 with contextlib.closing(sqlite3.connect("old.db")) as old:
     old.execute("SELECT * FROM sqlite_master")
 list(pkgutil.iter_modules(["migrations"])), list(pathlib.Path("scripts").glob("*.sql"))
 list(importlib.metadata.distributions(path=["plugins"])), list(pkgutil.iter_modules(kept_steps.__path__))
-os.path.exists("flag"), os.path.getsize("sized"), os.getenv("TERM_PROGRAM")
+os.path.exists("flag"), os.path.getsize("sized"), os.getenv("TERM_PROGRAM"), os.getenv("GITHUB_APP")
 with psycopg.connect("host=db user=postgres") as db, open("rows.txt") as rows:
     db.execute(f"CREATE TABLE t AS SELECT {rows.read()}, now(), gen_random_uuid(), 'now' AS b")
 """
@@ -119,7 +120,8 @@ def reason(first, monkeypatch, capsys):
 @pytest.mark.slow
 class TestWithServer:
     def test_reused_database_gives_the_same_digest_rows_and_warnings(self, first, monkeypatch, capsys):
-        monkeypatch.setenv("SHLVL", "17")
+        for name in ("SHLVL", "GITHUB_RUN_ID", "RUNNER_NAME", "CI_JOB_ID"):
+            monkeypatch.setenv(name, "17")
         write("shrunk.toml")
         write("test_other.py")
         write("kept_steps/__pycache__/other.pyc")
@@ -160,7 +162,7 @@ class TestWithServer:
         write(name, "22")
         assert words in reason()
 
-    @pytest.mark.parametrize("name", ["SHOP_PASSWORD", "SHOP_UNREAD", "TERM_PROGRAM"])
+    @pytest.mark.parametrize("name", ["SHOP_PASSWORD", "SHOP_UNREAD", "TERM_PROGRAM", "GITHUB_APP"])
     def test_variable_counts_and_is_not_stored(self, name, reason, monkeypatch):
         monkeypatch.setenv(name, "other")
         assert reason().endswith(f"because of a change in the variable {name}\n")
@@ -216,6 +218,15 @@ def test_copy_with_a_path_outside_its_folder_is_damaged(name, tmp_path):
     copies.store(tmp_path, NOTHING, {"base": None, name: b""})
     with pytest.raises(copies.DAMAGE, match="it has the path"):
         copies.image_of(*tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("prefix", [None, "/bytecode"])
+@pytest.mark.parametrize("source", ["/shop/first.py", "/my-pytest-shop/v1.2_add..py"])
+def test_bytecode_stands_for_its_source(source, prefix, monkeypatch):
+    monkeypatch.setattr(sys, "pycache_prefix", prefix)
+    for end in (".pyc", ".opt-1.pyc", "-pytest-9.0.1.pyc"):
+        assert loaded_code.source_of(cache_from_source(source).replace(".pyc", end)) == source
+    assert loaded_code.source_of(f"{source}c") == f"{source}c"
 
 
 def test_folder_is_bounded_and_keeps_the_users_files(tmp_path):

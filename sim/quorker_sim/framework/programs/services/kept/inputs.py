@@ -22,10 +22,11 @@ OF_SESSION: Final = re.compile(
     r"|SSH_(AGENT_PID|AUTH_SOCK|CLIENT|CONNECTION|TTY)|MAKEFLAGS|MAKELEVEL|MFLAGS|PATH|VIRTUAL_ENV(_PROMPT)?"
     r"|PYTHON(PATH|UNBUFFERED|DONTWRITEBYTECODE)"
     r"|(PYTEST|TERM|ITERM|KITTY|KONSOLE|ALACRITTY|WEZTERM|GNOME_TERMINAL|VSCODE|XDG_SESSION)_\w+"
+    r"|(GITHUB|RUNNER|ACTIONS|CI|GITLAB|CIRCLE|BUILDKITE|BITBUCKET|TRAVIS)_\w+|SYSTEMD_EXEC_PID"
 )
-"""Matches the variables that describe a shell or a test. They count only if the setup reads them.
-All others always count, because C code, or a library that was imported earlier, reads them
-unseen."""
+"""Matches the variables that describe a shell, a test or a CI run. They count only if the setup
+reads them. All others always count, because C code, or a library that was imported earlier, reads
+them unseen."""
 HASH_SEED: Final = "PYTHONHASHSEED"  # Without it, each process has another hash seed anyway.
 EVERY_VARIABLE: Final = "="  # No variable has this name.
 SPECIAL: Final = "no regular file"

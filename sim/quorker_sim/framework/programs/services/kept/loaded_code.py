@@ -36,10 +36,11 @@ def shared_modules() -> Iterator[tuple[str, str]]:
 
 def source_of(path: str) -> str:
     """Return the source of a file with cached bytecode, and any other path unchanged."""
-    if not path.endswith(".pyc"):
-        return path
-    with suppress(ValueError):
-        return source_from_cache(path.partition("-pytest-")[0].removesuffix(".pyc") + ".pyc")
+    folder, name = os.path.split(path)
+    stem, tag, rest = name.rpartition(f".{sys.implementation.cache_tag}")
+    if tag and rest.endswith(".pyc"):
+        with suppress(ValueError):  # Python's function refuses a stem with a dot, as migrations have.
+            return source_from_cache(f"{folder}/x{tag}.pyc").removesuffix("x.py") + f"{stem}.py"
     return path
 
 

@@ -51,8 +51,9 @@ ASKING_FOR_KIND: Final = frozenset(
     {"exists", "lexists", "isfile", "isdir", "islink", "is_file", "is_dir", "is_symlink"}
     | {"realpath", "resolve", "real_kind", "_access"}
 )
-WITHOUT_DATA: Final = (*files.STREAMS, "/dev/tty", "/dev/urandom", "/dev/random", "/proc/stat")
-"""psutil and prometheus_client read the CPU counters at their import."""
+COUNTERS: Final = ("/proc/stat", "/proc/self/stat", "/proc/self/fd", "/proc/self/limits")
+"""psutil and prometheus_client read these at their import."""
+WITHOUT_DATA: Final = (*files.STREAMS, *COUNTERS, "/dev/tty", "/dev/urandom", "/dev/random")
 STANDARD_INPUT: Final = "the setup uses the standard input"
 
 

@@ -90,7 +90,7 @@ class Postgres(Service):
         cache_dir: A folder that keeps the prepared database for later commands. It is prepared anew
             after a change in these arguments, in a file, folder or module that the setup has read
             or looked for, in the environment, or in the installed software. Variables that describe
-            a shell or a test, such as `SHLVL` and `PYTEST_CURRENT_TEST`, count only if the setup
+            a shell, a test or a CI run, such as `SHLVL` and `GITHUB_SHA`, count only if the setup
             reads them, or copies the whole environment. The folder holds the 16 copies that were
             used last. A setup that is a function is never kept, so name it as "module:function".
     """

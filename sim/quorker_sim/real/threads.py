@@ -21,9 +21,11 @@ from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from itertools import count
 from queue import Empty, SimpleQueue
+from time import process_time
 from traceback import walk_stack
 from types import FrameType, MethodType
 from typing import Any, Final, TypeVar
+from weakref import getweakrefcount
 
 import outcome
 import trio
@@ -31,7 +33,8 @@ import trio
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
-PATIENCE_SECONDS: Final = 60  # in real time, for a thread that makes no request
+PATIENCE_SECONDS: Final = 60  # in real time, between two looks at a thread that makes no request
+BUSY, IDLE = 0.9, 0.02  # the CPU time of a thread that spins or blocks, as a share of that period
 ENDING_SECONDS: Final = 0.001  # in real time, between two looks at a thread that ends
 CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
 DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd")
@@ -71,9 +74,12 @@ class Nap:
 
 class SimulatedThread:
     """Runs `call` in a real thread, which takes turns with the event loop. If `on_stuck` is given,
-    it gets the innermost frame of a thread that keeps its turn for `PATIENCE_SECONDS`."""
+    it gets the innermost frame of a thread that spins or really blocks, and whether it spins. CPU
+    time decides that, so a thread on an overloaded machine gets more real time."""
 
-    def __init__(self, call: Callable[[], object], on_stuck: Callable[[FrameType], None] | None) -> None:
+    def __init__(
+        self, call: Callable[[], object], on_stuck: Callable[[FrameType, bool], None] | None
+    ) -> None:
         self._call, self._on_stuck, self._context = call, on_stuck, copy_context()
         self._requests, self._answers = SimpleQueue[Any](), SimpleQueue[Any]()
         self._request: Any = None
@@ -96,6 +102,7 @@ class SimulatedThread:
         def bootstrap() -> None:
             del vars(thread)["_bootstrap"]
             vars(threading.Thread)["_bootstrap"](thread)
+            _keep_joinable(thread)
             for variable, value in self._context.items():  # Finalizers run in the outermost context.
                 variable.set(value)
             _queues_at_end.set(_thread.queues)
@@ -144,16 +151,20 @@ class SimulatedThread:
 
     def _resume(self, answer: object) -> None:
         self._request = None
+        began = looked = process_time()
         _put(self._answers, answer)
         while self._request is None:
             with suppress(Empty):
                 self._request = self._next_request()
             if self._request is None:
-                self._give_up()
+                before, looked = looked, process_time()
+                spins = looked - began >= BUSY * PATIENCE_SECONDS
+                if spins or looked - before < IDLE * PATIENCE_SECONDS:
+                    self._give_up(spins=spins)
 
     def _next_request(self) -> object:
-        """Return a request, or the result once the real thread has ended. Raise `Empty` if the
-        thread is stuck."""
+        """Return a request, or the result once the real thread has ended. Raise `Empty` after
+        `PATIENCE_SECONDS`."""
         if self._result is None:
             request: object = _get(self._requests, timeout=self._on_stuck and PATIENCE_SECONDS)
             if not isinstance(request, outcome.Outcome):
@@ -168,16 +179,24 @@ class SimulatedThread:
                     return self._result
         raise Empty
 
-    def _give_up(self) -> None:
+    def _give_up(self, *, spins: bool) -> None:
         """Report a thread that spins or really blocks, unless a debugger has stopped it."""
         ident = self._real.ident or 0
         frame = sys._current_frames()[ident]  # pyright: ignore[reportPrivateUsage]
         if any(each.f_globals.get("__name__", "").startswith(DEBUGGERS) for each, _ in walk_stack(frame)):
             return
         assert self._on_stuck is not None
-        self._on_stuck(frame)
+        self._on_stuck(frame, spins)
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(SystemExit))
         self._request = outcome.Error(SystemExit())
+
+
+def _keep_joinable(thread: threading.Thread) -> None:
+    """Before Python 3.13, `join` waits for a lock that the end of the thread releases through a
+    weak reference. Importing a second copy of `threading`, as eventlet does, drops it."""
+    if (lock := vars(thread).get("_tstate_lock")) and not getweakrefcount(lock):
+        vars(thread)["_tstate_lock"] = lock = vars(threading)["_set_sentinel"]()
+        lock.acquire()
 
 
 async def run_in_thread(call: Callable[[], T]) -> T:

@@ -3,7 +3,11 @@
 import asyncio
 import os
 import queue
+import re
+import shutil
 import socket
+import subprocess
+import sys
 import threading
 import time
 import weakref
@@ -171,18 +175,46 @@ def test_program_ends_after_its_threads_and_leaves_none_behind():
     assert (len(ticks) > 5, threading.active_count() <= before) == (True, True)
 
 
+@pytest.mark.slow
+def test_thread_that_imports_a_second_copy_of_threading_ends(tmp_path):
+    """The copy registers a handler of `fork` for ever, so it gets a process of its own."""
+    (folder := tmp_path / "site-packages").mkdir()
+    shutil.copy(threading.__file__, folder / "second.py")
+    code = f"from {__name__} import *; sys.path += sys.argv[1:]; value_of(lambda: bool(__import__('second')))"
+    subprocess.run([sys.executable, "-c", code, folder], cwd=Path(__file__).parents[4], check=True)
+
+
 def test_error_of_a_thread_fails_the_run():
     assert "KeyError in c1" in str(run_call(lambda: in_threads({}.popitem)).violation)
 
 
-def test_thread_that_never_waits_fails_the_run(monkeypatch):
-    monkeypatch.setattr("quorker_sim.real.threads.PATIENCE_SECONDS", 0.2)
+@pytest.mark.parametrize(
+    ("shares", "words"),
+    [
+        ([1], "without waiting, at test_threads.py:.*: let a loop sleep"),
+        ([0.5, 0.5], "let a loop sleep"),
+        ([0.5, 0], "almost no CPU time .* at test_threads.py:.* really blocks .* overloaded"),
+        ([0.1, 0.1], None),
+    ],
+)
+def test_thread_that_never_waits_is_judged_by_its_cpu_time(monkeypatch, shares, words):
+    """The thread gets these shares of a CPU in successive periods."""
+    period, coming, used = 0.05, [], []
 
-    def spin():
-        while True:
+    def process_time():
+        used.append(coming.pop(0) if coming else 0.03)
+        return sum(used) * period
+
+    def work():
+        coming.extend(shares)
+        while coming or words:
             os.getpid()
 
-    assert "without waiting, at test_threads.py" in str(run_call(spin).violation)
+    monkeypatch.setattr("quorker_sim.real.threads.PATIENCE_SECONDS", period)
+    monkeypatch.setattr("quorker_sim.real.threads.process_time", process_time)
+    violation = run_call(work).violation
+    assert re.search(words, str(violation)) if words else violation is None
+    assert not coming
 
 
 def test_thread_that_catches_everything_does_not_hang_the_end_of_the_run():

@@ -71,11 +71,16 @@ async def _finish(process: ProgramProcess, thread: threading.Thread) -> Any:
         wake(thread)
 
 
-def _on_stuck(process: ProgramProcess, frame: FrameType) -> None:
-    detail = (
-        f"a thread of {process.name} has run for {PATIENCE_SECONDS} s of real time without waiting, at "
-        f"{users_line(walk_stack(frame))}: let a loop sleep, and replace a call that really blocks by a fake"
-    )
+def _on_stuck(process: ProgramProcess, frame: FrameType, spins: bool) -> None:
+    if spins:
+        problem, remedy = (
+            f"has used about {PATIENCE_SECONDS} s of CPU time without waiting",
+            "let a loop sleep",
+        )
+    else:
+        problem = f"has had almost no CPU time for {PATIENCE_SECONDS} s of real time"
+        remedy = "replace a call that really blocks by a fake, or check whether the machine is overloaded"
+    detail = f"a thread of {process.name} {problem}, at {users_line(walk_stack(frame))}: {remedy}"
     process.site.fail(Violation("programs stay in the simulation", detail))
 
 

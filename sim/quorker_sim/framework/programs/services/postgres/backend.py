@@ -94,7 +94,8 @@ class Backend:
                 on_silence(self)
             if time.monotonic() > deadline:
                 raise QueryFailed(
-                    f"it neither answers nor waits for a lock in {PATIENCE_SECONDS} s of real time; use less data"
+                    f"it neither answers nor waits for a lock in {PATIENCE_SECONDS} s of real time; "
+                    "use less data, or a machine that is less busy"
                 )
             waits = log in ready and b"process %d still waiting" % self.pid in self._server.read_log()
             self._receive()

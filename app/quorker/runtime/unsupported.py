@@ -24,16 +24,23 @@ def is_patcher_imported() -> bool:
     return any(module in sys.modules for module, _ in _PATCHERS.values())
 
 
-def green_threads_problem() -> str:
-    """Return the problem and its remedy if gevent or eventlet has patched the modules of Python,
-    and otherwise an empty string."""
+def patching_library() -> str:
+    """Return "gevent" or "eventlet" if it has patched the modules of Python, or else ""."""
     for library, (module, question) in _PATCHERS.items():
         patcher = sys.modules.get(module)
         if patcher is not None and any(map(getattr(patcher, question), _NEEDED)):
-            return (
-                f"{library} has patched Python's sockets and threads, and quorker needs the real ones: leave out the "
-                f"monkey patching, for example with `gunicorn --worker-class gthread`"
-            )
+            return library
+    return ""
+
+
+def green_threads_problem() -> str:
+    """Return the problem and its remedy if gevent or eventlet has patched the modules of Python,
+    and otherwise an empty string."""
+    if library := patching_library():
+        return (
+            f"{library} has patched Python's sockets and threads, and quorker needs the real ones: leave out the "
+            f"monkey patching, for example with `gunicorn --worker-class gthread`"
+        )
     return ""
 
 

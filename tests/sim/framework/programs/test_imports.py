@@ -1,13 +1,16 @@
 """Imports behave as in plain Python, at the first start and at later ones."""
 
+import re
 import runpy
 import sys
+from functools import partial
 from importlib import import_module
 from types import ModuleType
 
 import pytest
+from prometheus_client import REGISTRY as METRICS
 
-from quorker import App
+from quorker import App, InvalidInput
 from tests.sim.framework.programs.running import run_call, run_script
 
 pytestmark = pytest.mark.slow
@@ -46,6 +49,13 @@ class Item(BaseModel):
     @validator("name")
     def strip(cls, name):
         return name.strip()
+"""
+PATCHER = """
+patched = set()
+is_module_patched = is_monkey_patched = patched.__contains__
+
+def {}():
+    patched.add("socket")
 """
 WAITS = "import time\ntime.sleep(1000)\n"
 REMARK = "has worked at an earlier start"
@@ -92,6 +102,63 @@ def test_libraries_that_keep_tables_need_no_option(write, monkeypatch, library, 
     uses = f"import accounts, {library} as orm\norm.define('item')\nassert orm.tables == {{'user', 'item'}}\n"
     write("web.py", uses + WAITS)
     run_script(crash, {"web": "web.py"}, **options).check()
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "logging.config.dictConfig({'version': 1, 'formatters': {'a': {'()': 'audit.logs.Formatter'}}})",
+        "logging.config.dictConfig({'version': 1, 'formatters': {'a': {'class': 'audit.logs.Formatter'}}})",
+        "logging.config.dictConfig({'version': 1, 'handlers': {'a': {'class': 'audit.logs.Handler'}}})",
+        "importlib.metadata.EntryPoint('a', 'audit.logs:Handler', 'b').load()",
+        "importlib.__import__('audit.logs')",
+        "pkgutil.resolve_name('audit.logs:Handler')",
+    ],
+)
+def test_python_may_be_the_first_to_import_an_own_package(write, statement):
+    write("audit/__init__.py", "imports = []")
+    write("audit/logs.py", "from logging import *\nfrom . import imports\nimports.append(1)")
+    checks = "import audit\nassert audit.imports == [1]\n"
+    write("web.py", f"import importlib.metadata, logging.config, pkgutil\n{statement}\n{checks}{WAITS}")
+    run_script(crash, {"web": "web.py"}).check()
+    assert "audit" not in sys.modules
+
+
+@pytest.mark.parametrize("own_packages", [[], ["prometheus_client", "exporter"]])
+@pytest.mark.parametrize("is_imported", [False, True])
+def test_each_process_may_define_a_prometheus_metric_once(write, request, is_imported, own_packages):
+    write("site-packages/exporter.py", "from prometheus_client import Counter")
+    write("metrics.py", "import exporter\nlikes = exporter.Counter('likes', '')\nlikes.inc()")
+    write(
+        "web.py",
+        "from prometheus_client import GC_COLLECTOR, REGISTRY\nREGISTRY.unregister(GC_COLLECTOR)\n"
+        f"import metrics\nmetrics.likes.inc()\nassert REGISTRY.get_sample_value('likes_total') == 2\n{WAITS}",
+    )
+    write("twice.py", "import exporter, metrics\nexporter.Counter('likes', '')")
+    if is_imported:
+        request.addfinalizer(partial(METRICS.unregister, import_module("metrics").likes))
+    before = [each.name for each in METRICS.collect()]
+    run_script(crash, {"web": "web.py", "other": "web.py"}, own_packages=own_packages).repeated().check()
+    assert "Duplicated timeseries" in run_call(int, {"web": "twice.py"}).violation.detail
+    assert [each.name for each in METRICS.collect()] == before
+
+
+@pytest.mark.parametrize("folder", ["", "site-packages/"])
+@pytest.mark.parametrize("function", ["gevent.monkey.patch_all", "eventlet.patcher.monkey_patch"])
+def test_a_monkey_patch_is_refused_before_it_changes_anything(write, function, folder):
+    library, module, name = function.split(".")
+    write(f"site-packages/{library}/__init__.py", f"from . import {module}")
+    write(f"site-packages/{library}/{module}.py", PATCHER.format(name))
+    write(f"{folder}green.py", f"import {library}\n{function}()")
+    write("web.py", "import green")
+    for _ in range(2):
+        detail = run_call(int, {"web": "web.py"}).violation.detail
+        assert re.search(f"monkey patch of {library} .*green.py:2.* skip the patch", detail)
+    patcher = sys.modules[f"{library}.{module}"]
+    assert not patcher.patched
+    getattr(patcher, name)()
+    with pytest.raises(InvalidInput, match=f"{library} has patched"):
+        run_call(int)
 
 
 @pytest.mark.skipif(sys.version_info >= (3, 14), reason="Pydantic 1 does not support this Python.")

@@ -22,6 +22,8 @@ print("stdout", file=sys.__stdout__)
 print("stderr \\x1b[2J", file=sys.__stderr__)
 assert os.write(sys.__stdout__.fileno(), b"one\\n\\ntwo\\n") == 9
 os.write(2, b"three")
+for stream in (sys.stdout, sys.stderr, sys.__stdout__, sys.__stderr__):
+    assert (stream.mode, stream.buffer.mode) == ("w", "wb")
 """
 
 
@@ -67,3 +69,8 @@ def map_a_file():
 def test_refusal_of_what_workers_do_names_a_section_of_the_manual(call):
     heading, page = re.search(r'see "(.+)" in (\S+)', str(run_call(call).violation)).groups()
     assert f"# {heading}\n" in (Path(__file__).parents[4] / page).read_text()
+
+
+def test_refusal_of_mmap_names_the_setting_of_prometheus(monkeypatch, tmp_path):
+    monkeypatch.setenv("PROMETHEUS_MULTIPROC_DIR", str(tmp_path))
+    assert "do not set PROMETHEUS_MULTIPROC_DIR" in str(run_call(map_a_file).violation)

@@ -113,6 +113,11 @@ def _stop_program(process: ProgramProcess, path: str) -> None:
     raise PermissionError(text)
 
 
+def responsible_process() -> ProgramProcess | None:
+    """Return the process for which the caller works, even outside the simulation."""
+    return current() or _importer.get() or TURNS.process_of_thread()
+
+
 def stop_unsimulated_code(target: str) -> None:
     """Keep the caller from reaching `target` if it works for a program outside the simulation: in
     the import of a shared module, in an empty context, or in a finalizer at the end of the run."""

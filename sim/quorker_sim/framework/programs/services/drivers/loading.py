@@ -1,5 +1,5 @@
-"""Patches the drivers for one run. A driver that nobody has imported yet is patched at the end of
-its import, so a simulation does not pay for drivers that it never uses."""
+"""Patches the drivers and a few other libraries for one run. A library that nobody has imported yet
+is patched at the end of its import, so a simulation does not pay for those that it never uses."""
 
 from __future__ import annotations
 
@@ -11,6 +11,8 @@ from importlib.machinery import ModuleSpec
 from types import ModuleType
 from typing import Any, Final
 
+from quorker_sim.framework.programs.services.drivers.for_green_threads import forbid_monkey_patches
+from quorker_sim.framework.programs.services.drivers.for_prometheus import patch_registry
 from quorker_sim.framework.programs.services.drivers.for_psycopg import patch_pool, patch_pq, patch_psycopg
 from quorker_sim.framework.programs.services.drivers.for_psycopg2 import patch_psycopg2
 from quorker_sim.framework.programs.services.drivers.for_sockets import patch_asyncpg, patch_pg8000
@@ -26,6 +28,8 @@ PATCHES: Final[dict[str, Callable[[Any, Patches, Relays], None]]] = {
     "asyncpg.connection": patch_asyncpg,
     "pg8000.core": patch_pg8000,
     "sqlalchemy.event": patch_events,
+    "prometheus_client.registry": patch_registry,
+    **dict.fromkeys(("gevent.monkey", "eventlet.patcher", "eventlet"), forbid_monkey_patches),
 }
 
 

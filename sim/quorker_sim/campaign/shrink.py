@@ -35,6 +35,7 @@ from quorker_sim.cases.limits import is_meaningful
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import key
+from quorker_sim.world.stuck import Hang
 
 T = TypeVar("T")
 Candidates: TypeAlias = Iterator[tuple[T, str]]
@@ -95,6 +96,7 @@ class Shrunk:
     report: RunReport
     runs: int
     steps: tuple[ShrinkStep, ...] = ()
+    has_stopped: bool = False  # whether it was stopped while it had more to try
 
     @property
     def faults(self) -> int:
@@ -109,18 +111,26 @@ def shrink(
     runs_max: int = RUNS_MAX,
     reseeds: int = RESEEDS,
     on_step: Callable[[ShrinkStep], None] | None = None,
+    report: RunReport | None = None,
+    is_allowed: Callable[[Case], bool] = lambda _: True,
+    is_stopped: Callable[[], bool] = lambda: False,
 ) -> Shrunk:
     """Return the smallest case found within `runs_max` runs that breaks the same guarantee as
     `case`.
 
-    Raises NothingToShrink if it breaks none, and Interrupted on Ctrl-C.
+    `report` saves the first run, and only candidates that `is_allowed` accepts are tried. Shrinking
+    ends early if `is_stopped` returns true, or a run hangs.
+
+    Raises NothingToShrink if `case` breaks none, and Interrupted on Ctrl-C.
     """
     if run is None:
         from quorker_sim.runs.cluster import run_case  # late, because it loads quorker's self-tests
 
         run = run_case
     # Each move of a store has its own random numbers, so another seed would only lose the failure.
-    return _Shrinker(case, run, runs_max, 0 if case.store else reseeds, on_step).run()
+    return _Shrinker(case, run, runs_max, 0 if case.store else reseeds, on_step, is_allowed, is_stopped).run(
+        report or run(case)
+    )
 
 
 @dataclass
@@ -130,13 +140,16 @@ class _Shrinker:
     runs_max: int
     reseeds: int
     on_step: Callable[[ShrinkStep], None] | None
-    runs: int = 0
+    is_allowed: Callable[[Case], bool]
+    is_stopped: Callable[[], bool]
+    has_stopped: bool = False
+    runs: int = 1
     runs_until: int = 0
     steps: list[ShrinkStep] = field(default_factory=list[ShrinkStep])
     tried: set[Case] = field(default_factory=set[Case])
 
-    def run(self) -> Shrunk:
-        self.report = self._run(self.case)
+    def run(self, report: RunReport) -> Shrunk:
+        self.report, self.has_stopped = report, isinstance(report.violation, Hang)
         if self.report.violation is None:
             raise NothingToShrink(f"the case of seed {self.case.seed} breaks no promise")
         self.oracle = self.report.violation.oracle
@@ -158,7 +171,7 @@ class _Shrinker:
     def _found(self) -> Shrunk:
         """Return the smallest case so far. It is taken from the report, so that the two agree even
         after Ctrl-C."""
-        return Shrunk(self.report.case, self.report, self.runs, tuple(self.steps))
+        return Shrunk(self.report.case, self.report, self.runs, tuple(self.steps), self.has_stopped)
 
     def _settles(self, by: Callable[[], None], runs_until: int) -> bool:
         """Call `by` until the case stops shrinking or `runs_until` runs are used. Return whether
@@ -209,7 +222,9 @@ class _Shrinker:
 
     def _run(self, case: Case) -> RunReport:
         self.runs += 1
-        return self.run_one(case)
+        report = self.run_one(case)
+        self.has_stopped = isinstance(report.violation, Hang)
+        return report
 
     def _first_of(self, candidates: Iterable[tuple[Case, str]], reseeds: int) -> None:
         any(self._try(candidate, what, reseeds) for candidate, what in candidates)
@@ -217,7 +232,7 @@ class _Shrinker:
     def _try(self, candidate: Case, what: str, reseeds: int) -> bool:
         """Keep the candidate and return True if it is smaller and the same oracle rejects it, with
         its own seed or one of `reseeds` other seeds."""
-        if size_of(candidate) >= size_of(self.case):
+        if self.has_stopped or size_of(candidate) >= size_of(self.case) or not self.is_allowed(candidate):
             return False
         candidate = replace(candidate, events_max=self._events_max)
         if candidate in self.tried:
@@ -227,9 +242,16 @@ class _Shrinker:
         for attempt in range(reseeds + 1):
             if self.runs >= self.runs_until:
                 return False
+            self.has_stopped = self.has_stopped or self.is_stopped()
+            if self.has_stopped:
+                return False
             seed = candidate.seed if not attempt else key(candidate.seed, "shrink", attempt) >> 16
             report = self._run(replace(candidate, seed=seed))
-            if report.violation is not None and report.violation.oracle == self.oracle:
+            if (
+                report.violation is not None
+                and report.violation.oracle == self.oracle
+                and not self.has_stopped
+            ):
                 self._take(report, what)
                 return True
         self.tried.add(candidate)

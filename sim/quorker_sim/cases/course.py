@@ -30,7 +30,9 @@ def found_in(report: RunReport, profile: str = "") -> Found:
     if report.violation is None:
         return Found(VERSION)
     idle = tuple(f"plan[{position}]" for position in report.missed if report.case.simulation)
-    return Found(VERSION, code_hash(), report.digest, plain_name(report.violation.oracle), profile, idle)
+    return Found(
+        VERSION, code_hash(report.case), report.digest, plain_name(report.violation.oracle), profile, idle
+    )
 
 
 def change_of_course(scenario: Scenario, report: RunReport) -> str:
@@ -46,7 +48,7 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
         if violation is not None or not DESCRIPTION_OF_0_4.match(scenario.description):
             return ""
         change = "was saved by quorker 0.4.0 or earlier, which did not record its course"
-    elif (found.version, found.sources) == (here := (VERSION, code_hash())):
+    elif (found.version, found.sources) == (here := (VERSION, code_hash(report.case))):
         return ""
     else:
         change = (

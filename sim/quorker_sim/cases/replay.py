@@ -9,11 +9,12 @@ from __future__ import annotations
 import base64
 import shlex
 import zlib
+from collections.abc import Iterable
 from hashlib import blake2b
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
-import quorker_core
 from quorker_core.errors import InvalidInput
 from quorker_core.packing import UnpackException, packb, unpackb
 from quorker_sim.cases.case import Case, with_jobs
@@ -21,6 +22,8 @@ from quorker_sim.cases.data import RAW, from_table, to_table
 from quorker_sim.cases.limits import check_case
 
 PREFIX: Final = "rs1:"
+TWIN_PACKAGES: Final = ("quorker_sim", "quorker_core")
+REAL_PACKAGES: Final = (*TWIN_PACKAGES, "quorker_transport", "quorker")
 CASE_BYTES_MAX: Final = 1 << 24
 LEVELS_OF_0_2: Final = {"supports": 3, "upgrades_to": 4}
 """These format levels were the defaults up to version 0.2.0, so replay tokens of those versions
@@ -29,7 +32,7 @@ omit them."""
 
 def token_of(case: Case) -> str:
     """Return a replay token, which encodes the whole case as printable text without spaces."""
-    packed: bytes = packb([code_hash(), to_table(case, RAW)])
+    packed: bytes = packb([code_hash(case), to_table(case, RAW)])
     return PREFIX + base64.b85encode(zlib.compress(packed, 9)).decode()
 
 
@@ -55,20 +58,24 @@ def case_of(token: str) -> tuple[Case, str]:
             case, **{key: level for key, level in LEVELS_OF_0_2.items() if key not in table["jobs"]}
         )
     check_case(case, "token")
-    return case, _warning(code)
+    return case, _warning(code, code_hash(case))
 
 
-def _warning(code: object) -> str:
-    here = code_hash()
+def _warning(code: object, here: str) -> str:
     if code == here:
         return ""
     return f"this token was made by other sources ({code}, here {here}): the run may take another course"
 
 
-def code_hash() -> str:
-    """Return a short hash of the sources that decide a run: simulator and core."""
-    digest = blake2b(digest_size=6)
-    for folder in (Path(__file__).parents[1], *map(Path, quorker_core.__path__)):
+def code_hash(case: Case) -> str:
+    """Return a short hash of quorker's sources that decide a run of this case."""
+    return packages_hash(REAL_PACKAGES if case.real else TWIN_PACKAGES)
+
+
+def packages_hash(names: Iterable[str]) -> str:
+    """Return a short hash of the Python files of those of these packages that are installed."""
+    digest, specs = blake2b(digest_size=6), filter(None, map(find_spec, names))
+    for folder in (Path(each) for spec in specs for each in spec.submodule_search_locations or ()):
         for path in sorted(folder.rglob("*.py")):
             digest.update(path.relative_to(folder).as_posix().encode() + b"\0")
             digest.update(path.read_bytes().replace(b"\r\n", b"\n") + b"\0")

@@ -10,14 +10,14 @@ from itertools import zip_longest
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from quorker_sim.campaign.failures import CaseFailure
 from quorker_sim.campaign.shrink import NothingToShrink, describe, shrink
 from quorker_sim.cases.case import (
     Case,
     RunReport,
 )
-from quorker_sim.cases.course import found_in
 from quorker_sim.cases.replay import file_line, replay_line, token_of
-from quorker_sim.cases.scenario import Scenario, save
+from quorker_sim.cases.scenario import save
 from quorker_sim.framework.handles import ClientCall
 from quorker_sim.framework.steering import STEERING
 from quorker_sim.oracles.machine_journal import Journal
@@ -175,20 +175,21 @@ class SimulationRun(Pictures):
         case, has_stopped = self.case, False
         if self.needs_two_runs:
             return self
-
-        def run_alike(candidate: Case) -> RunReport:
-            """Run a smaller case, but skip it if it changes the heartbeat interval. Faster
-            heartbeats would clutter the report."""
-            nonlocal has_stopped
-            if candidate == case and self.is_repeated and not self.difference:
-                return self.report
-            has_stopped = has_stopped or is_stopped()
-            if candidate.raft.heartbeat_ms != case.raft.heartbeat_ms or has_stopped:
-                return RunReport(candidate, "", None, 0, 0, 0)
-            return self._simulation.report(candidate, Trace())
-
+        if self.violation is not None and is_stopped():
+            self.is_shrunk_in_part = True
+            return self
         try:
-            smallest = shrink(case, run_alike, runs_max=runs, reseeds=1).case
+            found = shrink(
+                case,
+                lambda each: self._simulation.report(each, Trace()),
+                runs_max=runs,
+                reseeds=1,
+                report=self.report if self.is_repeated and not self.difference else None,
+                # Faster heartbeats would clutter the story.
+                is_allowed=lambda each: each.raft.heartbeat_ms == case.raft.heartbeat_ms,
+                is_stopped=is_stopped,
+            )
+            smallest, has_stopped = found.case, found.has_stopped
         except NothingToShrink:
             if self.violation is None:
                 raise
@@ -237,5 +238,4 @@ class SimulationRun(Pictures):
         """Write the case as a scenario file that expects the run to pass. The file of a failure
         records its version and its course. The scenario's `name` is that of the file by default."""
         case = replace(self.case, simulation=self._simulation.reference)  # The directory may have changed.
-        broke = f"This case broke {self.violation}" if self.violation else ""
-        save(Scenario(name or Path(path).stem, case, broke, found=found_in(self.report)), Path(path))
+        save(CaseFailure(replace(self.report, case=case)).scenario(name or Path(path).stem), Path(path))

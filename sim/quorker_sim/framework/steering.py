@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import PREFIX, case_of
 from quorker_sim.cases.scenario import load
 from quorker_sim.cases.simulation_files import split
 from quorker_sim.framework.injection import Duration, read_duration
-from quorker_sim.framework.races.saved import is_saved_races, read_saved
+from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.world.kernel import SECOND
 from quorker_sim.world.violation import Violation
 
@@ -48,9 +49,10 @@ class Replay:
 
 def _origin_of(source: str) -> tuple[str, str]:
     """Return the name of a saved failure, and the reference to its simulation."""
-    if source.startswith(PREFIX):
+    kind = require_kind(source, ArgumentKind.TOKEN, ArgumentKind.RACES, ArgumentKind.SCENARIO)
+    if kind is ArgumentKind.TOKEN:
         return "", case_of(source)[0].simulation
-    if is_saved_races(source):
+    if kind is ArgumentKind.RACES:
         races = read_saved(Path(source))
         return races.name, races.simulation
     saved = load(source)

@@ -6,13 +6,15 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from statistics import median
 from typing import Final
 
+from quorker_core.errors import QuorkerError
 from quorker_sim.campaign.interpreter import Interpreter
-from quorker_sim.campaign.processes import open_processes
+from quorker_sim.campaign.processes import Died, Pool
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, run_fingerprint
@@ -76,8 +78,13 @@ def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = 
     if jobs <= 1:
         yield from map(measure_one, names)
         return
-    with open_processes(jobs) as pool:
-        yield from pool.map(measure_one, names)
+    tasks = [*names]
+    with closing(Pool(measure_one, iter(tasks))) as pool:
+        pool.start(min(jobs, len(tasks)))
+        for name, row in pool.answers(lambda _: None):
+            if isinstance(row, Died):
+                raise QuorkerError(f"the process that ran {name} ended with exit code {row.exit_code}")
+            yield row
 
 
 def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:

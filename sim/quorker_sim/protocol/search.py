@@ -38,13 +38,10 @@ def find(service: type[Service], seeds: int = 1_000) -> RunReport | None:
 
 def shrink(service: type[Service], case: Case) -> shrinking.Shrunk:
     """Return the smallest case found that breaks the same promise."""
-
-    def run_alike(candidate: Case) -> RunReport:
-        if len(candidate.nodes) != len(case.nodes):  # a service needs all its hosts
-            return RunReport(candidate, "", None, 0, 0, 0)
-        return _run(service, candidate)
-
-    return shrinking.shrink(case, run_alike)
+    hosts = len(case.nodes)  # A service needs all of them.
+    return shrinking.shrink(
+        case, lambda each: _run(service, each), is_allowed=lambda each: len(each.nodes) == hosts
+    )
 
 
 def tell(service: type[Service], case: Case, limit: int = LINES_MAX) -> str:

@@ -16,13 +16,11 @@ import ctypes
 import sys
 import threading
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from contextvars import ContextVar, copy_context
 from dataclasses import dataclass
 from itertools import count
 from queue import Empty, SimpleQueue
 from time import process_time
-from traceback import walk_stack
 from types import FrameType, MethodType
 from typing import Any, Final, TypeVar
 from weakref import getweakrefcount
@@ -30,6 +28,7 @@ from weakref import getweakrefcount
 import outcome
 import trio
 
+from quorker_sim.world.stuck import Stuck, hang_in, is_in_debugger
 from quorker_transport.machine import REAL, running_on
 
 T = TypeVar("T")
@@ -37,7 +36,6 @@ PATIENCE_SECONDS: Final = 60  # in real time, between two looks at a thread that
 BUSY, IDLE = 0.9, 0.02  # the CPU time of a thread that spins or blocks, as a share of that period
 ENDING_SECONDS: Final = 0.001  # in real time, between two looks at a thread that ends
 CANCELLATIONS_MAX: Final = 1_000  # A thread that catches so many is abandoned.
-DEBUGGERS: Final = ("bdb", "pydevd", "_pydevd")
 _thread: Final = threading.local()  # not a context variable, because `asyncio.to_thread` replaces those
 _queues_at_end: Final[ContextVar[Any]] = ContextVar("queues_at_end", default=None)  # outlives `_thread`
 # A run of ordinary programs replaces these methods.
@@ -154,13 +152,17 @@ class SimulatedThread:
         began = looked = process_time()
         _put(self._answers, answer)
         while self._request is None:
-            with suppress(Empty):
+            try:
                 self._request = self._next_request()
-            if self._request is None:
+            except Empty:
                 before, looked = looked, process_time()
                 spins = looked - began >= BUSY * PATIENCE_SECONDS
                 if spins or looked - before < IDLE * PATIENCE_SECONDS:
                     self._give_up(spins=spins)
+            except Stuck as stuck:  # The loop only waits, so it is the thread that hangs.
+                stuck.hang = hang_in(self._frame())
+                self._abandon()
+                raise
 
     def _next_request(self) -> object:
         """Return a request, or the result once the real thread has ended. Raise `Empty` after
@@ -181,13 +183,18 @@ class SimulatedThread:
 
     def _give_up(self, *, spins: bool) -> None:
         """Report a thread that spins or really blocks, unless a debugger has stopped it."""
-        ident = self._real.ident or 0
-        frame = sys._current_frames()[ident]  # pyright: ignore[reportPrivateUsage]
-        if any(each.f_globals.get("__name__", "").startswith(DEBUGGERS) for each, _ in walk_stack(frame)):
+        if is_in_debugger(frame := self._frame()):
             return
         assert self._on_stuck is not None
         self._on_stuck(frame, spins)
-        ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(ident), ctypes.py_object(SystemExit))
+        self._abandon()
+
+    def _frame(self) -> FrameType:
+        return sys._current_frames()[self._real.ident or 0]  # pyright: ignore[reportPrivateUsage]
+
+    def _abandon(self) -> None:
+        ident = ctypes.c_ulong(self._real.ident or 0)
+        ctypes.pythonapi.PyThreadState_SetAsyncExc(ident, ctypes.py_object(SystemExit))
         self._request = outcome.Error(SystemExit())
 
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import gc
+import traceback
 from collections.abc import Callable, Container, Sequence
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from quorker_core.errors import InvalidInput
-from quorker_core.jobs.kernel.snapshot import BadSnapshot
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.simulation_files import import_variable
@@ -17,25 +17,13 @@ from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.story import RUN, Story
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named, subject_of
-from quorker_sim.world.violation import error_words
+from quorker_sim.world.violation import violation_of
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
     from quorker_sim.real.stack import RealStack
 
-# The core never raises, whatever its input. So each of these errors is a bug in the core or in the
-# simulator.
-BUGS: Final = (
-    ArithmeticError,
-    AssertionError,
-    AttributeError,
-    BadSnapshot,
-    LookupError,
-    RuntimeError,
-    TypeError,
-    ValueError,
-)
 OF_ANY_CODE: Final = ("exception", "liveness", "event budget")
 """In a `Simulation`, the user's own code can break these guarantees."""
 
@@ -54,14 +42,19 @@ def violation_in(run: Callable[[], None], case: Case, story: Story | None) -> Vi
     with collection_paused():
         try:
             run()
-        except Violation as found:
-            violation = found
-        except BUGS as error:
-            violation = Violation("exception", error_words(error))
-            violation.__cause__ = error
+        except Warning:  # The caller has turned warnings into errors.
+            raise
+        except Exception as error:  # noqa: BLE001  # The core never raises, whatever its input.
+            violation = violation_of(error)
     if violation is not None and story is not None:
         end_story(story, violation, consequences_in(case, violation))
     return violation
+
+
+def traceback_of(violation: Violation | None) -> str:
+    """Return the traceback of the error behind a violation, or ""."""
+    cause = None if violation is None else violation.__cause__
+    return "" if cause is None else "".join(traceback.format_exception(cause))
 
 
 def end_story(story: Story, violation: Violation, consequences: Sequence[str] = ()) -> None:

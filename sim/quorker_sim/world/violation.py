@@ -55,6 +55,17 @@ class Violation(Exception):
         return f"{plain_name(self.oracle)}: {self.detail}"
 
 
+def violation_of(error: BaseException) -> Violation:
+    """Return the violation that an error, or the first one of a group, stands for."""
+    while causes := getattr(error, "exceptions", ()):
+        error = causes[0]
+    if isinstance(error, Violation):
+        return error
+    violation = Violation("exception", error_words(error))
+    violation.__cause__ = error
+    return violation
+
+
 def budget_spent(events: str) -> Violation:
     """Return the violation of a run that has used up `events_max` with these events."""
     return Violation("event budget", f"{events}; if the run is only long or busy, raise `events_max`")

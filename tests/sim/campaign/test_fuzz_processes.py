@@ -9,14 +9,13 @@ import pytest
 
 SCRIPT = """
 import os, signal, time
-from quorker_sim.campaign.processes import open_processes
+from quorker_sim.campaign.processes import Pool
 
 if __name__ == "__main__":
-    with open_processes(2, time.sleep, 0) as pool:
-        print({pool.submit(os.getpid).result(), os.getpid()}, flush=True)
-        for _ in range(2):
-            pool.submit(time.sleep, 600)
-        os.kill(os.getpid(), signal.SIGKILL)
+    pool = Pool(time.sleep, iter([0, 600]))
+    pool.start(2)
+    print(*next(pool.answers(print)), flush=True)
+    os.kill(os.getpid(), signal.SIGKILL)
 """
 
 

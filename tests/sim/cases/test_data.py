@@ -8,6 +8,7 @@ import zlib
 from dataclasses import is_dataclass, replace
 from enum import Enum
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any, get_args, get_origin
 
 import pytest
@@ -102,8 +103,8 @@ def test_table_of_a_case_omits_default_values() -> None:
 def test_replay_token_from_another_source_version_runs_with_a_warning(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    here, case = code_hash(), expand(3)
-    monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda: "000000000000")
+    here, case = code_hash(expand(3)), expand(3)
+    monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda _: "000000000000")
     token = token_of(case)
     monkeypatch.undo()
     found, warning = case_of(token)
@@ -111,20 +112,19 @@ def test_replay_token_from_another_source_version_runs_with_a_warning(
     assert warning.startswith(f"this token was made by other sources (000000000000, here {here})")
 
 
+@pytest.mark.parametrize("package", ["quorker_core", "quorker_sim", "quorker_transport", "quorker"])
 def test_any_change_of_the_sources_changes_their_hash(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, package: str
 ) -> None:
-    (tmp_path / "core").mkdir()
-    (tmp_path / "sim").mkdir()
-    monkeypatch.setattr("quorker_core.__path__", [str(tmp_path / "core")])
-    monkeypatch.setattr("quorker_sim.cases.replay.__file__", str(tmp_path / "sim/cases/replay.py"))
-    names = [code_hash()]
+    specs = {package: SimpleNamespace(submodule_search_locations=[tmp_path])}
+    monkeypatch.setattr("quorker_sim.cases.replay.find_spec", specs.get)
+    names = [code_hash(Case(real=True))]
     for text in ("a = 1\n", "a = 2\n"):
-        (tmp_path / "core/rules.py").write_text(text)
-        names.append(code_hash())
+        (tmp_path / "rules.py").write_text(text)
+        names.append(code_hash(Case(real=True)))
     assert len(set(names)) == 3
-    (tmp_path / "core/rules.py").write_bytes(b"a = 2\r\n")
-    assert code_hash() == names[-1]
+    (tmp_path / "rules.py").write_bytes(b"a = 2\r\n")
+    assert code_hash(Case(real=True)) == names[-1]
 
 
 def bomb() -> str:

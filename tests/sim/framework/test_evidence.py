@@ -206,7 +206,7 @@ def test_token_of_other_sources_warns_if_it_passes(monkeypatch):
     simulation = Simulation(HOSTS, Asks, faults=[])
     token = token_of(simulation.case(0))
     simulation.run(token)
-    monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda: "other")
+    monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda _: "other")
     with pytest.warns(CourseChanged, match="miss its bug"):
         simulation.run(token)
 

@@ -6,9 +6,7 @@ import json
 import os
 import signal
 import subprocess
-import threading
 import time
-from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -138,7 +136,7 @@ def test_exception_in_the_core_is_recorded_as_a_failure_with_its_traceback(
 def test_stopped_chunk_of_seeds_counts_only_its_finished_runs() -> None:
     asked: list[None] = []
 
-    def after_three() -> bool:
+    def after_three(_: int) -> bool:
         asked.append(None)
         return len(asked) > 3
 
@@ -173,9 +171,14 @@ def test_campaign_state_from_another_source_version_is_refused(
 ) -> None:
     path = tmp_path / "state.json"
     save_state(path, Totals())
-    monkeypatch.setattr("quorker_sim.guarantees.fuzz.code_hash", lambda: "000000000000")
+    monkeypatch.setattr("quorker_sim.guarantees.fuzz.sources_hash", lambda: "000000000000")
     with pytest.raises(InvalidInput, match=r"state.json: written by other sources"):
         load_state(path)
+
+
+def test_campaign_state_depends_on_the_transport_the_app_and_their_libraries(monkeypatch) -> None:
+    monkeypatch.setattr(fuzz, "packages_hash", set)
+    assert fuzz.sources_hash.__wrapped__() > {"quorker_transport", "quorker", "trio", "simpy"}
 
 
 @pytest.mark.parametrize("text", ["", "{}", "[]", '{"version": 2}', '{"version": 1, "sources": "x"}'])
@@ -243,35 +246,17 @@ def counted(totals: Totals) -> tuple[object, ...]:
 
 
 @pytest.mark.sim_self_test
-def test_interruption_counts_the_runs_of_all_processes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Threads replace processes. The second part is at its third seed when the first ends."""
+def test_interruption_counts_the_runs_of_all_processes() -> None:
     plan, totals = FuzzPlan(("short",), 100, jobs=2), Totals()
-    stops: list[threading.Event] = []
-    is_at_third = threading.Event()
 
-    def open_threads(count: int, _: object, stop: threading.Event) -> ThreadPoolExecutor:
-        stops.append(stop)
-        return ThreadPoolExecutor(count)
+    def chunks():
+        yield from (Chunk("short", 0, 90), Chunk("short", 90, 5))
+        signal.raise_signal(signal.SIGINT)  # One process has asked for more, and the other still runs.
+        yield Chunk("short", 95, 5)
 
-    def run(case: Case) -> RunReport:
-        if case.seed == 52:
-            is_at_third.set()
-            assert stops[0].wait(60)
-        elif case.seed == 49:
-            assert is_at_third.wait(60)
-        return run_case(case)
-
-    def interrupted(_: Totals, __: Totals) -> None:
-        if not stops[0].is_set():
-            raise KeyboardInterrupt
-
-    with monkeypatch.context() as patch:
-        patch.setattr(fuzz, "open_processes", open_threads)
-        patch.setattr(fuzz, "_stops", stops)
-        patch.setattr(fuzz, "run_case", run)
-        with pytest.raises(KeyboardInterrupt):
-            FuzzCampaign(plan, totals, interrupted).run()
-    assert totals.done == [Chunk("short", 0, 50), Chunk("short", 50, 3)]
+    with pytest.raises(KeyboardInterrupt):
+        FuzzCampaign(plan, totals, untold, chunks()).run()
+    assert [each.first for each in totals.done] == [0, 90]
     assert counted(campaign(plan, totals)) == counted(campaign(plan))
 
 

@@ -6,12 +6,15 @@ from __future__ import annotations
 import shlex
 import sys
 import traceback
-from dataclasses import asdict
+from contextlib import closing
+from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, NamedTuple
 
 from quorker.cli.output import print_json, print_note, print_result
-from quorker.cli.sim.races import races_at, refuse_options, search_races
+from quorker.cli.sim.failures import failure_lines
+from quorker.cli.sim.races import Show, refuse_options, search_races
 from quorker.cli.sim.runs import (
     Bug,
     Jobs,
@@ -20,18 +23,21 @@ from quorker.cli.sim.runs import (
     check_budget,
     check_writable,
     process_count,
-    writing,
+    require_written,
 )
 from quorker.cli.values import DurationOption, option
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.failures import shrink_and_save
 from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe
+from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import file_line
+from quorker_sim.framework.named_searches import searches_at
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
 from quorker_sim.framework.seed_runs import Budget, seed_range, stop_after
-from quorker_sim.framework.simulation import search_within, simulation_at
+from quorker_sim.framework.simulation import Simulation, search_within
 from quorker_sim.framework.simulation_run import (
     BEFORE_REQUESTS,
     SHRINK_RUNS,
@@ -41,7 +47,6 @@ from quorker_sim.framework.simulation_run import (
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.mutants.catalogue import with_bug
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.runs.reports import consequences_in
 from quorker_sim.selftest.exhaustive.search import STATES_MAX, Scope, search
 from quorker_sim.world.warning import printed_warnings, warn
 
@@ -84,49 +89,101 @@ def run_tests(
     story before shrinking. A pass says what was tested. The exit code is also 1 if no run reaches a
     situation of `sometimes`.
 
-    If the file has `races = Races(...)` instead, the command tries its pairs of calls, and prints
-    and saves all reports. --time and --jobs then apply to the pairs.
+    If the file has `races = Races(...)`, the command tries its pairs of calls, and prints and saves
+    all reports. If it also has `simulation`, each gets half of --time. The reports are then under
+    `races` in the JSON, and `--to X.toml` saves them in X-races.toml. FILE.py:NAME runs only one.
 
     Ctrl-C stops after the current runs, and reports what was found.
     """
     check_budget(seeds, time, jobs)
     checked_seed(first, "--first")
     check_writable(to or SHRUNK_FILE)
-    with printed_warnings() as warnings:
-        if (races := races_at(simulation)) is not None:
+    with printed_warnings() as warnings, closing(_Results(output)) as results:
+        tested, races = searches_at(simulation)
+        jobs, code = process_count(jobs), EXIT_OK
+        if tested is None:
             given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
             refuse_options({name: value is not None for name, value in given.items()})
-            return search_races(races, time, process_count(jobs), to or RACES_FILE, output)
-        to = to or SHRUNK_FILE
-        tested = simulation_at(simulation)
-        wanted = seed_range(first, seeds, time, SEEDS if tested.case(first).real else CHEAP_SEEDS)
-        with interrupts_wait(once=True) as came:
-            budget = Budget(wanted, time, process_count(jobs), lambda: bool(came), is_of_command=True)
-            found = search_within(tested, budget)
-            for warning in found.warnings:
-                warn(warning)
-            document = _document(found, warnings)
-            if found.failure is not None:
-                smallest = _shrunk(found.failure, to, runs, shrink_time, budget)
-                document["interrupted"] = bool(came)
-                return _report_failure(found.failure, smallest, to, document, output)
-            if came:
-                lines = f"interrupted: {found.evidence()}\nto continue, pass --first {first + found.runs}"
-                print_result(output, {**document, "interrupted": True}, *lines.splitlines())
-        return _judge_pass(found, document, output)
+        else:
+            time = time / 2 if time and races is not None else time
+            wanted = seed_range(first, seeds, time, SEEDS if tested.case(first).real else CHEAP_SEEDS)
+            shrinking = _Shrinking(to or SHRUNK_FILE, runs, shrink_time)
+            code = _search(
+                tested, Budget(wanted, time, jobs, is_of_command=True), shrinking, warnings, results.show
+            )
+            to = to.with_stem(f"{to.stem}-races") if to and to.suffix else None
+        if races is not None:
+            code = search_races(races, time, jobs, to or RACES_FILE, results.show) or code
+        return code
 
 
-def _shrunk(
-    failure: SimulationRun, to: Path, runs: int | None, seconds: float | None, budget: Budget
-) -> SimulationRun:
-    """Shrinking takes time, so save the failure first, and show it to a person at a terminal."""
-    if failure.report.fails_early:
-        return failure
+class _Results:
+    """Prints the result of a search, and that of `Races` after it. JSON has one document."""
+
+    def __init__(self, output: Output) -> None:
+        self._output: Output = output
+        self._document: dict[str, object] = {}
+
+    def show(self, document: dict[str, object], *lines: str) -> None:
+        if first := self._document:
+            either = {key: first[key] or document.get(key, first[key]) for key in ("wrong", "interrupted")}
+            document, lines = (
+                {**first, **either, "races": document},
+                ("", "The file also has `races`:", *lines),
+            )
+        self._document = document
+        if self._output == "table":
+            print_result(self._output, document, *lines)
+
+    def close(self) -> None:
+        if self._document and self._output != "table":
+            print_json(self._document, self._output)
+
+
+class _Shrinking(NamedTuple):
+    to: Path
+    runs: int | None
+    seconds: float | None
+
+
+def _search(
+    tested: Simulation, budget: Budget, shrinking: _Shrinking, warnings: list[str], show: Show
+) -> int:
+    with interrupts_wait(once=True) as came:
+        budget = replace(budget, is_stopped=lambda: bool(came))
+        found = search_within(tested, budget)
+        for warning in found.warnings:
+            warn(warning)
+        document = _document(found, warnings)
+        if found.failure is not None:
+            smallest = _shrunk(found.failure, shrinking, budget)
+            document["interrupted"] = bool(came)
+            return _report_failure(found.failure, smallest, shrinking.to, document, show)
+        if came:
+            next_first = next(iter(budget.seeds)) + found.runs
+            lines = f"interrupted: {found.evidence()}\nto continue, pass --first {next_first}"
+            show({**document, "interrupted": True}, *lines.splitlines())
+    return _judge_pass(found, document, show)
+
+
+def _shrunk(failure: SimulationRun, shrinking: _Shrinking, budget: Budget) -> SimulationRun:
+    to, runs, seconds = shrinking
     if runs is None:
         runs, seconds = SHRINK_RUNS, SHRINK_SECONDS if seconds is None else seconds
-    if to.is_file() or not to.exists():  # A pipe must get only one scenario.
-        with writing(to):
-            failure.save_scenario(to)
+    is_late = stop_after(seconds)
+    smallest, error = shrink_and_save(
+        failure,
+        to,
+        0 if failure.report.fails_early else runs,
+        lambda: budget.is_stopped() or is_late(),
+        partial(_show_early, failure, to, runs, seconds),
+    )
+    require_written(to, error)
+    return smallest
+
+
+def _show_early(failure: SimulationRun, to: Path, runs: int, seconds: float | None) -> None:
+    """Shrinking takes time, so show the failure first to a person at a terminal."""
     if sys.stderr.isatty():
         story = failure.outline(saved_as=to).splitlines()
         if len(story) > EARLY_LINES_MAX:
@@ -135,8 +192,6 @@ def _shrunk(
         limit = f"{runs} runs" + ("" if seconds is None else f" and {seconds:g} seconds")
         saved = f"seed {failure.case.seed} fails, and is saved in {to}"
         print_note(f"{saved}; shrinking it with up to {limit}, or until Ctrl-C")
-    is_late = stop_after(seconds)
-    return failure.shrink(runs, is_stopped=lambda: budget.is_stopped() or is_late())
 
 
 def _document(found: Search, warnings: list[str]) -> dict[str, object]:
@@ -157,46 +212,38 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
     }
 
 
-def _judge_pass(found: Search, document: dict[str, object], output: Output) -> int:
+def _judge_pass(found: Search, document: dict[str, object], show: Show) -> int:
     found.require_success()
     try:
         found.repeat_in_other_processes()
     except Violation as violation:
-        print_result(output, {**document, "wrong": str(violation)}, f"another process breaks {violation}")
+        show({**document, "wrong": str(violation)}, f"another process breaks {violation}")
         return EXIT_REFUSED
     try:
         found.require_situations()
     except Violation as violation:
         lines = f"too little was tested: {found.evidence()}".splitlines()
-        print_result(output, {**document, "wrong": str(violation)}, *lines)
+        show({**document, "wrong": str(violation)}, *lines)
         return EXIT_REFUSED
-    print_result(output, document, *f"every guarantee held: {found.evidence()}".splitlines())
+    show(document, *f"every guarantee held: {found.evidence()}".splitlines())
     return EXIT_OK
 
 
 def _report_failure(
-    failure: SimulationRun, smallest: SimulationRun, to: Path, document: dict[str, object], output: Output
+    failure: SimulationRun, smallest: SimulationRun, to: Path, document: dict[str, object], show: Show
 ) -> int:
     seed = failure.case.seed
-    with writing(to):
-        smallest.save_scenario(to)
     file = shlex.quote(to.as_posix())
     again = smallest.replay if smallest.needs_two_runs else file_line(to)
     further = f"quorker sim shrink {file} --to {file}" if smallest.is_shrunk_in_part else ""
     document |= {"shrink_further": further}
     story = smallest.outline(saved_as=to).splitlines()
-    print_result(
-        output,
+    heading, raised = f"seed {seed} breaks {failure.violation}", "\n".join(_traceback_of(smallest))
+    size = BEFORE_REQUESTS if failure.report.fails_early else f"shrunk to {describe(smallest.case)}"
+    show(
         {**document, "wrong": str(smallest.violation), "seed": seed, "story": story, "file": str(to)},
-        f"seed {seed} breaks {failure.violation}",
-        f"{BEFORE_REQUESTS}:" if failure.report.fails_early else f"shrunk to {describe(smallest.case)}:",
-        *(
-            "",
-            *story,
-            *consequences_in(smallest.case, smallest.violation),
-            *_traceback_of(smallest),
-            "",
-        ),
+        *failure_lines(heading, smallest.report, story=[f"{size}:", "", *story], raised=raised),
+        "",
         *([f"shrinking was stopped; to continue, run {further}"] if further else []),
         f"written: {to} ({again})",
     )
@@ -222,6 +269,7 @@ def check(
     that number. Exit code 1 means that a state is unsafe, or that the search gave up.
     """
     if file:
+        require_kind(file, ArgumentKind.PYTHON)
         raise InvalidInput(
             f"this command checks quorker's own Raft, and takes no file: run `quorker sim test {file}`"
         )

@@ -13,6 +13,7 @@ from typing import Annotated, Final
 from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
+from quorker.cli.sim.failures import failure_lines
 from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count, writing
 from quorker.cli.values import option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
@@ -20,7 +21,6 @@ from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.replay import replay_line, seed_line
 from quorker_sim.cases.units import duration_text
 from quorker_sim.guarantees.fuzz import (
@@ -210,13 +210,11 @@ def failure_document(failure: FailedSeed) -> dict[str, object]:
 
 
 def print_failure(failure: FailedSeed) -> None:
-    print(f"\n{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}")
-    for line in consequences_of(failure.oracle):
-        print(line)
-    print(failure.raised, end="")
-    if failure.profile in PROFILES:
-        print(f"  {seed_line(failure.seed, failure.profile, failure.mutant)}")
-    print(f"  {replay_line(failure.case, failure.mutant)}")
+    heading = f"{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}"
+    found = failure.as_failure()
+    commands = [seed_line(failure.seed, found.profile, found.mutant)] if found.profile else []
+    commands.append(replay_line(found.report.case, found.mutant))
+    print("", *failure_lines(heading, found.report, raised=failure.raised, commands=commands), sep="\n")
 
 
 def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:

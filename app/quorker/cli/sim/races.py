@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, TypeAlias
 
 from quorker.cli.output import Format, print_result
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.cases.replay import file_line
-from quorker_sim.cases.simulation_files import DEFAULT_NAME, import_file, split
+from quorker_sim.framework.named_searches import searches_at
 from quorker_sim.framework.races.saved import read_saved
 from quorker_sim.framework.seed_runs import Budget
 from quorker_sim.framework.tracebacks import traceback_lines
@@ -20,18 +20,8 @@ from quorker_sim.world.violation import Violation, plain_name
 if TYPE_CHECKING:
     from quorker_sim import Races, RaceSearch
 
-USUAL_NAME: Final = "races"
-
-
-def races_at(reference: str) -> Races | None:
-    """Return the `Races` that a reference names. A file without `simulation` may have `races`."""
-    (file, name), variables = split(reference), vars(import_file(reference))
-    name = USUAL_NAME if name == DEFAULT_NAME and name not in variables else name
-    if not hasattr(variables.get(name), "search_topics"):  # Importing the class would slow other searches.
-        return None
-    races: Races = variables[name]
-    races.imported_from = file.absolute(), name
-    return races
+Show: TypeAlias = Callable[..., None]
+"""Takes the JSON document of a result, and then its lines."""
 
 
 def refuse_options(are_given: Mapping[str, bool]) -> None:
@@ -39,30 +29,30 @@ def refuse_options(are_given: Mapping[str, bool]) -> None:
         raise InvalidInput(f"{name} does not apply to Races: leave it out")
 
 
-def search_races(races: Races, seconds: float | None, jobs: int, to: Path, output: Format) -> int:
+def search_races(races: Races, seconds: float | None, jobs: int, to: Path, show: Show) -> int:
     with interrupts_wait(once=True) as came:
         budget = Budget((), seconds, jobs, lambda: bool(came), is_of_command=True)
-        return _report(partial(races.search_topics, None, budget), to, output, budget.is_stopped)
+        return _report(partial(races.search_topics, None, budget), to, show, budget.is_stopped)
 
 
 def replay_races(file: Path, output: Format) -> int:
     reference = read_saved(file).simulation
-    if not reference or (races := races_at(reference)) is None:
+    if not reference or (races := searches_at(reference)[1]) is None:
         raise InvalidInput(
             f"{file}: simulation is {reference!r}: name your Races as FILE.py:NAME, or call `races.replay(FILE)`"
         )
-    return _report(partial(races.replay, file), None, output, lambda: False)
+    return _report(partial(races.replay, file), None, partial(print_result, output), lambda: False)
 
 
 def _report(
-    run: Callable[[], RaceSearch], to: Path | None, output: Format, is_stopped: Callable[[], bool]
+    run: Callable[[], RaceSearch], to: Path | None, show: Show, is_stopped: Callable[[], bool]
 ) -> int:
     try:
         search = run()
     except Violation as violation:
         cause = traceback_lines(violation.__cause__) if violation.__cause__ else ()
         verdict = f'the run breaks the rule "{plain_name(violation.oracle)}": {violation.detail}'
-        print_result(output, {"wrong": str(violation), "reports": []}, verdict, *cause)
+        show({"wrong": str(violation), "reports": []}, verdict, *cause)
         return EXIT_REFUSED
     document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}
     lines = str(search).splitlines()
@@ -74,5 +64,5 @@ def _report(
         else:
             document["file"] = str(to)
             lines.append(f"written: {to} ({file_line(to)})")
-    print_result(output, document, *lines)
+    show(document, *lines)
     return EXIT_REFUSED if search.reports else EXIT_OK

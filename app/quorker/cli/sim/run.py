@@ -35,6 +35,7 @@ from quorker.cli.sim.runs import (
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
+from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
 from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
@@ -87,6 +88,7 @@ def run(
 
     With `--processes`, exit code 1 means a broken guarantee, or a kind of fault without an effect.
     """
+    require_kind(file, ArgumentKind.SCENARIO)
     if processes:
         if mutant or output != "table":
             raise InvalidInput("only the simulator has --mutant and --output: leave them or --processes out")

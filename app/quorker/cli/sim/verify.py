@@ -14,20 +14,18 @@ from quorker.cli.output import print_json, print_note, print_table
 from quorker.cli.sim.fuzz import FuzzOptions, failure_document, print_failure, run_campaign
 from quorker.cli.sim.runs import Bug, Jobs, Output, check_budget, print_story, process_count
 from quorker.cli.values import DurationOption, check_range, option
-from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED
-from quorker_sim.campaign.shrink import Interrupted, describe, shrink
-from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.cases.course import found_in
+from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.failures import shrink_and_save
+from quorker_sim.campaign.shrink import RUNS_MAX, describe
+from quorker_sim.cases.arguments import require_kind
 from quorker_sim.cases.replay import file_line, replay_line
-from quorker_sim.cases.scenario import Scenario, save
 from quorker_sim.framework.seed_runs import stop_after
-from quorker_sim.guarantees.fuzz import FailedSeed, FuzzPlan, Totals
+from quorker_sim.guarantees.fuzz import FailedSeed, FuzzPlan, Totals, failure_path
 from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.sources import SourceKind
-from quorker_sim.guarantees.table import GROUPS, GUARANTEES, selected
+from quorker_sim.guarantees.table import GROUPS, GUARANTEES, Guarantee, selected
 from quorker_sim.guarantees.verdicts import Row, Verdict, rows_of
 from quorker_sim.mutants.catalogue import with_bug
-from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.phrases import counted
 
 FIRST_MAX: Final = 10**15  # Some aimed cases multiply their seed.
@@ -56,10 +54,13 @@ def verify(
     the profiles of `quorker sim fuzz`. It stops at the first failure, shrinks it and tells its
     story. The other guarantees are undecided then. Ctrl-C stops after the current runs.
 
+    A run also fails if it makes no progress for 20 seconds (not on Windows), or if it ends one of
+    several processes. Such a run is saved, but not shrunk.
+
     Exit code 1 means a failure, or that a guarantee was at stake in no run. A guarantee that only
     another command can test causes that code only if nothing else was tested.
     """
-    wanted = selected(guarantees)
+    wanted = _selected(guarantees)
     check_budget(None, time, jobs)
     check_range("--first", first, 0, FIRST_MAX)
     bug = with_bug(mutant)
@@ -80,8 +81,9 @@ def verify(
             print_failure(failure)
             print(*(f"written: {path}" for path in keeper.files), sep="\n", flush=True)
         seconds = 0 if keeper.is_interrupted else SHRINK_SECONDS if shrink_time is None else shrink_time
-        with bug:
-            shrunk = _tell(failure, _shrunk(failure, seconds), keeper.files, output)
+        if failure.has_ended:
+            with bug:
+                shrunk = _shrink_and_tell(failure, failure_path(failures, failure), seconds, output)
     if output != "table":
         print_json(
             _document(rows, schedule, totals) | {"shrunk": shrunk, "interrupted": keeper.is_interrupted},
@@ -92,6 +94,15 @@ def verify(
         return EXIT_INTERRUPTED
     verdicts = {row.verdict for row in rows if not GUARANTEES[row.name].command}
     return EXIT_OK if verdicts == {Verdict.HELD} else EXIT_REFUSED
+
+
+def _selected(names: Sequence[str]) -> Sequence[Guarantee]:
+    try:
+        return selected(names)
+    except InvalidInput:
+        for name in names:
+            require_kind(name)
+        raise
 
 
 def _print_rows(rows: Sequence[Row]) -> None:
@@ -146,46 +157,18 @@ def _document(rows: Sequence[Row], schedule: Schedule, totals: Totals) -> dict[s
 # A failure --------------------------------------------------------------------------------------
 
 
-def _shrunk(failure: FailedSeed, seconds: float) -> RunReport:
-    """Return the smallest run that is found in this time, or until Ctrl-C."""
-    case, is_late = failure.case, stop_after(seconds)
-
-    def run(candidate: Case) -> RunReport:
-        is_skipped = is_late() and candidate is not case
-        return RunReport(candidate, "", None, 0, 0, 0) if is_skipped else run_case(candidate)
-
+def _shrink_and_tell(failure: FailedSeed, file: Path, seconds: float, output: Output) -> dict[str, object]:
+    """Save a shrunk run beside the file of its failure, print its story, and return its JSON."""
     if seconds and sys.stderr.isatty():
         print_note(f"shrinking the failure for up to {seconds:g} seconds, or until Ctrl-C")
-    try:
-        return shrink(case, run, reseeds=1).report
-    except Interrupted as end:
-        return end.found.report
-
-
-def _tell(failure: FailedSeed, report: RunReport, files: Sequence[Path], output: Output) -> dict[str, object]:
-    """Save a shrunk run beside the file of its failure, print its story, and return its JSON."""
-    scenario = Scenario(
-        "shrunk failure",
-        report.case,
-        f"This case broke {report.violation}",
-        expect=failure.expect,
-        found=found_in(report),
-    )
-    path = _save_beside(files[0], scenario) if files else None
-    replay = file_line(path, failure.mutant) if path else replay_line(report.case, failure.mutant)
+    to = file.with_stem(f"{file.stem}-shrunk")
+    smallest, error = shrink_and_save(failure.as_failure(), to, RUNS_MAX, stop_after(seconds))
+    if error is not None:
+        print_note(f"cannot write {to}: {error.strerror}")
+    case = smallest.report.case
+    replay = replay_line(case, failure.mutant) if error else file_line(to, failure.mutant)
     if output == "table":
         print()
-        print_story(scenario, report.case, "add --full to the command below")
-        print(f"\nshrunk to {describe(report.case)}: {replay}")
-    return {"file": str(path or ""), "replay": replay}
-
-
-def _save_beside(file: Path, scenario: Scenario) -> Path | None:
-    """Return the path of the shrunk scenario, or None if it cannot be written."""
-    path = file.with_stem(f"{file.stem}-shrunk")
-    try:
-        save(scenario, path)
-    except OSError as error:
-        print_note(f"cannot write {path}: {error.strerror}")
-        return None
-    return path
+        print_story(smallest.scenario("shrunk failure"), case, "add --full to the command below")
+        print(f"\nshrunk to {describe(case)}: {replay}")
+    return {"file": "" if error else str(to), "replay": replay}

@@ -24,11 +24,10 @@ from quorker_sim.mutants.catalogue import mutant_named
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.runs.cluster import build
-from quorker_sim.runs.reports import BUGS
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.violation import error_words
+from quorker_sim.world.violation import violation_of
 
 SESSION_MS: Final = 300_000
 EVENTS_MAX: Final = 200_000
@@ -163,10 +162,8 @@ class Playground:
                 stack.enter_context(planted(mutant_named(self.mutant, "playground")))
             try:
                 yield
-            except (Violation, *BUGS) as error:
-                self.violation = (
-                    error if isinstance(error, Violation) else Violation("exception", error_words(error))
-                )
+            except Exception as error:  # noqa: BLE001  # reported as a violation
+                self.violation = violation_of(error)
                 self.narration.follow()
                 self.narration.end_with(self.violation)
 

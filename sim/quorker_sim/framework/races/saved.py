@@ -12,11 +12,11 @@ at nothing. A replay tries every step that these calls have today.
 from __future__ import annotations
 
 import json
-import tomllib
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.scenario import read_table
 from quorker_sim.cases.simulation_files import moved
 from quorker_sim.framework.races.plan import Topic
 
@@ -42,23 +42,9 @@ class SavedRaces(NamedTuple):
         path.write_text("".join(["[races]\n", *lines]), encoding="utf-8")
 
 
-def _document_of(path: Path) -> dict[str, Any]:
-    try:
-        return tomllib.loads(path.read_text(encoding="utf-8-sig"))
-    except (OSError, ValueError, RecursionError) as error:
-        raise InvalidInput(f"cannot read {path}: {error}") from None
-
-
-def is_saved_races(source: str) -> bool:
-    try:
-        return Path(source).is_file() and "races" in _document_of(Path(source))
-    except (InvalidInput, OSError):
-        return False
-
-
 def read_saved(path: Path) -> SavedRaces:
     """Raises `InvalidInput`."""
-    document = _document_of(path)
+    document = read_table(path)
     if [*document] != ["races"] or not hasattr(document["races"], "items"):
         raise InvalidInput(f"{path} must have only the table [races]: write it with `report.save(FILE)`")
     table: dict[str, Any] = DEFAULTS | document["races"]

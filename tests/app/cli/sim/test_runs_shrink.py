@@ -36,6 +36,7 @@ def test_failing_seed_is_shrunk_to_a_small_scenario(capsys: Capture, tmp_path: P
     assert main(["sim", "shrink", "--seed", "3", "--to", str(file)]) == EXIT_REFUSED
     told = capsys.readouterr().out
     assert "members, 0 operations" in told
+    assert "the file expects a violation" in told
     assert "breaks durable before sent" in told
     assert "quorker sim replay 'rs1:" in told
     scenario = load(file)
@@ -46,6 +47,21 @@ def test_failing_seed_is_shrunk_to_a_small_scenario(capsys: Capture, tmp_path: P
     violation = run_case(scenario.case).violation
     assert violation is not None
     assert violation.oracle == "durable before sent"
+
+
+def test_saved_failure_stays_a_regression_test(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
+) -> None:
+    main(["sim", "fuzz", "--profile", "short", "--jobs", "1", "--failures", str(tmp_path)])
+    (file,) = map(str, tmp_path.iterdir())
+    before = load(file)
+    main(["sim", "shrink", file, "--to", file, "--runs", "5"])
+    after = load(file)
+    assert after.case != before.case
+    assert (after.found.profile, after.case.events_max) == ("short", before.case.events_max)
+    assert main(["sim", "run", file]) == EXIT_REFUSED
+    monkeypatch.undo()
+    assert main(["sim", "run", file]) == EXIT_OK
 
 
 def test_shrunk_run_is_printed_as_json(
@@ -65,11 +81,11 @@ def interrupted_after(runs: int, monkeypatch: pytest.MonkeyPatch) -> None:
 
     def run(case: Case) -> RunReport:
         cases.append(case)
-        if len(cases) > runs:
+        if len(cases) >= runs:  # The command itself has made the first run.
             raise KeyboardInterrupt
         return run_case(case)
 
-    monkeypatch.setattr(sim_runs, "smallest", partial(smallest, run=run))
+    monkeypatch.setattr("quorker_sim.campaign.failures.shrink", partial(smallest, run=run))
 
 
 def test_interrupted_shrinking_writes_the_smallest_run(
@@ -107,7 +123,7 @@ def test_unwritable_output_is_refused_before_the_first_run(
     def too_early(*_: object, **__: object) -> None:
         pytest.fail("it runs")
 
-    monkeypatch.setattr(sim_runs, "smallest", too_early)
+    monkeypatch.setattr(sim_runs, "run_case", too_early)
     monkeypatch.setattr(sim_runs, "story_of", too_early)
     assert main(["sim", verb, "--seed", "3", "--to", str(tmp_path / "none" / "x")]) == EXIT_USAGE
     assert "x: No such file or directory: choose another with --to" in capsys.readouterr().err
@@ -121,7 +137,7 @@ def test_replay_command_is_printed_even_if_the_disk_is_too_full_to_save_the_scen
     def write_nothing(*_: object, **__: object) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    monkeypatch.setattr(sim_runs, "save", write_nothing)
+    monkeypatch.setattr("quorker_sim.campaign.failures.save", write_nothing)
     line = ["sim", "shrink", "--seed", "3", "--runs", "2", "--to", str(tmp_path / "x")]
     assert main(line) == EXIT_USAGE
     told = capsys.readouterr().out

@@ -3,6 +3,8 @@
 import json
 import re
 import shlex
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -92,6 +94,43 @@ def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatc
     assert document["failures"][0]["oracle"] == "exception"
     _, text = verify("D1 --shrink-time 0", [Chunk("case short", 0, 1)])
     assert "It may concern any guarantee." in text
+
+
+WITH_BUG_IN_SEED_2 = """
+import os, sys, time
+from quorker.cli import main
+from quorker_sim.guarantees import fuzz, schedule
+from quorker_sim.runs import cluster, watchdog
+
+def report_of(run, usual=cluster.report_of):
+    if run.case.seed == 2:
+        print("reached the bug", flush=True)
+        {}
+    return usual(run)
+
+cluster.report_of, watchdog.HANG_SECONDS, fuzz.RUN_CPU_SECONDS_MAX = report_of, 1, 2
+schedule.Schedule.chunks = lambda *_, **__: iter([fuzz.Chunk("short", 0, 5)])
+if __name__ == "__main__":
+    sys.exit(main())
+"""
+
+
+@pytest.mark.parametrize(
+    ("bug", "jobs", "words"),
+    [
+        ("time.sleep(1000)", 1, "hangs in report_of"),
+        ("time.sleep(1000)", 2, "hangs in report_of"),
+        ("os._exit(0)", 2, "exit code 0"),
+        ("sum(iter(int, 1))", 2, "its process ended"),
+    ],
+)
+def test_run_that_hangs_or_dies_is_saved_and_never_repeated(tmp_path, bug, jobs, words):
+    (tmp_path / "buggy.py").write_text(WITH_BUG_IN_SEED_2.format(bug))
+    command = [sys.executable, *f"buggy.py sim verify D1 --jobs {jobs}".split()]
+    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert (ran.returncode, ran.stdout.count("reached the bug")) == (EXIT_REFUSED, 1)
+    assert re.search(f"(?s)VERDICT.*short seed 2 breaks .*{words}", ran.stdout), ran.stderr
+    assert [load(path).case.seed for path in (tmp_path / "failures").iterdir()] == [2]
 
 
 def test_ctrl_c_reports_the_runs_so_far(verify):

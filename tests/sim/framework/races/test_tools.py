@@ -27,6 +27,15 @@ races = Races(Programs({"db": Postgres(sql=POSTS)}), {"a": like, "b": like_safel
 def test_likes():
     races.check()
 """
+SIMULATION = """
+from quorker_sim import Simulation, Workload
+
+class Likes(Workload):
+    def request(self, client, draw):
+        yield client.call(like)
+
+simulation = Simulation(races.programs, Likes, faults=[])
+"""
 FIXED = FILE.replace('"a": like,', '"a": like_safely,')
 
 
@@ -135,6 +144,17 @@ def test_command_line(tmp_path):
     fixed = python(tmp_path, f"quorker sim replay {document['file']}")
     assert fixed.returncode == 0
     assert "trials of 2 pairs" in fixed.stdout
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_file_with_a_simulation_too_runs_both(tmp_path):
+    (tmp_path / "likes.py").write_text(FILE + SIMULATION)
+    both = python(tmp_path, "quorker sim test likes.py --seeds 1 --to found.toml -o json")
+    document = json.loads(both.stdout)
+    assert (both.returncode, document["runs"], document["races"]["file"]) == (1, 1, "found-races.toml")
+    assert document["wrong"] == document["races"]["wrong"] != ""
+    assert python(tmp_path, "quorker sim test likes.py:simulation --seeds 1").returncode == 0
 
 
 @pytest.mark.slow

@@ -1,0 +1,108 @@
+"""A run of quorker's own code always ends with a report, and only a real hang is called one."""
+
+import signal
+import threading
+import time
+from itertools import count
+
+import pytest
+
+from quorker_core.errors import ConfigurationError
+from quorker_core.raft.log import RaftLog
+from quorker_sim.campaign.shrink import shrink
+from quorker_sim.cases.case import Case, JobsKnobs, RunReport
+from quorker_sim.cases.expansion import expand
+from quorker_sim.real.cluster import RealCluster
+from quorker_sim.real.threads import run_in_thread
+from quorker_sim.runs import watchdog
+from quorker_sim.runs.cluster import run_case
+from quorker_sim.runs.reports import traceback_of
+from quorker_sim.stories.trace import Trace
+from quorker_sim.world.stuck import Hang
+from quorker_sim.world.violation import Violation
+
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(method="thread")]  # That method leaves the timer free.
+
+REAL = Case(jobs=JobsKnobs(clients=1, colocated=0), real=True)
+on_both_engines = pytest.mark.parametrize("case", [Case(), REAL], ids=["twins", "real"])
+
+
+@pytest.fixture
+def impatient(monkeypatch):
+    for name, seconds in (("HANG", 0.5), ("UNWIND", 0.2), ("LOOK", 0.01)):
+        monkeypatch.setattr(watchdog, f"{name}_SECONDS", seconds)
+
+
+def spin(*_):
+    for _ in count():
+        pass
+
+
+def sleep(*_):
+    time.sleep(1000)
+
+
+@on_both_engines
+@pytest.mark.parametrize("bug", [spin, sleep])
+def test_hang_is_ended_and_its_place_is_named(impatient, monkeypatch, case, bug):
+    monkeypatch.setattr(RaftLog, "is_up_to_date", bug)
+    violation = run_case(case).violation
+    assert violation.detail == f"the run hangs in {bug.__name__} (test_watchdog.py)"
+    assert "is_up_to_date" in traceback_of(violation)
+    assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)
+
+
+def test_thread_that_hangs_is_named_and_ended(impatient, monkeypatch):
+    before = {*threading.enumerate()}
+    monkeypatch.setattr(RealCluster, "_chaos", lambda _: run_in_thread(spin))
+    assert "hangs in spin" in run_case(REAL).violation.detail
+    for thread in {*threading.enumerate()} - before:
+        thread.join()
+
+
+@on_both_engines
+@pytest.mark.parametrize("error", [UnboundLocalError, ConfigurationError, OSError, SystemExit])
+@pytest.mark.parametrize("method", ["__init__", "is_up_to_date"])
+def test_any_error_is_a_violation(monkeypatch, case, error, method):
+    def fail(*_, **__):
+        raise error("planted")
+
+    monkeypatch.setattr(RaftLog, method, fail)
+    assert run_case(case).violation is not None
+
+
+def test_looks_do_not_change_a_run(monkeypatch):
+    monkeypatch.setattr(watchdog, "LOOK_SECONDS", 1000)
+    unseen = run_case(REAL)
+    monkeypatch.setattr(watchdog, "LOOK_SECONDS", 0.002)
+    assert run_case(REAL) == unseen
+
+
+@pytest.mark.parametrize(
+    ("cpu_s", "preemptions", "hangs"),
+    [(0.001, 1, False), (0.1, 1, True), (0, 0, True)],
+    ids=["starved", "spinning", "blocked"],
+)
+def test_only_time_that_the_process_could_use_counts(monkeypatch, cpu_s, preemptions, hangs):
+    def run(_):
+        for _ in range(1000):
+            signal.raise_signal(signal.SIGALRM)
+        return RunReport(Case(), "", None, 0, 0, 0)
+
+    monkeypatch.setattr(watchdog, "_usage", zip(count(0, cpu_s), count(0, preemptions)).__next__)
+    assert isinstance(watchdog.guarded_report(run, Case(), Trace()).violation, Hang) == hangs
+
+
+@pytest.mark.timeout(method="signal")
+def test_timer_of_another_library_is_left_alone():
+    run_case(Case())
+    assert signal.getitimer(signal.ITIMER_REAL)[0] > 0
+
+
+@pytest.mark.parametrize(("first", "runs"), [(Hang, 1), (Violation, 2)])
+def test_shrinking_ends_at_the_first_hang(first, runs):
+    def run(each):
+        return RunReport(each, "", (first if each is case else Hang)("event budget", ""), 0, 0, 0)
+
+    found = shrink(case := expand(3), run)
+    assert (found.case, found.runs) == (case, runs)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Container, Iterable, Mapping
 from typing import Final
 
 from quorker_sim.cases.case import FaultKind
+from quorker_sim.cases.disk_trials import OF_DISKS
 from quorker_sim.cases.expansion import PROFILES, Profile
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_rules import PAUSE_ENDED
@@ -150,15 +151,17 @@ SITUATION_GROUPS: Final[tuple[tuple[Mapping[str, str], Callable[[Profile], bool]
 )
 """Pairs each group of situations with a function that says whether a profile can reach the
 group."""
-SITUATIONS: Final = {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()} | OF_LEASES
+SITUATIONS: Final = (
+    {name: text for group, _ in SITUATION_GROUPS for name, text in group.items()} | OF_LEASES | OF_DISKS
+)
 OTHER_TURNS: Final = (
-    "began anew", "disk broke", "disk damaged", "disk has space again", "disk nearly full",
-    "found no room", "full leader handed over",
-    "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "rejoins", "stalled leader handed over",
+    "began anew", "disk broke", "disk has space again",
+    "full leader handed over",
+    "killed by a job", "line broken", "older snapshot taken", "older version disconnected", "stalled leader handed over",
     "stopped leader handed over", "truncated", "wall clock set back",
     "session ended before its local deadline", "call failed without an answer", "read on a later connection",
     "enqueue reported an existing job", "slot of a schedule with dates", "no leader to strike", "write failed",
-    "member added", "member removed", "fsync of a file failed", "leader's queue was full",
+    "member added", "member removed", "leader's queue was full",
     "idle tenant was passed", "tenant got a further slot", "job waited in its line", "debounced call merged",
     "rule changed for a waiting job", "job parked", "signal received", "step undone",
     "job with step records ran again", "job with step records cancelled", "enqueue of a body replayed",
@@ -181,6 +184,8 @@ def wanted_of(profiles: Iterable[str]) -> dict[str, str]:
     named = [PROFILES[name] for name in profiles]
     chosen = [each for each in named if not (each.real or each.store_alone)]
     wanted = dict(OF_LEASES) if any(each.trials for each in named) else {}
+    if any(each.disk_trials for each in named):
+        wanted |= OF_DISKS
     for group, is_possible in SITUATION_GROUPS:
         if any(map(is_possible, chosen)):
             wanted |= group

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Final
 
-from quorker_sim.cases import application, lease_trials, real_stack
+from quorker_sim.cases import application, disk_trials, lease_trials, real_stack
 from quorker_sim.cases.case import (
     GROUPED_MAX,
     LATENCIES,
@@ -90,6 +90,7 @@ class Profile:
     durable_ppm: int = 0  # Among the runs with `drawn_ops_max`, this share may have durable jobs.
     real: bool = False  # the real members and clients run
     trials: bool = False  # each run puts one kind of lease at risk
+    disk_trials: bool = False  # in each run, a member has one kind of trouble with its data
     actions: tuple[str, ...] = ()  # if there are any, the clients of the real stack run an App
     store_alone: bool = False  # one job store runs without a cluster, and makes up to `ops_max` moves
     # A renamed profile seeds its random draws with this former name, so that its cases stay the
@@ -179,6 +180,7 @@ UPGRADES: Final = Profile(
 )
 REAL: Final = Profile("real", (*10 * (3,), 1, 1, 5), (1_800, 3_000), 7, 20, 400_000, jobs=True, real=True)
 LEASES: Final = replace(REAL, name="leases", sizes=(1,), churn_ppm=0, trials=True)
+DISKS: Final = replace(REAL, name="disks", sizes=(3, 1), churn_ppm=0, disk_trials=True)
 PRODUCT: Final = replace(
     REAL,
     name="product",
@@ -219,6 +221,7 @@ PROFILES: Final = {
         UPGRADES,
         REAL,
         LEASES,
+        DISKS,
         PRODUCT,
         WORKFLOWS,
         HISTORY,
@@ -246,6 +249,8 @@ def expand(seed: int, profile: Profile = SHORT) -> Case:
     """Return the case that this seed generates under `profile`."""
     if profile.store_alone:
         return store_case(seed, profile.ops_max)
+    if profile.disk_trials:
+        return disk_trials.trial(seed)
     if profile.trials:
         return lease_trials.trial(expand_plain(seed, profile))
     if profile.real:

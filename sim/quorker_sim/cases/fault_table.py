@@ -31,6 +31,7 @@ WORD: Final = (1, (1 << 32) - 1)
 GROUP: Final = (0, (1 << 16) - 1)
 HOUR_MS: Final = 3_600_000
 YEAR_MS: Final = 365 * 24 * HOUR_MS
+UNNOTICED: Final = 1  # the `amount` of a roll-back or wipe after which no option makes the member rejoin
 HEALED: Final = "the network is whole again"
 LINKS_WORK: Final = "the links of {who} work again"
 
@@ -388,27 +389,27 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.LOSE_SUFFIX: FaultRule(
         "the target crashes, and its disk has lost the last `amount` entries",
         "{who} crashes, and its disk loses the last {amount} entries",
-        on=On.FAST | On.MACHINE | On.PROCESSES,
+        on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         bounds=(1, 40),
         of="losses",
     ),
     K.SPOIL_SNAPSHOT: FaultRule(
         "the target crashes, and loses snapshot and log but not its vote",
         "{who} crashes, and its disk loses the snapshot and the log",
-        on=On.FAST | On.MACHINE | On.PROCESSES,
+        on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         of="losses",
     ),
     K.WIPE: FaultRule(
-        "the target crashes and comes back with an empty disk",
+        "the target crashes and gets an empty disk; the real stack has `--rejoin-if-empty` unless `amount` is 1",
         "{who} crashes, and gets an empty disk",
         on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         of="losses",
     ),
     K.ROLL_BACK: FaultRule(
-        "a crash undoes all writes made during the fault; unnoticed if `amount` is 1",
+        "a crash undoes all writes made during the fault; the restart has `--rejoin` unless `amount` is 1",
         "the disk of {who} is copied",
         "{who} crashes, and gets the old copy of its disk",
-        on=On.FAST | On.MACHINE | On.PROCESSES,
+        on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         of="losses",
     ),
     K.UPGRADE: FaultRule(
@@ -430,21 +431,21 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
     K.FILE_ROT: FaultRule(
         "one durable bit flips",
         "one bit flips in the files of {who}",
-        on=On.FAST | On.MACHINE | On.PROCESSES,
+        on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         bounds=WORD,
         of="files",
     ),
     K.FILE_STALE: FaultRule(
         "a durable sector is as it was before its last write",
         "one sector in the files of {who} loses its last write",
-        on=On.FAST | On.MACHINE | On.PROCESSES,
+        on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         bounds=WORD,
         of="files",
     ),
     K.FILE_MISDIRECTED: FaultRule(
         "a durable sector was written to the place of another",
         "one sector in the files of {who} lands in the wrong place",
-        on=On.FAST | On.MACHINE | On.PROCESSES,
+        on=On.FAST | On.MACHINE | On.APP | On.PROCESSES,
         bounds=WORD,
         of="files",
     ),
@@ -496,6 +497,13 @@ RULES: Final[Mapping[FaultKind, FaultRule]] = {
         "the target's next message is late by `for`, and delays those behind it on its connection",
         "a message of {who} is held back for {time}",
         on=On.HOSTS | On.PROGRAMS,
+    ),
+    K.DIVERGE: FaultRule(
+        "the target's state changes in memory",
+        "a number changes in the memory of {who}",
+        on=On.APP,
+        lasts=False,
+        members=3,
     ),
 }
 

@@ -53,6 +53,9 @@ OF_RAFT: Final = {
     "undamaged disks lose nothing": "no member calls an undamaged disk outdated",
     "a failed fsync is final [D4]": "the storage neither retries nor ignores an fsync that has failed",
     "a full disk is not fatal [D5]": "the storage keeps working after a write that found no space",
+    "writes are sealed in time": "a real member marks each write as durable within a second",
+    "members look after their disks": "a real member finishes writes and snapshots, removes old files, and rejoins only a majority",
+    "a full leader makes no jobs": "a real member notices how full its disk is, and makes no job while it is full",
     "disk lane": "the storage accepts every valid call",
 }
 OF_JOBS: Final = {
@@ -188,7 +191,7 @@ _BY_LOSS: Final = {
     ),
     "A member could lose its copy of the data without need, or refuse to start.": (
         "intact disks are read", "redundant copies are used", "damage is left as it is",
-        "undamaged disks lose nothing", "disk lane", "raised when all support it",
+        "undamaged disks lose nothing", "disk lane", "writes are sealed in time", "raised when all support it",
         "builds apply what they get",
     ),
     "A job could run that nobody asked for, or with wrong arguments.": (
@@ -243,7 +246,7 @@ _BY_LOSS: Final = {
         "full leader hands over", "stopped leader hands over", "succession",
     ),
     "The cluster could stop serving calls and running jobs.": (
-        "a full disk is not fatal",
+        "a full disk is not fatal", "members look after their disks", "a full leader makes no jobs",
         "liveness", "event budget", "fatal", "exception",
     ),
 }  # fmt: skip

@@ -1,8 +1,11 @@
 """Damages disks, but never so many of them that committed data could be lost for good.
 
-A disk of records loses the end of its log, its snapshot, everything, or all writes since a backup,
-and its member knows that it may have forgotten something. On a disk of files the real recovery must
-notice the damage. The damage hits only bytes that the member's state file records as durable,
+A disk of records loses the end of its log, its snapshot, everything, or all writes since a backup.
+It has no storage code, so it gets the mark that a recovery or an operator's `--rejoin` would write.
+Only Raft can detect a roll-back without `--rejoin`, so that leaves no mark.
+
+On a disk of files the real recovery must notice the damage.
+The damage hits only bytes that the member's state file records as durable,
 because damage to later bytes may look like a torn write (docs/decisions/0004).
 """
 
@@ -16,7 +19,8 @@ from quorker_core.disk.filesystem import SECTOR_BYTES
 from quorker_core.disk.state_slots import SLOT_NAMES, decode_slot, newest_slot
 from quorker_core.disk.wal import parse_segment_name
 from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
-from quorker_sim.cases.case import Fault
+from quorker_sim.cases.case import Fault, FaultKind
+from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
@@ -28,7 +32,6 @@ from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
 from quorker_sim.stories.story import EventKind
 from quorker_sim.world.randomness import Stream, mix
 
-UNNOTICED: Final = 1  # the `amount` of a roll-back fault that the member does not notice
 LOG: Final = "wal/"
 
 
@@ -122,18 +125,9 @@ class FileFaults(Faults):
         return lambda: setattr(fs, "capacity", UNLIMITED)
 
     def file_rot(self, node: MemberHost, fault: Fault) -> End | None:
-        return self._damage(node, fault, rot)
+        return self._damage(node, fault, DAMAGES[fault.kind])
 
-    def file_misdirected(self, node: MemberHost, fault: Fault) -> End | None:
-        return self._damage(node, fault, misdirect)
-
-    def file_stale(self, node: MemberHost, fault: Fault) -> End | None:
-        return self._damage(node, fault, make_stale)
-
-    lose_suffix = file_stale
-
-    def spoil_snapshot(self, node: MemberHost, fault: Fault) -> End | None:
-        return self._damage(node, fault, spoil_snapshot)
+    file_misdirected = file_stale = lose_suffix = spoil_snapshot = file_rot
 
     def wipe(self, node: MemberHost, fault: Fault) -> End | None:
         if not self._can_afford(node):
@@ -263,6 +257,15 @@ def misdirect(fs: FilesAtRest, word: int) -> str:
     if (source, source_at) != (target, target_at):
         fs.overwrite(target, sector, target_at)
     return f"sector {source_at} of {source} went to {target_at} of {target}"
+
+
+DAMAGES: Final[Mapping[FaultKind, Callable[[FilesAtRest, int], str]]] = {
+    FaultKind.FILE_ROT: rot,
+    FaultKind.FILE_STALE: make_stale,
+    FaultKind.FILE_MISDIRECTED: misdirect,
+    FaultKind.LOSE_SUFFIX: make_stale,
+    FaultKind.SPOIL_SNAPSHOT: spoil_snapshot,
+}
 
 
 def proven(fs: FilesAtRest, folder: str = "") -> dict[str, int]:

@@ -295,7 +295,7 @@ class Oracles:
     def on_send(self, node_id: NodeId, message: Message) -> None:
         """Check that everything that a message promises is already durable."""
         disk = self.disks[node_id]
-        if disk.hard_state.forgotten is not NOTHING and _has_a_say(message):
+        if disk.hard_state.forgotten is not NOTHING and has_a_say(message):
             raise Violation(
                 "no say", f"n{node_id} may have forgotten something, and sends {message_words(message)}"
             )
@@ -417,7 +417,7 @@ def _differ(one: int | None, other: int | None) -> bool:
 # ---------------------------------------------------------------------- what messages promise
 
 
-def _has_a_say(message: Message) -> bool:
+def has_a_say(message: Message) -> bool:
     """Return whether another member may count the message as a vote, a candidacy or an
     acknowledgement."""
     if isinstance(message, VoteResponse):

@@ -13,21 +13,26 @@ from typing import Any, Final
 import trio
 
 from quorker_sim.cases.case import Fault, FaultKind, Target
-from quorker_sim.cases.fault_rules import PAUSE_ENDED, struck_client
-from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS
+from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
+from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
 from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
 from quorker_sim.disks.crash_states import UNLIMITED
+from quorker_sim.faults.damage import DAMAGES
 from quorker_sim.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
-from quorker_sim.real.devices import Link, Process
+from quorker_sim.real.devices import Harm, Link, Process
+from quorker_sim.real.disk_checks import is_receiving
+from quorker_sim.real.repairs import RESTART_SECONDS, DirectoryCopy, damage_files
 from quorker_sim.stories.story import NEMESIS, NOTHING, EventKind, end_words
 from quorker_sim.world.clock import STOPPED_PPM
 from quorker_sim.world.kernel import MS, SECOND
-from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.randomness import MILLION, mix
+from quorker_transport.member.identity import announced
 
 K = FaultKind
 SYNC_WAIT_SECONDS: Final = 0.05
-RESTART_SECONDS: Final = 0.1  # the restart delay of a member whose disk has failed
+TRANSFER_WAIT_SECONDS: Final = 1.0
+TRANSFER_POLL_SECONDS: Final = 0.002
 OF_PROCESSES: Final = (
     K.CRASH, K.STOP, K.PAUSE, K.CLIENT_CRASH, K.CLIENT_PAUSE, K.CAMPAIGN, K.SNAPSHOT, K.FILE_FULL, K.FILE_ERROR,
     K.FSYNC_ERROR, K.CONNECTION_RESET, K.LINE_RESET, K.SILENT_CRASH,
@@ -55,6 +60,10 @@ class Strike:
         await trio.sleep_until(fault.at_ns / SECOND)
         if site.case.application and any(op.at_ns == fault.at_ns for op in site.case.ops):
             await self._wait_for_write()
+        if site.case.disk_trial and any(
+            each.kind is K.CRASH and each.at_ns + each.for_ns == fault.at_ns for each in site.case.plan
+        ):
+            await self._wait_for_transfer()
         name = self._target()
         if name == NO_HOLDER:
             text, details = self._words(name)
@@ -68,6 +77,8 @@ class Strike:
         else:
             self._count(name, position)
         began = site.tell(NEMESIS, EventKind.FAULT, text, NOTHING, **details)
+        if "missed" in details and fault.kind in HARMFUL:
+            return
         if "missed" in details and site.case.simulation and not site.case.cold_start:
             return  # The end of a crash would restart a process that another fault keeps down.
         target = frozenset(self._pair()) if fault.kind in OF_PAIRS else fault.kind is K.POWER_CUT or name
@@ -87,7 +98,12 @@ class Strike:
             self._deployment.leases.situations.on_fault(self._fault.kind, self._process)
 
     def _misses(self) -> bool:
-        """Return whether the fault needs a process that is down, or links a node to itself."""
+        """Return whether the fault needs a process that is down, links a node to itself, or would
+        harm more data than the cluster can lose."""
+        if self._fault.kind in HARMFUL - {K.WIPE}:
+            is_down = self._fault.kind is K.DIVERGE and self._process.name not in self._deployment.nodes
+            harms = (each.harm for each in self._deployment.computers.values())
+            return is_down or len(self._members) < 3 or any(harm != Harm() for harm in harms)
         if self._fault.kind in OF_PAIRS:
             return len({*self._pair()}) == 1
         return self._process.is_dead and self._fault.kind in OF_PROCESSES
@@ -100,6 +116,14 @@ class Strike:
             self._deployment.processes[f"n{leader.node_id}"].before_call.setdefault("fdatasync", written.set)
             with trio.move_on_after(SYNC_WAIT_SECONDS):
                 await written.wait()
+
+    async def _wait_for_transfer(self) -> None:
+        """Wait briefly until a member receives a snapshot, which it often does after a crash."""
+        deployment = self._deployment
+        with trio.move_on_after(TRANSFER_WAIT_SECONDS):
+            while not any(map(is_receiving, deployment.nodes.values())):  # noqa: ASYNC110  # There is no event.
+                await trio.sleep(TRANSFER_POLL_SECONDS)
+            self._site.note("snapshot interrupted")
 
     def _words(self, name: str) -> tuple[str, dict[str, Any]]:
         """Return the text and the details of the event with which the fault begins."""
@@ -149,7 +173,7 @@ class Strike:
             kill()
 
     async def wipe(self) -> None:
-        """Replace the target's disk. The member finds out by itself that it must rejoin. Just after
+        """Replace the target's disk. The member or its peers find out that it must rejoin. Just after
         a restore, the restored member has the only copy of the data, and keeps its disk."""
         deployment, computer = self._deployment, self._process.computer
         if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
@@ -157,8 +181,45 @@ class Strike:
         deployment.retire(computer.name)
         deployment.wipe(computer, computer.supports)
         computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in self._members}
-        computer.rejoins_if_empty = True
+        computer.rejoins_if_empty = self._fault.amount != UNNOTICED
+        computer.harm = Harm(is_replaced=True, must_rejoin=self._known_start() > 0)
         self._undo.callback(deployment.start, computer.name)
+
+    def _known_start(self) -> int:
+        """Return the target's newest incarnation that the log has recorded, or 0."""
+        party = announced(bytes(16), self._deployment.log.store).get(int(self._process.name[1:]))
+        return party.incarnation if party else 0
+
+    async def roll_back(self) -> None:
+        """Copy the target's directory, and put the copy back at the end."""
+        deployment, computer = self._deployment, self._process.computer
+        copy, starts = DirectoryCopy.of(self._process), computer.starts
+        computer.harm = Harm(is_replaced=True)
+
+        def put_back() -> None:
+            deployment.processes[computer.name].restart_seconds = self._length_ns / SECOND
+            deployment.kill(computer.name)
+            copy.put_on(self._site, computer)
+            computer.rejoins = self._fault.amount != UNNOTICED
+            computer.harm.must_rejoin = computer.rejoins or self._known_start() > starts
+
+        self._undo.callback(put_back)
+
+    async def file_rot(self) -> None:
+        """Damage the target's files. With an even amount, a `file-` fault leaves it running."""
+        fault, process = self._fault, self._process
+        if fault.amount & 1 or fault.kind in (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT):
+            process.kill()
+            self._undo.callback(self._deployment.start, process.name)
+        damage_files(process, lambda files: DAMAGES[fault.kind](files, mix(fault.amount)))
+
+    file_stale = file_misdirected = lose_suffix = spoil_snapshot = file_rot
+
+    async def diverge(self) -> None:
+        """Change a counter in the target's store, as faulty memory would."""
+        replica = self._deployment.nodes[self._process.name].replica
+        replica.store.order += 1
+        self._process.computer.harm = Harm(diverged_at=max(1, replica.store_index))
 
     async def stop(self) -> None:
         self._process.stop(self._length_ns / SECOND)
@@ -214,9 +275,8 @@ class Strike:
     async def disk_stall(self) -> None:
         """Delay the disk calls in threads, and freeze a process that syncs in its event loop."""
         computer = self._process.computer
-        computer.is_disk_stalled = True
-        self._undo.callback(lambda: self._deployment.processes[computer.name].resume())
-        self._undo.callback(setattr, computer, "is_disk_stalled", False)
+        computer.stall_ends_at = self._site.seconds() + self._length_ns / SECOND
+        self._undo.callback(setattr, computer, "stall_ends_at", 0.0)
 
     async def file_full(self) -> None:
         files = self._process.files
@@ -237,6 +297,8 @@ class Strike:
             if not self._site.is_calm:
                 self._process.has_disk_error, self._process.restart_seconds = True, RESTART_SECONDS
                 self._site.note("fsync failed" if operation == "fdatasync" else "write failed")
+                if operation == "fdatasync" and self._deployment.disk_checks:
+                    self._site.note("fsync of a file failed")
                 raise OSError(errno.EIO, "Input/output error")
 
         self._process.before_call[operation] = fail

@@ -66,11 +66,12 @@ class CommittedLog:
         """Return whether a store has applied a prefix of this log, and nothing else."""
         return self._chains.get(store.applied_index) == store.chain
 
-    def observe(self, replica: Replica) -> None:
+    def observe(self, replica: Replica, *, has_diverged: bool = False) -> None:
         """Record and check what a member has committed. This is called before each send and write,
-        so the member cannot have discarded those entries yet."""
+        so the member cannot have discarded those entries yet. `has_diverged` says that a fault has
+        changed its state."""
         try:
-            self._check(replica)
+            self._check(replica, has_diverged)
         except Exception as error:  # noqa: BLE001  # reported as a violation
             self._site.fail(error)
 
@@ -96,12 +97,12 @@ class CommittedLog:
         if raft.conf_state != conf_state:
             site.tell(lane, EventKind.CONFIG, f"has {conf_words(raft.conf_state)}")
 
-    def _check(self, replica: Replica) -> None:
+    def _check(self, replica: Replica, has_diverged: bool) -> None:
         node, raft, store = replica.node_id, replica.raft, replica.store
         self.tell(raft)
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
             raise Violation("election safety", f"n{node} and n{other} both lead term {raft.term}")
-        if self._chains.setdefault(store.applied_index, store.chain) != store.chain:
+        if not has_diverged and self._chains.setdefault(store.applied_index, store.chain) != store.chain:
             raise Violation(
                 "replicas are equal [C5]", f"the store of n{node} differs at {store.applied_index}"
             )

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
 from typing import Final, TypeAlias
 from unittest.mock import patch
@@ -23,6 +23,7 @@ from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
+from quorker_sim.real.small_limits import small_limits
 from quorker_sim.recordings.replay import replay
 from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
@@ -53,7 +54,8 @@ class RealStack(ABC):
             )
         # The stack of a job that times out has paths and lines, which differ between installations.
         without_stacks = patch("quorker.worker.stacks._as_text", return_value="")
-        with self.site.scratch_directory(), without_stacks, self._workload():
+        limits = small_limits() if self.site.case.disk_trial else nullcontext()
+        with self.site.scratch_directory(), without_stacks, limits, self._workload():
             run_loop(self.site, self._main)
             self.site.violation = self.site.violation or self._replay_recordings()
 

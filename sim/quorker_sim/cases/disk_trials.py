@@ -1,0 +1,189 @@
+"""Plans the runs of the profile `disks`, in which a real member has trouble with its data.
+
+Consecutive seeds go through `TROUBLES`, and draw only the details. Member 1 usually leads, and one
+client keeps sending jobs. The run continues after the trouble, so that neglected work is seen.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Any, Final
+
+from quorker_sim.cases.case import (
+    Case,
+    DiskKnobs,
+    Fault,
+    FaultKind,
+    JobsKnobs,
+    MachineKnobs,
+    Op,
+    OpKind,
+    Target,
+    by_time,
+)
+from quorker_sim.cases.fault_table import UNNOTICED, WORD, rule_of
+from quorker_sim.world.kernel import MS, SECOND
+from quorker_sim.world.randomness import Stream
+
+F, K = FaultKind, OpKind
+LEADER, FOLLOWER = Target.LEADER, Target.FOLLOWER
+OF_DISKS: Final = {
+    "large snapshot received": "a snapshot is larger than what a leader sends without a confirmation",
+    "snapshot interrupted": "a fault strikes while a member receives a snapshot",
+    "snapshot refused": "a member refuses its leader's snapshot, or gives it up",
+    "found no room": "a write to the log waits for disk space",
+    "disk nearly full": "a leader notices that its disk is nearly full",
+    "fsync of a file failed": "a disk fails an fsync",
+    "disk damaged": "durable bytes of a file change",
+    "directory refused": "members refuse a peer whose directory is empty or old",
+    "rejoins": "a member that has lost data gives up its vote",
+    "diverged member stopped": "a member finds that its state differs from the majority's",
+}
+LARGE_SEGMENT: Final = 32_768  # No run fills it, and each new log file would count as a seal.
+INTERRUPTIONS: Final = (F.CONNECTION_RESET, F.CRASH, F.SILENT_CRASH, F.STOP, F.ISOLATE, F.PAUSE, F.DISK_STALL)
+DAMAGE: Final = (F.FILE_ROT, F.FILE_STALE, F.FILE_MISDIRECTED, F.SPOIL_SNAPSHOT, F.LOSE_SUFFIX)
+
+
+class Trial:
+    """Builds one trial. Times are milliseconds from the start of the trouble."""
+
+    def __init__(self, seed: int) -> None:
+        self._draw = draw = Stream(seed, "disk trial")
+        self._start, self._aftermath, self._pause = draw.between(400, 600), 600, 250
+        self._victim, self._either = draw.between(2, 3), draw.choice((LEADER, FOLLOWER))
+        self._case = Case(
+            seed,
+            calm_ns=15 * SECOND,
+            disk=DiskKnobs(files=True, segment_bytes=draw.choice((1_024, 4_096, LARGE_SEGMENT))),
+            machine=MachineKnobs(draw.choice((0, 12))),
+            plan=(Fault(100 * MS, F.CAMPAIGN, 0),),
+            jobs=JobsKnobs(clients=1, colocated=0, slots=16, work_ms=0, ttl_ms=5_000),
+            real=True,
+            disk_trial=True,
+        )
+
+    def planned(self, trouble: Callable[[Trial], None]) -> Case:
+        trouble(self)
+        case = self._case
+        chaos_ns = max(each.at_ns + each.for_ns for each in case.plan) + self._aftermath * MS
+        sends = (Op(at_ns, K.SEND, 1) for at_ns in range(300 * MS, chaos_ns, self._pause * MS))
+        return replace(case, chaos_ns=chaos_ns, plan=by_time(case.plan), ops=by_time((*case.ops, *sends)))
+
+    def _set(self, **values: Any) -> None:
+        self._case = replace(self._case, **values)
+
+    def _set_disk(self, **values: Any) -> None:
+        self._set(disk=replace(self._case.disk, **values))
+
+    def _fault(self, kind: FaultKind, at: int, length: int, target: Target, amount: int = 0) -> None:
+        node, for_ns = min(self._victim, self._case.voters), length * MS * rule_of(kind).lasts
+        self._set(plan=(*self._case.plan, Fault((self._start + at) * MS, kind, for_ns, target, node, amount)))
+
+    def _op(self, kind: OpKind, at: int, **values: Any) -> None:
+        self._set(ops=(*self._case.ops, Op((self._start + at) * MS, kind, 1, **values)))
+
+    # ------------------------------------------------------------------ snapshots
+
+    def large_snapshot(self) -> None:
+        """Keep a follower down for a second, until only a snapshot can bring it up to date."""
+        self._set(machine=MachineKnobs(self._draw.between(6, 12)))
+        self._op(K.SEND, 50, count=self._draw.between(8, 16))
+        self._fault(F.CRASH, 0, 1_000, FOLLOWER)
+        self._fault(F.SNAPSHOT, 950, 0, LEADER)
+
+    def interrupted_snapshot(self) -> None:
+        self.large_snapshot()
+        self._fault(self._draw.choice(INTERRUPTIONS), 1_000, self._draw.choice((100, 1_300)), self._either)
+
+    def refused_snapshot(self) -> None:
+        self.large_snapshot()
+        self._fault(F.FILE_FULL, 1_000, self._draw.between(100, 900), FOLLOWER, self._draw.below(400))
+
+    # ------------------------------------------------------------------ slow and full disks
+
+    def stalled_disk(self) -> None:
+        self._set_disk(segment_bytes=LARGE_SEGMENT)
+        self._fault(F.DISK_STALL, 0, self._draw.between(900, 1_200), self._either)
+        self._aftermath = 2_000
+
+    def slow_disk(self) -> None:
+        self._set(machine=MachineKnobs())
+        self._set_disk(latency="constant")
+        self._fault(F.DISK_SLOW, 0, 3_500, LEADER, self._draw.between(510, 700))
+
+    def low_disk(self) -> None:
+        """Leave the only member room for its log, but not for new jobs."""
+        self._set(voters=1)
+        self._set_disk(segment_bytes=LARGE_SEGMENT)
+        self._op(K.RECUR, -100, interval_ms=300)
+        self._fault(F.FILE_FULL, 0, 2_000, LEADER, self._draw.below(8_000))
+        self._aftermath = 1_500
+
+    def low_leader(self) -> None:
+        self._set_disk(segment_bytes=LARGE_SEGMENT)
+        self._fault(F.FILE_FULL, 0, 2_700, LEADER, self._draw.below(8_000))
+        self._pause = 500
+
+    def full_disk(self) -> None:
+        self._set(voters=self._draw.choice((1, 3, 3)))
+        self._set_disk(segment_bytes=1_024, reserve_bytes=self._draw.choice((0, 0, 1_024)))
+        self._op(K.SEND, 10, count=16)
+        self._fault(F.FILE_FULL, 0, self._draw.between(900, 1_400), self._either)
+        self._aftermath = 1_500
+
+    def failed_disk(self) -> None:
+        self._set(voters=self._draw.choice((1, 3)))
+        self._fault(F.FSYNC_ERROR, 0, 0, self._either)
+        self._fault(self._draw.choice((F.FILE_ERROR, F.FSYNC_ERROR)), self._draw.between(600, 900), 0, LEADER)
+
+    # ------------------------------------------------------------------ lost data
+
+    def damaged_file(self) -> None:
+        self._start += 1_100  # Only sealed bytes are damaged.
+        self._fault(self._draw.choice(DAMAGE), 0, 100, self._either, self._draw.between(*WORD))
+        self._fault(self._draw.choice((F.CRASH, F.STOP)), self._draw.between(110, 300), 50, FOLLOWER)
+
+    def empty_directory(self) -> None:
+        """Let all members start with `--rejoin-if-empty`. Sometimes the others are no majority."""
+        self._set(rejoin_if_empty=True)
+        self._start += 1_400
+        self._fault(F.WIPE, 0, 200, FOLLOWER)
+        self._maybe_crash_leader(100)
+
+    def unexpected_empty_directory(self) -> None:
+        self._fault(F.WIPE, 0, 100, self._either, UNNOTICED)
+
+    def older_directory(self) -> None:
+        self._fault(F.ROLL_BACK, 0, 300, FOLLOWER)
+        self._maybe_crash_leader(400)
+
+    def unexpected_older_directory(self) -> None:
+        """Restore a copy without `--rejoin`. If the member has restarted since, its peers must
+        refuse it. Otherwise it must learn of the loss from a leader that stays."""
+        self._fault(F.ROLL_BACK, 0, 700, FOLLOWER, UNNOTICED)
+        for restart in range(self._draw.choice((0, 0, 1, 2))):
+            self._fault(F.CRASH, 10 + 250 * restart, 60, FOLLOWER)
+        self._aftermath = 1_000
+
+    def _maybe_crash_leader(self, at: int) -> None:
+        if self._draw.below(2):
+            self._fault(F.CRASH, at, 800, LEADER)
+
+    def diverged_member(self) -> None:
+        self._fault(F.DIVERGE, 0, 0, FOLLOWER)
+        self._aftermath, self._pause = 1_400, 100
+
+
+TROUBLES: Final = (
+    Trial.low_disk, Trial.stalled_disk, Trial.unexpected_empty_directory, Trial.interrupted_snapshot,
+    Trial.full_disk, Trial.damaged_file, Trial.refused_snapshot, Trial.empty_directory, Trial.failed_disk,
+    Trial.unexpected_older_directory, Trial.slow_disk, Trial.interrupted_snapshot, Trial.diverged_member,
+    Trial.older_directory, Trial.low_leader,
+)  # fmt: skip
+
+
+def trial(seed: int, *troubles: Callable[[Trial], None]) -> Case:
+    """Return the trial of a seed, which has one of these troubles, or of all."""
+    chosen = troubles or TROUBLES
+    return Trial(seed).planned(chosen[seed % len(chosen)])

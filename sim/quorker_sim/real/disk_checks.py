@@ -1,0 +1,254 @@
+"""Checks how each real member treats its disk, in a `disk_trial`.
+
+A cluster of three hides most mistakes of one member from its clients. So these checks look at the
+member itself: what it finds at its start, what its messages promise, and whether it does its duties.
+A duty is work that is due, such as a seal. Only the time counts in which the member could do it.
+"""
+
+# pyright: reportPrivateUsage=false
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import trio
+
+from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
+from quorker_core.raft.messages import AppendResponse, Entry, Message, VoteResponse
+from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotResult
+from quorker_sim.cases.case import FaultKind
+from quorker_sim.disks.crash_states import UNLIMITED
+from quorker_sim.disks.file_disk import FINAL_FSYNC, SERVED
+from quorker_sim.oracles.checks import Violation, has_a_say
+from quorker_sim.real.member_process import MemberProcess
+from quorker_sim.real.small_limits import CLAIM_ENTRIES
+from quorker_sim.stories.words import message_words
+from quorker_sim.world.kernel import MS
+from quorker_transport.directory import snapshot_sender
+from quorker_transport.member.node import Node
+
+if TYPE_CHECKING:
+    from quorker_sim.real.deployment import Deployment
+
+TENDED: Final = "members look after their disks"
+SEALED: Final = "writes are sealed in time"
+NO_NEW_JOBS: Final = "a full leader makes no jobs"
+AGREED: Final = "members agree on their state [C5]"
+POLL_SECONDS: Final = 0.05
+AT_ONCE: Final = 0.3  # seconds for work that needs a few disk calls, or one retry
+PERIODIC: Final = 1.3  # seconds for work that a member begins within one second
+HAND_OVER: Final = 1.5
+VERY_SLOW_NS: Final = 100 * MS  # twice the lowered duration of a slow write
+SLOW_SYNCS: Final = 15  # So many of them take over twice the time after which a disk counts as slow.
+SNAPSHOTS_KEPT: Final = 2
+
+
+def is_receiving(node: Node) -> bool:
+    """Return whether a snapshot is being sent to this member."""
+    return node.snapshots.receiver._incoming is not None
+
+
+class Duty(NamedTuple):
+    oracle: str
+    seconds: float
+    work: str
+
+
+class DiskChecks:
+    """Watches all members of a run."""
+
+    def __init__(self, deployment: Deployment) -> None:
+        self.deployment = deployment
+        self.watches: dict[str, MemberWatch] = {}  # of the newest process that has read its disk
+        self.made_when_full: set[tuple[int, int]] = set()  # the index and term of log entries
+        self.confirmed: dict[tuple[int, int], int] = {}  # bytes, by the sender and number of a transfer
+        self.has_one_fault = (
+            sum(each.kind is not FaultKind.CAMPAIGN for each in deployment.site.case.plan) == 1
+        )
+        self._jobs: set[str] = set()
+
+    def watch(self, process: MemberProcess, node: Node) -> None:
+        former, self.watches[process.name] = self.watches.get(process.name), MemberWatch(self, process, node)
+        with process.judging():
+            self._check_start(process, node, former.node.replica.raft.applied_index if former else 0)
+
+    def _check_start(self, process: MemberProcess, node: Node, applied: int) -> None:
+        name, harm, raft = process.name, process.computer.harm, node.replica.raft
+        if raft.rejoining is None and raft.last_index < applied and not harm.is_replaced:
+            raise Violation(
+                SERVED if harm.damage else "acknowledged writes survive",
+                f"{name} had applied entry {applied}, and starts with a vote and a log to {raft.last_index}",
+            )
+        if raft.rejoining is not None and applied > 1 and not (harm.damage or harm.is_replaced):
+            raise Violation("intact disks are read", f"{name} gives up its vote, although its disk is intact")
+        if node.config.rejoin:
+            members, processes = self.deployment.members, self.deployment.processes
+            met = [each for each in members if each != name and processes[each].ended_at > process.began_at]
+            if 2 * len(met) <= len(members):
+                raise Violation(TENDED, f"{name} gives up its vote while the others are no majority")
+
+    def on_entry(self, entry: Entry) -> None:
+        new = {*self.deployment.log.store.jobs} - self._jobs
+        self._jobs |= new
+        if new and (entry.index, entry.term) in self.made_when_full:
+            raise Violation(NO_NEW_JOBS, f"a leader with a full disk makes {min(new)} in entry {entry.index}")
+
+
+class MemberWatch:
+    """Watches one process of a member, from when it has read its disk."""
+
+    def __init__(self, checks: DiskChecks, process: MemberProcess, node: Node) -> None:
+        self.process, self.node = process, node
+        self._checks, self._site, self._name = checks, process.site, process.name
+        self._full_at = 0  # the last index of a leader that knew of its full disk at its last I/O
+        self._snapshots: set[int] = set()  # the indexes of all snapshots that this process has had
+        self._was_rejoining = False
+        self._send, self._send_now, self._on_io = node.links.send, node.links.send_now, process.on_io
+        vars(node.links).update(send=self._checked_send, send_now=self._checked_send_now)
+        process.on_io = self._observe
+        process.spawn(self._check_duties)
+
+    def _observe(self) -> None:
+        replica, raft = self.node.replica, self.node.replica.raft
+        is_full = replica.is_leader and not replica.has_space
+        if is_full and self._full_at:
+            made = range(self._full_at + 1, raft.last_index + 1)
+            self._checks.made_when_full.update((index, raft.term) for index in made)
+        elif is_full:
+            self._site.note("disk nearly full")
+        self._full_at = raft.last_index if is_full else 0
+        if self._was_rejoining != (raft.rejoining is not None):
+            self._was_rejoining = not self._was_rejoining
+            self._site.note("rejoins" if self._was_rejoining else "has its say again")
+        self._on_io()
+
+    # ------------------------------------------------------------------ messages
+
+    def _checked_send(self, to: int, message: Message) -> None:
+        if self.node.links.is_up(to) and not self.process.is_dead:
+            with self.process.judging():
+                self._check_promise(message)
+        self._send(to, message)
+
+    def _check_promise(self, message: Message) -> None:
+        disk, harm = self.node.disk, self.process.computer.harm
+        if disk.hard_state.forgotten:
+            harm.must_rejoin = False  # From now on, the disk knows it.
+        if (harm.must_rejoin or disk.hard_state.forgotten) and has_a_say(message):
+            raise Violation("no say", f"{self._name} has lost data, and sends {message_words(message)}")
+        match message:
+            case AppendResponse(rejected=False):
+                is_durable = (message.term, message.index) <= (disk.hard_state.term, disk.last_index)
+            case VoteResponse(granted=True, pre_vote=False):
+                vote = disk.hard_state.term, disk.hard_state.voted_for
+                is_durable = vote == (message.term, message.to) or vote[0] > message.term
+            case _:
+                return
+        if not is_durable:
+            problem = f"{self._name} sends {message_words(message)}, which its disk lacks"
+            raise Violation("durable before sent", problem)
+
+    def _checked_send_now(self, to: int, record: PeerMessage) -> bool:
+        if not self.process.is_dead:
+            with self.process.judging():
+                self._check_transfer(to, record)
+        return self._send_now(to, record)
+
+    def _check_transfer(self, to: int, record: PeerMessage) -> None:
+        confirmed, window = self._checks.confirmed, snapshot_sender.WINDOW_BYTES
+        match record:
+            case SnapshotBegin():
+                confirmed[self.node.node_id, record.transfer] = 0
+            case SnapshotChunk() if record.offset > confirmed[self.node.node_id, record.transfer] + window:
+                problem = f"{self._name} sends over {window} bytes of a snapshot that n{to} has not confirmed"
+                raise Violation("bounded memory [L6]", problem)
+            case SnapshotResult(ok=False):
+                self._site.note("snapshot refused")
+            case SnapshotResult():
+                confirmed[to, record.transfer] = record.received
+                if record.done and record.received > window:
+                    self._site.note("large snapshot received")
+            case _:
+                pass
+
+    # ------------------------------------------------------------------ duties
+
+    async def _check_duties(self) -> None:
+        """Count polls and not time, because this task is frozen with its process."""
+        waited: dict[Duty, float] = {}
+        while True:
+            await trio.sleep(POLL_SECONDS)
+            self._check_agreement()
+            waited = {duty: waited.get(duty, 0) + POLL_SECONDS for duty in self._duties()}
+            for duty, seconds in waited.items():
+                if seconds > duty.seconds:
+                    raise Violation(duty.oracle, f"{self._name} does not {duty.work} in {duty.seconds:g} s")
+
+    def _check_agreement(self) -> None:
+        alarm = self.node.contradiction or self.node.driver.replay_watch.alarm
+        if alarm and f"fault {FaultKind.DIVERGE}" not in self._site.sometimes:
+            raise Violation(AGREED, f"{self._name} reports that {alarm}")
+
+    @property
+    def _has_room(self) -> bool:
+        return self.process.files.capacity == UNLIMITED
+
+    def _duties(self) -> Iterator[Duty]:
+        if self._checks.has_one_fault and self.process.is_running:
+            yield from self._duties_to_others()
+        if self.process.has_slow_disk:
+            return
+        if self.process.has_disk_error:
+            yield Duty(FINAL_FSYNC, AT_ONCE, "exit after an error of its disk")
+        elif self.process.is_running:
+            yield from self._duties_of_log()
+            yield from self._duties_of_snapshots()
+
+    def _duties_to_others(self) -> Iterator[Duty]:
+        """Yield what a member owes while the other members and the network are healthy."""
+        node, process, computer = self.node, self.process, self.process.computer
+        if node.is_leader and len(node.replica.raft.conf_state.voters) > 1:
+            if not node.replica.has_space:
+                yield Duty("full leader hands over [D5]", HAND_OVER, "hand over with a full disk")
+            is_slow = self._site.case.disk.median_ns * (computer.disk_slowness - 1) >= VERY_SLOW_NS
+            if is_slow and process.slow_syncs >= SLOW_SYNCS:
+                yield Duty("stalled leader hands over [A1]", HAND_OVER, "hand over with a slow disk")
+        store, log = node.replica.store, self._checks.deployment.log
+        if 0 < computer.harm.diverged_at < store.applied_index - 4 * CLAIM_ENTRIES and not log.has_state(
+            store
+        ):
+            yield Duty(AGREED, AT_ONCE, "stop with a state that differs from the majority's")
+
+    def _duties_of_log(self) -> Iterator[Duty]:
+        disk, unwritten = self.node.disk, self.node.driver.writer.unwritten
+        slot = disk._slots.newest
+        if slot.sealed_index < disk.last_index:
+            yield Duty(SEALED, PERIODIC, f"seal its log after entry {slot.sealed_index}")
+        if disk.is_low == self.node.replica.has_space:
+            yield Duty(
+                NO_NEW_JOBS, PERIODIC, f"notice that its disk {'is full' if disk.is_low else 'has space'}"
+            )
+        if unwritten and self._has_room:
+            yield Duty(TENDED, AT_ONCE, f"make its write {unwritten[0].seq} durable")
+        elif unwritten and self.node.driver.writer.late is None:
+            self._site.note("found no room")
+        if disk.wants_prepare and self._has_room:
+            yield Duty(TENDED, PERIODIC, f"allocate the log file after number {disk.segment}")
+
+    def _duties_of_snapshots(self) -> Iterator[Duty]:
+        replica, disk = self.node.replica, self.node.disk
+        if replica.saving is not None:
+            yield Duty(TENDED, AT_ONCE, f"save or give up the snapshot to entry {replica.saving.index}")
+        if replica.loading is not None:
+            yield Duty(TENDED, AT_ONCE, f"load the snapshot to entry {replica.loading.index}")
+        self._snapshots.update(each.meta.index for each in disk.snapshots)
+        if len(self._snapshots) > 2 * SNAPSHOTS_KEPT:  # A crash may leave files until the next snapshot.
+            if len(disk.snapshots) > SNAPSHOTS_KEPT:
+                yield Duty(TENDED, AT_ONCE, f"remove the snapshot to entry {disk.snapshots[0].meta.index}")
+            needed = min(sorted(self._snapshots)[-2 * SNAPSHOTS_KEPT], replica.raft.log.first_index)
+            if any(start < needed for start in disk.segment_starts[1:]):
+                yield Duty(TENDED, AT_ONCE, f"remove the log file of entry {disk.first_index}")
+        if not is_receiving(self.node):
+            for path in self.process.files.paths():
+                if path.startswith(f"{SNAPSHOT_DIRECTORY}/") and path.endswith(".tmp"):
+                    yield Duty(TENDED, AT_ONCE, f"remove the unfinished {path}")

@@ -1,0 +1,87 @@
+"""Lets a slow or stalled sync block the event loop of a member.
+
+A running task cannot be suspended, so the sync returns at once, and the time passes afterwards.
+Until then the process is frozen, what it has sent since the sync is held back, and its
+`perf_counter` is ahead. The member so measures the duration of its write by itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+import trio
+
+from quorker_sim.cases.real_stack import blocking_sync_ns
+from quorker_sim.real.devices import Computer, Process, Site
+from quorker_sim.stories.story import EventKind
+from quorker_transport.machine import REAL, running_on
+
+T = TypeVar("T")
+
+
+class MemberProcess(Process):
+    """A process that syncs its log in its event loop."""
+
+    def __init__(self, site: Site, computer: Computer) -> None:
+        super().__init__(site, computer)
+        self.slow_syncs = 0
+        self._is_paused = self._is_beside_loop = False
+        self._synced_at = 0.0
+
+    @property
+    def has_slow_disk(self) -> bool:
+        case, computer = self.site.case, self.computer
+        median_ns = case.disk.median_ns * computer.disk_slowness
+        return computer.is_disk_stalled or median_ns >= blocking_sync_ns(case)
+
+    def perf_counter(self) -> float:
+        return max(self.site.seconds(), self._synced_at)
+
+    def freeze(self) -> None:
+        self._is_paused = True
+        super().freeze()
+
+    def resume(self) -> None:
+        self._is_paused = False
+        if self.is_dead or not self.is_syncing:
+            super().resume()
+
+    async def in_thread(self, call: Callable[[], T]) -> T:
+        def beside_loop() -> T:
+            self._is_beside_loop = True
+            try:
+                return call()
+            finally:
+                self._is_beside_loop = False
+
+        return await super().in_thread(beside_loop)
+
+    def _before_file_call(self, operation: str, path: str) -> None:
+        super()._before_file_call(operation, path)
+        if operation == "fdatasync" and self.has_slow_disk and not self.is_dead:
+            self.slow_syncs += 1
+            if not (self._is_in_thread or self._is_beside_loop):
+                self._block()
+
+    def _block(self) -> None:
+        seconds = self.latency(self.site.case.disk) * self.computer.disk_slowness
+        self._synced_at = max(self.perf_counter() + seconds, self.computer.stall_ends_at)
+        if not self.is_syncing:
+            self.held_back = []
+            self.site.frozen.add(self)
+            with running_on(REAL):  # A task of this process would be frozen too.
+                self.site.nursery.start_soon(self._wait_for_sync)
+
+    async def _wait_for_sync(self) -> None:
+        if is_stalled := self.computer.is_disk_stalled and not self.is_dead:
+            self.site.tell(self.name, EventKind.PAUSE, "is frozen")
+            await self._wait_for_disk()
+        else:
+            await trio.sleep_until(self._synced_at)
+        held_back, self.held_back, self._synced_at = self.held_back or [], None, 0.0
+        for socket, data, sent in held_back:
+            if not (data and self.is_dead):
+                socket.arrive(data, sent)
+        if not self._is_paused:
+            self.resume() if is_stalled else self._thaw()

@@ -15,17 +15,11 @@ from quorker_jepsen_like.real.cluster import LinkedCluster
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.waiting import poll, wait_until
 from quorker_sim.cases.case import Case, Fault, FaultKind
-from quorker_sim.faults import damage
+from quorker_sim.cases.fault_table import UNNOTICED
+from quorker_sim.faults.damage import DAMAGE
 from quorker_sim.world.randomness import mix
 
 K = FaultKind
-DAMAGE: Final[dict[FaultKind, Callable[[damage.FilesAtRest, int], str]]] = {
-    K.FILE_ROT: damage.rot,
-    K.FILE_STALE: damage.make_stale,
-    K.LOSE_SUFFIX: damage.make_stale,
-    K.FILE_MISDIRECTED: damage.misdirect,
-    K.SPOIL_SNAPSHOT: damage.spoil_snapshot,
-}
 EFFECT_SECONDS: Final = 30.0
 REPAIR_SECONDS: Final = 60.0
 
@@ -109,7 +103,7 @@ class DiskFaults:
         if not await self._while_down(node, fault, keep):
             return False
         await trio.sleep(self._pace.seconds(fault.for_ns))
-        is_noticed = fault.amount != damage.UNNOTICED
+        is_noticed = fault.amount != UNNOTICED
         return await self._while_down(node, fault, partial(self._put_back, node, copy, rejoins=is_noticed))
 
     def _put_back(self, node: int, copy: Path | None, *, rejoins: bool = True) -> bool:

@@ -125,7 +125,7 @@ class FileFaults(Faults):
         return lambda: setattr(fs, "capacity", UNLIMITED)
 
     def file_rot(self, node: MemberHost, fault: Fault) -> End | None:
-        return self._damage(node, fault, DAMAGES[fault.kind])
+        return self._damage(node, fault, DAMAGE[fault.kind])
 
     file_misdirected = file_stale = lose_suffix = spoil_snapshot = file_rot
 
@@ -259,7 +259,7 @@ def misdirect(fs: FilesAtRest, word: int) -> str:
     return f"sector {source_at} of {source} went to {target_at} of {target}"
 
 
-DAMAGES: Final[Mapping[FaultKind, Callable[[FilesAtRest, int], str]]] = {
+DAMAGE: Final[Mapping[FaultKind, Callable[[FilesAtRest, int], str]]] = {
     FaultKind.FILE_ROT: rot,
     FaultKind.FILE_STALE: make_stale,
     FaultKind.FILE_MISDIRECTED: misdirect,

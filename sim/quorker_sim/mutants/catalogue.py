@@ -19,6 +19,7 @@ from quorker_sim.mutants import (
     ordinary,
     raft,
     real_clients,
+    real_disks,
     real_stack,
     upgrades,
 )
@@ -43,6 +44,7 @@ AREAS: Final[Mapping[str, Sequence[Mutant]]] = {
     "replica": drivers.REPLICA,
     "transport": (*drivers.TRANSPORT, *real_stack.REAL_STACK),
     "real clients": real_clients.REAL_CLIENTS,
+    "real disks": real_disks.REAL_DISKS,
     "damage": raft.DAMAGE,
     "batches": jobs.BATCHES,
     "starts": jobs.STARTS,

@@ -1,7 +1,7 @@
 """Checks how each real member treats its disk, in a `disk_trial`.
 
 A cluster of three hides most mistakes of one member from its clients. So these checks look at the
-member itself: what it finds at its start, what its messages promise, and whether it does its duties.
+member itself: what it finds at its start, what its messages promise, and which duties it has.
 A duty is work that is due, such as a seal. Only the time counts in which the member could do it.
 """
 
@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
+from quorker_core.disk.filesystem import TEMPORARY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
 from quorker_core.raft.messages import AppendResponse, Entry, Message, VoteResponse
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotResult
@@ -250,5 +251,5 @@ class MemberWatch:
                 yield Duty(TENDED, AT_ONCE, f"remove the log file of entry {disk.first_index}")
         if not is_receiving(self.node):
             for path in self.process.files.paths():
-                if path.startswith(f"{SNAPSHOT_DIRECTORY}/") and path.endswith(".tmp"):
+                if path.startswith(f"{SNAPSHOT_DIRECTORY}/") and path.endswith(TEMPORARY):
                     yield Duty(TENDED, AT_ONCE, f"remove the unfinished {path}")

@@ -17,7 +17,7 @@ from quorker_sim.cases.fault_rules import HARMFUL, PAUSE_ENDED, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER, OF_PAIRS, UNNOTICED
 from quorker_sim.cases.fault_words import NO_HOLDER, fault_words
 from quorker_sim.disks.crash_states import UNLIMITED
-from quorker_sim.faults.damage import DAMAGES
+from quorker_sim.faults.damage import DAMAGE
 from quorker_sim.faults.network import draws_of, links_across, peer_of, unseen
 from quorker_sim.real.deployment import Deployment, address_of
 from quorker_sim.real.devices import Harm, Link, Process
@@ -173,7 +173,7 @@ class Strike:
             kill()
 
     async def wipe(self) -> None:
-        """Replace the target's disk. The member or its peers find out that it must rejoin. Just after
+        """Replace the target's disk. The cluster finds out that the member must rejoin. Just after
         a restore, the restored member has the only copy of the data, and keeps its disk."""
         deployment, computer = self._deployment, self._process.computer
         if deployment.log.store.epoch and not deployment.log.is_at_all(self._members):
@@ -211,7 +211,7 @@ class Strike:
         if fault.amount & 1 or fault.kind in (K.LOSE_SUFFIX, K.SPOIL_SNAPSHOT):
             process.kill()
             self._undo.callback(self._deployment.start, process.name)
-        damage_files(process, lambda files: DAMAGES[fault.kind](files, mix(fault.amount)))
+        damage_files(process, lambda files: DAMAGE[fault.kind](files, mix(fault.amount)))
 
     file_stale = file_misdirected = lose_suffix = spoil_snapshot = file_rot
 

@@ -17,9 +17,9 @@ from quorker_core.raft.messages import (
 from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, RaftKnobs, Target
 from quorker_sim.cases.expansion import DAMAGE, DAMAGED_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
+from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.disks.disk import DurableLog
-from quorker_sim.faults.damage import UNNOTICED
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS

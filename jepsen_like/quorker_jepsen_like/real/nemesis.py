@@ -20,7 +20,7 @@ from quorker_core.member.changes import Action, MemberChange
 from quorker_jepsen_like.links import Proxy
 from quorker_jepsen_like.real.clients import ScenarioClient
 from quorker_jepsen_like.real.cluster import LinkedCluster
-from quorker_jepsen_like.real.disks import DAMAGE, DiskFaults
+from quorker_jepsen_like.real.disks import DiskFaults
 from quorker_jepsen_like.real.machine import Controls
 from quorker_jepsen_like.real.pace import TimeScale
 from quorker_jepsen_like.real.workers import SupervisedWorker, job_holder
@@ -30,6 +30,7 @@ from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, Target, b
 from quorker_sim.cases.fault_rules import length_of, struck_client
 from quorker_sim.cases.fault_table import OF_CLIENTS, OF_NO_MEMBER
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
+from quorker_sim.faults.damage import DAMAGE
 from quorker_sim.faults.network import PARTITIONS, links_cut_by, swizzled
 from quorker_sim.real.faults import SYNC_WAIT_SECONDS
 from quorker_sim.world.clock import STOPPED_PPM

@@ -85,7 +85,7 @@ class Trial:
 
     # ------------------------------------------------------------------ snapshots
 
-    def large_snapshot(self) -> None:
+    def _fall_behind(self) -> None:
         """Keep a follower down for a second, until only a snapshot can bring it up to date."""
         self._set(machine=MachineKnobs(self._draw.between(6, 12)))
         self._op(K.SEND, 50, count=self._draw.between(8, 16))
@@ -93,11 +93,11 @@ class Trial:
         self._fault(F.SNAPSHOT, 950, 0, LEADER)
 
     def interrupted_snapshot(self) -> None:
-        self.large_snapshot()
+        self._fall_behind()
         self._fault(self._draw.choice(INTERRUPTIONS), 1_000, self._draw.choice((100, 1_300)), self._either)
 
     def refused_snapshot(self) -> None:
-        self.large_snapshot()
+        self._fall_behind()
         self._fault(F.FILE_FULL, 1_000, self._draw.between(100, 900), FOLLOWER, self._draw.below(400))
 
     # ------------------------------------------------------------------ slow and full disks
@@ -174,12 +174,19 @@ class Trial:
         self._fault(F.DIVERGE, 0, 0, FOLLOWER)
         self._aftermath, self._pause = 1_400, 100
 
+    def differing_replay(self) -> None:
+        """Restart a diverged member before the members have compared their states."""
+        self._set(machine=MachineKnobs())
+        self._fault(F.DIVERGE, 0, 0, FOLLOWER)
+        self._fault(F.STOP, 1, 50, FOLLOWER)
+        self._aftermath, self._pause = 1_600, 500
+
 
 TROUBLES: Final = (
     Trial.low_disk, Trial.stalled_disk, Trial.unexpected_empty_directory, Trial.interrupted_snapshot,
     Trial.full_disk, Trial.damaged_file, Trial.refused_snapshot, Trial.empty_directory, Trial.failed_disk,
     Trial.unexpected_older_directory, Trial.slow_disk, Trial.interrupted_snapshot, Trial.diverged_member,
-    Trial.older_directory, Trial.low_leader,
+    Trial.older_directory, Trial.low_leader, Trial.differing_replay,
 )  # fmt: skip
 
 

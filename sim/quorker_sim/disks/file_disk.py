@@ -469,16 +469,17 @@ class FileDisk(SimDisk):
     def nothing(self) -> DiskCopy:
         return DiskCopy({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), StorageLedger())
 
-    def put_back(self, backup: DiskCopy, why: str) -> None:
-        """Replace the data directory by a backup. The member must rejoin at its next start, as an
-        operator would tell it to."""
+    def put_back(self, backup: DiskCopy, why: str, *, rejoins: bool = True) -> None:
+        """Replace the data directory by a backup. With `rejoins`, an operator passes `--rejoin` at
+        the next start."""
         self.damaged = why
         self.fs.restore(backup.image)
         self._acknowledged, self._opened = backup.acknowledged, backup.opened
         self._doubtful, self._doubtful_snapshot = list(backup.doubtful), backup.doubtful_snapshot
         self.durable.put_back(backup.durable)
-        self.durable.forget(DataLoss.HARD_STATE)
-        self.trust = replace(self.trust, rejoin=True)
+        if rejoins:
+            self.durable.forget(DataLoss.HARD_STATE)
+            self.trust = replace(self.trust, rejoin=True)
 
     # ------------------------------------------------------------------ writing
 

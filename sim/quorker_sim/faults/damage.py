@@ -4,9 +4,9 @@ A disk of records loses the end of its log, its snapshot, everything, or all wri
 It has no storage code, so it gets the mark that a recovery or an operator's `--rejoin` would write.
 Only Raft can detect a roll-back without `--rejoin`, so that leaves no mark.
 
-On a disk of files the real recovery must notice the damage.
-The damage hits only bytes that the member's state file records as durable,
-because damage to later bytes may look like a torn write (docs/decisions/0004).
+On a disk of files the real recovery must notice the damage. The damage hits only bytes that the
+member's state file records as durable, because damage to later bytes may look like a torn write
+(docs/decisions/0004).
 """
 
 from __future__ import annotations
@@ -185,7 +185,9 @@ class FileFaults(Faults):
 
     def _replace(self, node: MemberHost, backup: DiskCopy, fault: Fault, what: str) -> None:
         node.crash(fault.for_ns)
-        _files_of(node).put_back(backup, what)
+        _files_of(node).put_back(
+            backup, what, rejoins=fault.kind is FaultKind.WIPE or fault.amount != UNNOTICED
+        )
         self._record_damage(node, what)
 
     def _record_damage(self, node: MemberHost, what: str) -> None:

@@ -1,5 +1,6 @@
 """Plants bugs in how a real member treats its log, its snapshots and its directory."""
 
+# pyright: reportPrivateUsage=false
 from __future__ import annotations
 
 from contextlib import suppress
@@ -41,6 +42,10 @@ def diverged_member(seed: int) -> Case:
     return trial(seed, Trial.diverged_member)
 
 
+def differing_replay(seed: int) -> Case:
+    return trial(seed, Trial.differing_replay)
+
+
 def _ignore_failure(original: Original, writer: Argument) -> object:
     with suppress(StorageFailed):
         return original(writer)
@@ -49,26 +54,29 @@ def _ignore_failure(original: Original, writer: Argument) -> object:
 
 # fmt: off
 REAL_DISKS: Final = (
-    bug("real-member-ignores-rejoin", "a member that starts with --rejoin trusts its directory",
+    bug("real-member-ignores-rejoin", "A member that starts with --rejoin trusts its directory.",
         around(START, "_read", lambda read, config, files, book: read(replace(config, rejoin=False), files, book)),
-        oracles=("no say", "liveness"), budget=3, case=lost_data),
-    bug("real-member-forgets-to-seal", "a member does not seal its log, so damage looks like a torn write",
+        oracles=("no say",), budget=3, case=lost_data),
+    bug("real-member-forgets-to-seal", "A member does not seal its log, so damage looks like a torn write.",
         instead(WRITER, "_seal_on_loop", always(None)),
         oracles=("writes are sealed in time",), budget=6, case=no_space),
-    bug("real-member-survives-failed-fsync", "a member keeps running after an fsync has failed",
+    bug("real-member-survives-failed-fsync", "A member keeps running after an fsync has failed.",
         around(WRITER, "write", _ignore_failure),
         oracles=("a failed fsync is final [D4]",), budget=3, case=failed_disk),
-    bug("real-member-ignores-free-space", "a leader takes new jobs until its disk is completely full",
+    bug("real-member-ignores-free-space", "A leader takes new jobs until its disk is completely full.",
         instead(WRITER, "check_space", always(None)),
         oracles=("a full leader makes no jobs",), budget=3, case=no_space),
-    bug("real-stalled-member-stops-writing", "a member writes nothing more after one slow write",
+    bug("real-stalled-member-stops-writing", "A member writes nothing more after one slow write.",
         around(WRITER, "write", lambda write, writer: not writer._has_stalled and write(writer)),
         oracles=("members look after their disks",), budget=3, case=stalled_disk),
-    bug("real-receiver-confirms-nothing", "a large snapshot never arrives, because its sender waits for a confirmation",
+    bug("real-receiver-confirms-nothing", "A large snapshot never arrives, because its sender waits for a confirmation.",
         instead(RECEIVER, "CONFIRM_BYTES", 1 << 60),
         oracles=("liveness",), budget=3, case=troubled_transfer),
-    bug("real-diverged-member-continues", "a member keeps running although its state differs from the majority's",
+    bug("real-diverged-member-continues", "A member keeps running although its state differs from the majority's.",
         instead(DRIVER, "_raise_diverged", always(None)),
         oracles=("members agree on their state [C5]",), budget=3, case=diverged_member),
+    bug("real-replay-raises-no-alarm", "A member does not compare its replay with the state that it had before.",
+        instead("quorker_transport.member.replay_watch.ReplayWatch", "tick", always(None)),
+        oracles=("members agree on their state [C5]",), budget=3, case=differing_replay),
 )
 # fmt: on

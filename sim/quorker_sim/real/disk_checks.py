@@ -26,6 +26,7 @@ from quorker_sim.real.small_limits import CLAIM_ENTRIES
 from quorker_sim.stories.words import message_words
 from quorker_sim.world.kernel import MS
 from quorker_transport.directory import snapshot_sender
+from quorker_transport.member.identity import announced
 from quorker_transport.member.node import Node
 
 if TYPE_CHECKING:
@@ -70,6 +71,8 @@ class DiskChecks:
 
     def watch(self, process: MemberProcess, node: Node) -> None:
         former, self.watches[process.name] = self.watches.get(process.name), MemberWatch(self, process, node)
+        if former and former.process.stopping.is_set() and former.has_diverged:
+            self.watches[process.name].differed_at = former.node.replica.store.applied_index
         with process.judging():
             self._check_start(process, node, former.node.replica.raft.applied_index if former else 0)
 
@@ -83,6 +86,8 @@ class DiskChecks:
         if raft.rejoining is not None and applied > 1 and not (harm.damage or harm.is_replaced):
             raise Violation("intact disks are read", f"{name} gives up its vote, although its disk is intact")
         if node.config.rejoin:
+            if raft.rejoining is None:
+                raise Violation("no say", f"{name} starts with --rejoin, and keeps its vote")
             members, processes = self.deployment.members, self.deployment.processes
             met = [each for each in members if each != name and processes[each].ended_at > process.began_at]
             if 2 * len(met) <= len(members):
@@ -100,6 +105,7 @@ class MemberWatch:
 
     def __init__(self, checks: DiskChecks, process: MemberProcess, node: Node) -> None:
         self.process, self.node = process, node
+        self.differed_at = 0  # the index at which the former process shut down with a diverged state
         self._checks, self._site, self._name = checks, process.site, process.name
         self._full_at = 0  # the last index of a leader that knew of its full disk at its last I/O
         self._snapshots: set[int] = set()  # the indexes of all snapshots that this process has had
@@ -108,6 +114,11 @@ class MemberWatch:
         vars(node.links).update(send=self._checked_send, send_now=self._checked_send_now)
         process.on_io = self._observe
         process.spawn(self._check_duties)
+
+    @property
+    def has_diverged(self) -> bool:
+        log, store = self._checks.deployment.log, self.node.replica.store
+        return 0 < self.process.computer.harm.diverged_at < store.applied_index and not log.has_state(store)
 
     def _observe(self) -> None:
         replica, raft = self.node.replica, self.node.replica.raft
@@ -202,23 +213,39 @@ class MemberWatch:
         if self.process.has_disk_error:
             yield Duty(FINAL_FSYNC, AT_ONCE, "exit after an error of its disk")
         elif self.process.is_running:
+            yield from self._duties_of_start()
             yield from self._duties_of_log()
             yield from self._duties_of_snapshots()
 
     def _duties_to_others(self) -> Iterator[Duty]:
         """Yield what a member owes while the other members and the network are healthy."""
         node, process, computer = self.node, self.process, self.process.computer
+        is_slow = self._site.case.disk.median_ns * (computer.disk_slowness - 1) >= VERY_SLOW_NS
+        if is_slow and process.blocking_syncs > SLOW_SYNCS:
+            yield Duty(TENDED, AT_ONCE, "move the writes of its slow disk to a thread")
         if node.is_leader and len(node.replica.raft.conf_state.voters) > 1:
             if not node.replica.has_space:
                 yield Duty("full leader hands over [D5]", HAND_OVER, "hand over with a full disk")
-            is_slow = self._site.case.disk.median_ns * (computer.disk_slowness - 1) >= VERY_SLOW_NS
             if is_slow and process.slow_syncs >= SLOW_SYNCS:
                 yield Duty("stalled leader hands over [A1]", HAND_OVER, "hand over with a slow disk")
-        store, log = node.replica.store, self._checks.deployment.log
-        if 0 < computer.harm.diverged_at < store.applied_index - 4 * CLAIM_ENTRIES and not log.has_state(
-            store
-        ):
+        store = node.replica.store
+        if self.has_diverged and store.applied_index > computer.harm.diverged_at + 4 * CLAIM_ENTRIES:
             yield Duty(AGREED, AT_ONCE, "stop with a state that differs from the majority's")
+        if node.driver.follows and node.node_id not in announced(node.disk.identity.cluster_id, store):
+            yield Duty(TENDED, 2 * PERIODIC, "record its directory in the log")
+
+    def _duties_of_start(self) -> Iterator[Duty]:
+        node, raft = self.node, self.node.replica.raft
+        if node.roster.local.rejoins and raft.rejoining is None:
+            yield Duty(TENDED, AT_ONCE, "tell its peers that it has rejoined")
+        if node.disk.level < node.replica.store.level:
+            yield Duty(
+                TENDED, AT_ONCE, f"close its directory to versions below level {node.replica.store.level}"
+            )
+        diverged_at = self.process.computer.harm.diverged_at
+        has_replayed = raft.snapshot.index < diverged_at < self.differed_at <= raft.applied_index
+        if has_replayed and not node.driver.replay_watch.alarm:
+            yield Duty(AGREED, PERIODIC, "report that the replay of its log differs")
 
     def _duties_of_log(self) -> Iterator[Duty]:
         disk, unwritten = self.node.disk, self.node.driver.writer.unwritten

@@ -25,7 +25,7 @@ class MemberProcess(Process):
 
     def __init__(self, site: Site, computer: Computer) -> None:
         super().__init__(site, computer)
-        self.slow_syncs = 0
+        self.slow_syncs = self.blocking_syncs = 0
         self._is_paused = self._is_beside_loop = False
         self._synced_at = 0.0
 
@@ -65,10 +65,11 @@ class MemberProcess(Process):
                 self._block()
 
     def _block(self) -> None:
+        self.blocking_syncs += 1
         seconds = self.latency(self.site.case.disk) * self.computer.disk_slowness
         self._synced_at = max(self.perf_counter() + seconds, self.computer.stall_ends_at)
         if not self.is_syncing:
-            self.held_back = []
+            self.is_syncing, self.held_back = True, self.held_back or []
             self.site.frozen.add(self)
             with running_on(REAL):  # A task of this process would be frozen too.
                 self.site.nursery.start_soon(self._wait_for_sync)
@@ -79,9 +80,8 @@ class MemberProcess(Process):
             await self._wait_for_disk()
         else:
             await trio.sleep_until(self._synced_at)
-        held_back, self.held_back, self._synced_at = self.held_back or [], None, 0.0
-        for socket, data, sent in held_back:
-            if not (data and self.is_dead):
-                socket.arrive(data, sent)
-        if not self._is_paused:
-            self.resume() if is_stalled else self._thaw()
+        self.is_syncing, self._synced_at = False, 0.0
+        if is_stalled and not self._is_paused:
+            self.resume()
+        elif not self._is_paused:
+            self._thaw()

@@ -30,6 +30,7 @@ def test_campaign_reaches_all_required_rare_situations() -> None:
     elsewhere = {kind for kind in FaultKind if kind.startswith(("client-", "line-", "file-", "wall-"))} | {
         FaultKind.CLOCK_WRONG_FOR_GOOD,
         FaultKind.DISK_LOW,
+        FaultKind.DIVERGE,
         FaultKind.HOLD,
         FaultKind.SILENT_CRASH,
         FaultKind.STOP,

@@ -9,13 +9,14 @@ from quorker_sim.cases.scenario import parse
 
 JOBS = {"clients": 1, "reliable": True, "work": "1s"}
 REAL = {"real": True, "timing": "fast", "voters": 1, "jobs": JOBS}
-SLOW = {"kind": "disk-slow", "at": "1s", "for": "1s", "amount": 50}
+SLOW = {"kind": "disk-slow", "at": "1s", "for": "1s", "amount": 4}
 
 
-@pytest.mark.parametrize("keys", [{"plan": [SLOW]}, {"disk": {"median": "20ms"}}])
-def test_slow_disk_warns_only_on_the_real_stack_with_timing(keys):
+@pytest.mark.parametrize("keys", [{"plan": [SLOW]}, {"disk": {"median": "500us"}}])
+def test_disk_that_is_too_fast_to_take_time_warns_only_on_the_real_stack_with_timing(keys):
     with pytest.warns(SimulationWarning, match="syncs its log in no time"):
         parse(REAL | keys)
+    parse(REAL | keys | {"disk": {"median": "1ms"}})
     parse(REAL | keys | {"real": False})
     parse(REAL | keys | {"timing": ""})
 

@@ -103,6 +103,8 @@ OTHERS: Final = {
     "waits_for_servers",
     "fast_periods",
     "keep_going",
+    "rejoin_if_empty",
+    "disk_trial",
     "timing",
     "custom",
 }
@@ -175,7 +177,10 @@ def test_hypothesis_generates_every_kind_of_fault(expanded: list[Case]) -> None:
     for case in expanded:
         jobs, files = case.jobs is not None, case.disk.files
         allowed = kinds_of_faults(jobs=jobs, files=files, spares=case.spares, steady=case.steady)
-        assert {fault.kind for fault in case.plan} <= {*allowed, *(AROUND_CLIENTS if case.real else ())}
+        assert {fault.kind for fault in case.plan} <= {
+            *allowed,
+            *((*AROUND_CLIENTS, "diverge") if case.real else ()),
+        }
 
 
 @pytest.mark.sim_self_test

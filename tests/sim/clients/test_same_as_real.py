@@ -52,7 +52,7 @@ def answers(scenario):
         )
 
 
-@pytest.mark.filterwarnings("ignore:.*(syncs its log in no time|default shutdown timeout)")
+@pytest.mark.filterwarnings("ignore:.*default shutdown timeout")
 @pytest.mark.parametrize("colocated", [0, 3], ids=["remote", "embedded"])
 @pytest.mark.parametrize("kind", SHARED)
 def test_both_engines_acknowledge_the_same_calls_and_repeat_the_same_jobs(kind, colocated, request):

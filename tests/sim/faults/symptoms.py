@@ -184,6 +184,7 @@ def sample_real_stack(seen, cluster):
         states["campaigns", who] = node is not None and "candidate" in node.replica.raft.role.value
         is_full = process.files.capacity != UNLIMITED
         states["disk", who] = computer.is_disk_stalled or computer.disk_slowness > 1 or is_full
+        seen.note_change("damage", who, now, computer.harm.damage or computer.harm.diverged_at)
         seen.note_clocks(who, now, computer.clock.monotonic_ms(ns), computer.clock.wall_ms(ns))
         seen.note_change(
             "snapshot", who, now, [path for path in process.files.image() if path.endswith(".snap")]

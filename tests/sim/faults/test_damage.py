@@ -14,7 +14,7 @@ from quorker_core.raft.messages import (
     HardState,
     SnapshotMeta,
 )
-from quorker_sim.cases.case import Case, Fault, FaultKind, Op, OpKind, RaftKnobs, Target
+from quorker_sim.cases.case import Case, DiskKnobs, Fault, FaultKind, Op, OpKind, RaftKnobs, Target
 from quorker_sim.cases.expansion import DAMAGE, DAMAGED_JOBS, SHORT, Profile, expand
 from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
@@ -105,15 +105,22 @@ def test_disk_damage_breaks_no_guarantee(profile: Profile, seeds: int) -> None:
     )
 
 
-def test_leader_and_member_notice_that_the_members_disk_was_rolled_back() -> None:
+@pytest.mark.parametrize("files", [False, True])
+def test_leader_and_member_notice_that_the_members_disk_was_rolled_back(files: bool) -> None:
     """No operator reports the old disk, but the leader remembers more than it holds."""
     ops = tuple(Op(at_ms * MS, OpKind.PROPOSE, 0) for at_ms in range(200, 800, 5))
     fault = Fault(400 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.FOLLOWER, 2, UNNOTICED)
-    case = Case(7, plan=(fault,), ops=ops, raft=RaftKnobs(election_ms=200, heartbeat_ms=10))
+    case = Case(
+        7,
+        plan=(fault,),
+        ops=ops,
+        raft=RaftKnobs(election_ms=200, heartbeat_ms=10),
+        disk=DiskKnobs(files=files),
+    )
     said: list[str] = []
     report = run_case(case, said.append)
     assert report.violation is None
-    assert {"damage roll-back", "rejoins", "has its say again"} <= set(report.sometimes)
+    assert {"fault roll-back", "rejoins", "has its say again"} <= set(report.sometimes)
     named = [line for line in said if "went back from" in line]
     assert len(named) == 2, "its own words, and the leader's"
 

@@ -77,6 +77,7 @@ EXPECTED = {  # the arguments besides target 2, the symptom, who has it, and fro
     "silent-crash": ({}, "down", {2}, LASTS),
     "client-isolate": ({}, "link", {("c2", node) for node in NODES}, LASTS),
     "client-cancel": ({"amount": 1}, "cancelled", {"c2"}, LASTS),
+    "diverge": ({}, "damage", {2}, ONCE),
     "hold": ({}, "link", [{link} for link in OUT_OF], LASTS),
 }
 OF_MEMBERS = On.MACHINE | On.APP

@@ -40,3 +40,18 @@ def test_peer_gets_a_reset_only_for_what_it_sends(sends_during_outage):
 
     with site.scratch_directory():
         trio.run(main, clock=site.clock)
+
+
+def test_closed_port_resets_waiting_connections_and_refuses_new_ones():
+    site = Site(Case(), Trace(), MockClock(autojump_threshold=0))
+
+    async def main():
+        (port,), client = Process(site, Computer("n1")).listen(1), Process(site, Computer("c1"))
+        waiting = await client.dial(1)
+        await port.aclose()
+        assert await hears(waiting) == b""
+        with pytest.raises(ConnectionRefusedError):
+            await client.dial(1)
+
+    with site.scratch_directory():
+        trio.run(main, clock=site.clock)

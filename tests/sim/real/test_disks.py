@@ -1,0 +1,66 @@
+"""Real members meet trouble with their disks, and the oracles notice if they mishandle it."""
+
+import pytest
+
+from quorker_sim import run
+from quorker_sim.cases.coverage import NOTED, never_seen
+from quorker_sim.cases.disk_trials import TROUBLES
+from quorker_sim.cases.expansion import DISKS, expand
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.hunt import hunt
+from quorker_sim.runs.cluster import run_case
+
+pytestmark = pytest.mark.slow
+
+
+def test_one_round_of_trials_reaches_every_situation_and_breaks_nothing():
+    reports = [run_case(expand(seed, DISKS)) for seed in range(len(TROUBLES))]
+    assert [(each.case.seed, each.violation) for each in reports if each.violation] == []
+    seen = {what for each in reports for what in each.sometimes}
+    assert never_seen([DISKS.name], seen) == {}
+    assert seen <= NOTED
+
+
+@pytest.mark.parametrize(
+    ("bug", "oracle"),
+    [
+        ("real-member-forgets-to-seal", "writes are sealed in time"),
+        ("real-stalled-member-stops-writing", "members look after their disks"),
+        ("real-member-ignores-free-space", "a full leader makes no jobs"),
+        ("real-receiver-confirms-nothing", "liveness"),
+        ("real-replay-raises-no-alarm", "members agree on their state [C5]"),
+    ],
+)
+def test_member_that_neglects_a_duty_is_rejected(bug, oracle):
+    assert hunt(MUTANTS[bug]).violation.oracle == oracle
+
+
+def fault(kind, length, **more):
+    return {"kind": kind, "at": "500ms", "for": length, **more}
+
+
+@pytest.mark.parametrize("timing", ["", "fast"])
+@pytest.mark.parametrize("colocated", [0, 1])
+@pytest.mark.parametrize(
+    ("median", "plan", "least_ms"),
+    [
+        ("20ms", [], 20),
+        ("200us", [fault("disk-slow", "300ms", amount=200)], 40),
+        ("200us", [fault("disk-stall", "300ms")], 290),
+        ("200us", [fault("disk-stall", "300ms"), fault("pause", "50ms", at="600ms")], 290),
+        ("200us", [fault("disk-stall", "200ms"), fault("pause", "200ms", at="600ms")], 290),
+    ],
+)
+@pytest.mark.filterwarnings("ignore:.*syncs its log in no time")
+def test_call_waits_for_a_slow_sync_and_for_a_pause_inside_it(timing, colocated, median, plan, least_ms):
+    (call,) = run({
+        "real": True,
+        "timing": timing,
+        "voters": 1,
+        "disk": {"median": median, "latency": "constant"},
+        "jobs": {"clients": 1, "colocated": colocated},
+        "plan": plan,
+        "ops": [{"kind": "enqueue", "node": 1, "at": "510ms", "patience": "2s"}],
+    }).check().calls()  # fmt: skip
+    assert call["outcome"] == "ok"
+    assert least_ms <= call["wait_ms"] <= 4 * least_ms

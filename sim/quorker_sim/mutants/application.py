@@ -3,7 +3,7 @@ seeds of the profiles `product`, `workflows`, `history`, `store` and `steps` mus
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
@@ -15,6 +15,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.records.finished import Record
+from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.steps import handlers as steps
 from quorker_core.jobs.steps import lifecycle
 from quorker_core.jobs.steps import waits as step_waits
@@ -33,6 +34,7 @@ from quorker_sim.world.kernel import MS
 
 
 if TYPE_CHECKING:
+    from quorker.client.operations import Operation
     from quorker.durable.branch import Branch
     from quorker.durable.run import BodyRun, StepCall
     from quorker.retry import Retry
@@ -71,6 +73,12 @@ def of_enqueues(seed: int) -> Case:
     return Case(
         seed, 1, chaos_ns=2_000 * MS, calm_ns=30_000 * MS, ops=ops, jobs=jobs, real=True, application=True
     )
+
+
+def of_bodies(seed: int) -> Case:
+    """Return a case like `of_enqueues`, with durable jobs that get signals and cancels."""
+    case = of_enqueues(seed)
+    return replace(case, ops=tuple(replace(op, action="workflow") for op in case.ops))
 
 
 def _cover_before_writing(
@@ -132,9 +140,9 @@ HISTORY_ON_DISK: Final = (
         instead(Archive, "uncover", always(None)), oracles=MISREAD, case=of_history),
     bug("history-recalls-an-outdated-record", "A late recall brings back an earlier run of a job.",
         instead(recall, "_may_be_replaced", always(answer=False)), oracles=(KEPT,), budget=120, case=of_history),
-    bug("history-drops-a-record", "Of the jobs that leave the memory together, a member does not write the first.",
-        around("quorker_transport.member.job_history.HistoryService", "add", lambda add, history, records: add(history, records[1:])),
-        oracles=MISREAD, case=with_bodies),
+    bug("history-drops-a-record", "Of several jobs that leave the memory together, a member does not write the second.",
+        around("quorker_transport.member.job_history.HistoryService", "add", lambda add, history, records: add(history, [*records[:1], *records[2:]])),
+        oracles=MISREAD, case=of_bodies),
     bug("commands-ignore-the-history", "A requeue does not look for its job on disk.",
         instead(recall, "CHECKED_FIRST", ()), oracles=(KEPT, "jobs on disk get the same answers"), case=of_history),
 )
@@ -219,9 +227,13 @@ def _time_out_locally(ended: Original, branch: object, record: c.StepRecord) -> 
     return ended(branch, record._replace(state="timed_out") if is_late else record)
 
 
-def _forget_the_last(start: Original, run: BodyRun, records: Iterable[StepRecord], *release: str) -> object:
-    kept = [*records]
-    return start(run, kept[:-1] if kept and kept[-1].kind == "step" else kept, *release)
+def _overlook_steps(find: Callable[..., StepRecord | None], branch: Branch, *call: object) -> object:
+    record = find(branch, *call)
+    return (
+        None
+        if record and (record.kind, record.state) == ("step", "done") and not branch.run.closing
+        else record
+    )
 
 
 async def _wait_again(
@@ -231,8 +243,9 @@ async def _wait_again(
     return await wait(waits, name, *rest, **named) if record and name.startswith("receive:") else record
 
 
-def _never_park(end: Original, run: BodyRun, how: str, **details: object) -> object:
-    return how == "park" or end(run, how, **details)
+def _cancel_if_enqueued(cancel: Callable[..., Operation[bool]], job_id: str, *_: object) -> Operation[bool]:
+    yield from cancel(job_id, (ENQUEUED,))
+    return True
 
 
 def _only_if_recorded(calls_to_undo: Callable[..., list[StepCall]], run: BodyRun) -> list[StepCall]:
@@ -270,12 +283,12 @@ DURABLE_JOBS: Final = (
     bug("timeouts-are-not-recorded", "A worker decides by itself that a receive has timed out.",
         around("quorker.durable.branch.Branch", "ended", _time_out_locally), oracles=(WOKEN, RECEIVED, RECORDED),
         case=with_bodies),
-    bug("replay-misses-the-last-record", "A replay does not load the newest record, if that is a step.",
-        around("quorker.durable.run.BodyRun", "start_from", _forget_the_last), oracles=(RECORDED, UNDONE), case=with_bodies),
+    bug("replay-runs-steps-again", "A replay overlooks the records of finished steps.",
+        around("quorker.durable.branch.Branch", "find", _overlook_steps), oracles=(RECORDED,), case=of_bodies),
     bug("receive-drops-a-signal", "A receive takes a signal, drops it and waits for the next one.",
-        around("quorker.durable.body.TimedWaits", "wait", _wait_again), oracles=(RECEIVED,), case=with_bodies),
-    bug("body-continues-after-a-cancel", "A body that learns of its cancel goes on to its next step.",
-        around("quorker.durable.run.BodyRun", "end", _never_park), oracles=(CANCELLED, RECORDED, UNDONE), case=with_bodies),
+        around("quorker.durable.body.TimedWaits", "wait", _wait_again), oracles=(RECEIVED,), case=of_bodies),
+    bug("cancel-spares-started-jobs", "`cancel()` stops a job only in its queue, but always returns True.",
+        around("quorker.jobs", "cancel_job", _cancel_if_enqueued), oracles=(CANCELLED, "the API does what is asked"), case=of_bodies),
     bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
         around(Steps, "take_signal", _take_the_newest),
         oracles=(RECEIVED, "store invariant"), case=durable_clients),
@@ -296,5 +309,5 @@ DURABLE_JOBS: Final = (
         case=with_bodies),
     bug("step-arguments-are-not-compared", "A replay accepts the record of a step that had other arguments.",
         instead("quorker.durable.step_calls", "call_digest", always(b"the same")),
-        oracles=("no step after a mismatch [W7]", "liveness"), budget=40, case=with_bodies),
+        oracles=("no step after a mismatch [W7]", "liveness"), budget=40, case=of_bodies),
 )  # fmt: skip

@@ -18,7 +18,7 @@ from quorker_core.member import restore
 from quorker_core.member.replica import Replica
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
-from quorker_sim.cases.case import Case
+from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.client_trials import roaming_readers
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
@@ -35,6 +35,7 @@ from quorker_sim.mutants.mutant import (
     bug,
     instead,
 )
+from quorker_sim.world.kernel import MS
 
 if TYPE_CHECKING:
     from quorker.worker.reports import Reports
@@ -80,6 +81,13 @@ def real_restore(seed: int) -> Case:
     return replace(real(seed), restores=True)
 
 
+def real_power_cuts(seed: int) -> Case:
+    """Return a case in which all members lose their power twice."""
+    case = real(seed)
+    plan = (Fault(case.chaos_ns * fifths // 5, FaultKind.POWER_CUT, 50 * MS) for fifths in (2, 4))
+    return replace(case, plan=tuple(plan), restores=False)
+
+
 def trial(seed: int) -> Case:
     return expand(seed, LEASES)
 
@@ -96,6 +104,10 @@ def fetch_trial(seed: int) -> Case:
 
 def lending_trial(seed: int) -> Case:
     return _trial_of(seed, Held.LENDING)
+
+
+def new_leader_trial(seed: int) -> Case:
+    return _trial_of(seed, Trouble.NEW_LEADER)
 
 
 def no_worker_trial(seed: int) -> Case:
@@ -206,7 +218,7 @@ def _keep_last_success(reports: Reports) -> None:
 # fmt: off
 REAL_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
-        around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real),
+        around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real_power_cuts),
     bug("real-log-stays-in-the-page-cache", "The driver skips the fsync, and a crash loses all that is not synced.",
         around(WRITER, "write", _write_without_sync),
         around(ForgetfulFileSystem, "crash_images", lambda images, files, limit, seed: [next(images(files, limit, seed))]),
@@ -228,7 +240,7 @@ REAL_STACK: Final = (
         instead(WORKER, "on_cancel", always(None)), oracles=LATE_HOLDER, case=trial),
     bug("real-client-redials-a-silent-member", "A client that gives up a member dials it again, and waits for it.",
         before(f"{ROUTE}.Route", "_warn_if_cut_off", _dial_again),
-        instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=trial, known="quorker 0.5.0"),
+        instead(ROUTE, "NEXT_DIAL_SECONDS", 60), oracles=("one failure costs no lease",), case=new_leader_trial, known="quorker 0.5.0"),
     bug("real-cancelled-caller-keeps-its-lock", "A lock stays taken if its reply meets the cancellation of its caller.",
         instead("quorker_transport.grants._Request", "_abandon", lambda call: setattr(call, "_is_abandoned", True)),
         oracles=("calls leave nothing behind",), budget=60, case=trial, known="quorker 0.5.0"),

@@ -13,6 +13,7 @@ from quorker_sim.guarantees.table import GUARANTEES, selected
 from quorker_sim.guarantees.verdicts import Verdict, rows_of
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.runs.cluster import run_case
+from quorker_sim.world.violation import plain_name
 
 pytestmark = pytest.mark.slow
 
@@ -34,15 +35,21 @@ def test_planted_bug_changes_only_the_production_code_of_its_row(guarantee):
         assert module_of(change).startswith(tuple(guarantee.real_code or guarantee.code))
 
 
+def failures_of(guarantee):
+    tested = set()
+    for chunk in Schedule([guarantee], 0).chunks(tested, is_endless=False):
+        part = run_chunk(chunk, mutant=guarantee.mutant)
+        tested.update(part.at_stake)
+        yield from part.failures
+
+
 @every_row
 def test_verify_finds_the_planted_bug_of_the_row(guarantee):
-    totals = Totals()
-    for chunk in Schedule([guarantee], 0).chunks(totals.at_stake, is_endless=False):
-        totals.add(run_chunk(chunk, mutant=guarantee.mutant))
-        if totals.failures:
-            break
-    (failure,) = totals.failures
-    assert guarantee.has_oracle(failure.oracle) or failure.oracle in MUTANTS[guarantee.mutant].oracles
+    """The command ends at any failure. This test goes on to one of an expected oracle, because a
+    bug that only raises an exception would show nothing."""
+    expected = {*guarantee.oracles, *map(plain_name, MUTANTS[guarantee.mutant].oracles)} - {"exception"}
+    failure = next((each for each in failures_of(guarantee) if plain_name(each.oracle) in expected), None)
+    assert failure
     assert run_case(failure.case).violation is None
 
 

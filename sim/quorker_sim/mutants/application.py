@@ -15,7 +15,6 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.records.finished import Record
-from quorker_core.jobs.records.lifecycle import ENQUEUED
 from quorker_core.jobs.steps import handlers as steps
 from quorker_core.jobs.steps import lifecycle
 from quorker_core.jobs.steps import waits as step_waits
@@ -34,7 +33,6 @@ from quorker_sim.world.kernel import MS
 
 
 if TYPE_CHECKING:
-    from quorker.client.operations import Operation
     from quorker.durable.branch import Branch
     from quorker.durable.run import BodyRun, StepCall
     from quorker.retry import Retry
@@ -180,7 +178,7 @@ OF_THE_APP: Final = (
         instead("quorker.durable.closing", "result_of", _no_result), oracles=(UNDONE,), case=of_workflows),
     bug("step-misses-its-cancel", "`is_cancelled` stays false in a step of a cancelled job.",
         instead("quorker.durable.run.BodyRun", "_poll", always(None)), oracles=("cancelled jobs stop [W5]",),
-        budget=200, case=of_workflows),
+        budget=40, case=of_bodies),
     bug("readers-get-the-oldest-value", "`job.published` returns the first value instead of the newest.",
         around("quorker.jobs", "read_published", _read_backwards), oracles=(RECORDED,), budget=60, case=of_workflows),
     bug("replay-changes-the-winner", "Steps with keys end in another order in a replay.",
@@ -243,11 +241,6 @@ async def _wait_again(
     return await wait(waits, name, *rest, **named) if record and name.startswith("receive:") else record
 
 
-def _cancel_if_enqueued(cancel: Callable[..., Operation[bool]], job_id: str, *_: object) -> Operation[bool]:
-    yield from cancel(job_id, (ENQUEUED,))
-    return True
-
-
 def _only_if_recorded(calls_to_undo: Callable[..., list[StepCall]], run: BodyRun) -> list[StepCall]:
     return [call for call in calls_to_undo(run) if call.place in run.records]
 
@@ -287,8 +280,6 @@ DURABLE_JOBS: Final = (
         around("quorker.durable.branch.Branch", "find", _overlook_steps), oracles=(RECORDED,), case=of_bodies),
     bug("receive-drops-a-signal", "A receive takes a signal, drops it and waits for the next one.",
         around("quorker.durable.body.TimedWaits", "wait", _wait_again), oracles=(RECEIVED,), case=of_bodies),
-    bug("cancel-spares-started-jobs", "`cancel()` stops a job only in its queue, but always returns True.",
-        around("quorker.jobs", "cancel_job", _cancel_if_enqueued), oracles=(CANCELLED, "the API does what is asked"), case=of_bodies),
     bug("newest-signal-comes-first", "A receive takes the newest signal of its name.",
         around(Steps, "take_signal", _take_the_newest),
         oracles=(RECEIVED, "store invariant"), case=durable_clients),

@@ -16,9 +16,10 @@ from quorker_core.jobs.kernel import due
 from quorker_core.jobs.store import JobStore
 from quorker_core.member import restore
 from quorker_core.member.replica import Replica
+from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
-from quorker_sim.cases.case import Case, Fault, FaultKind
+from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
 from quorker_sim.cases.client_trials import roaming_readers
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
@@ -85,7 +86,7 @@ def real_power_cuts(seed: int) -> Case:
     """Return a case in which all members lose their power twice."""
     case = real(seed)
     plan = (Fault(case.chaos_ns * fifths // 5, FaultKind.POWER_CUT, 50 * MS) for fifths in (2, 4))
-    return replace(case, plan=tuple(plan), restores=False)
+    return replace(case, plan=tuple(plan), machine=MachineKnobs(), restores=False)
 
 
 def trial(seed: int) -> Case:
@@ -202,6 +203,18 @@ def _write_without_sync(write: Original, writer: Argument) -> object:
         return write(writer)
 
 
+def _write_behind(writer: Argument, *_: object) -> None:
+    write, kept = writer.disk.write, list[Persist]()
+
+    def write_earlier(writes: list[Persist]) -> None:
+        if kept and any(each.entries for each in writes):
+            write(kept[:])
+            kept.clear()
+        kept.extend(writes)
+
+    writer.disk.write = write_earlier
+
+
 def _lose_without_subscribing(on_lost: Original, driver: object, reason: str) -> None:
     with patch(f"{RECEIVER}.subscribe", always(None)):
         on_lost(driver, reason)
@@ -218,7 +231,9 @@ def _keep_last_success(reports: Reports) -> None:
 # fmt: off
 REAL_STACK: Final = (
     bug("real-driver-skips-fsync", "The driver reports writes as durable without an fsync.",
-        around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real_power_cuts),
+        around(WRITER, "write", _write_without_sync), oracles=FORGOTTEN, case=real),
+    bug("real-driver-writes-behind", "The driver reports new entries as durable, but writes them only with the next ones.",
+        after(WRITER, "__init__", _write_behind), oracles=FORGOTTEN, case=real_power_cuts),
     bug("real-log-stays-in-the-page-cache", "The driver skips the fsync, and a crash loses all that is not synced.",
         around(WRITER, "write", _write_without_sync),
         around(ForgetfulFileSystem, "crash_images", lambda images, files, limit, seed: [next(images(files, limit, seed))]),

@@ -21,6 +21,7 @@ TABLE: Final = Path(__file__).with_name("table.toml")
 BEYOND_TWINS: Final = (
     "quorker.",
     "quorker_transport.",
+    "quorker_core.disk",
     "quorker_core.history",
     "quorker_core.member.restore",
 )

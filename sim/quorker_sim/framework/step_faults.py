@@ -46,6 +46,7 @@ class StepFaults:
         self._counted_ns: dict[int | None, list[int]] = {}  # of the faults that struck, by position
         self._waiting: list[_Waiting] = []
         self._on_due = on_due
+        self.cuts_power = True  # whether the crash of a program loses its unsynced files
 
     def add(self, fault: Fault, position: int | None) -> None:
         self._waiting.append(_Waiting(fault, position, steps_of(fault), []))

@@ -12,6 +12,7 @@ Many trials share one run of a `Simulation`. From the top:
     explorer, oracle         which trials a topic gets, and which serial order explains a trial
     comparison, accept       how two outcomes differ, and which differences count
     trials, calls            one trial, and one call with its answer
+    timetable                the delays of a slow serial trial
     statements, footprints   the steps at the database, and the tables that each may touch
     state, change_log        what a trial has changed, and the way back
     search, report, excerpt, picture, saved    the results

@@ -10,6 +10,7 @@ from dataclasses import fields, is_dataclass
 from decimal import Decimal
 from typing import Any, Final, NamedTuple, cast
 
+from quorker_sim.framework.programs.network.http_exchanges import Exchange, recorded
 from quorker_sim.framework.programs.verdict.errors import leaves_of
 from quorker_sim.framework.programs.verdict.lines import line_of
 from quorker_sim.world.violation import Violation, error_repr
@@ -33,16 +34,21 @@ class Answer(NamedTuple):
         return f"status {self.status}" if isinstance(self.status, int) else self.status
 
 
-def perform(function: Callable[..., object], arguments: Sequence[object]) -> Answer | Awaitable[Answer]:
-    """Each call gets its own copy of the arguments, so that no cookie outlives a trial."""
+def perform(
+    function: Callable[..., object], arguments: Sequence[object], exchanges: list[Exchange]
+) -> Answer | Awaitable[Answer]:
+    """Add the call's requests to `exchanges`. Each call gets its own copy of the arguments, so that
+    no cookie outlives a trial."""
+    recorded.set(exchanges)
     try:
         result = function(*deepcopy(arguments))
-        return _awaited(result) if inspect.isawaitable(result) else _of_result(result)
+        return _awaited(result, exchanges) if inspect.isawaitable(result) else _of_result(result)
     except Exception as error:  # noqa: BLE001  # It is the answer.
         return _of_error(error)
 
 
-async def _awaited(result: Awaitable[object]) -> Answer:
+async def _awaited(result: Awaitable[object], exchanges: list[Exchange]) -> Answer:
+    recorded.set(exchanges)  # A task does not share the context of `perform`.
     try:
         return _of_result(await result)
     except Exception as error:  # noqa: BLE001  # It is the answer.

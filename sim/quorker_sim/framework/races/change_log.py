@@ -92,6 +92,7 @@ FROM pg_class leaf JOIN pg_class root ON root.oid = coalesce(pg_partition_root(l
 JOIN pg_namespace ON pg_namespace.oid = root.relnamespace WHERE leaf.relkind = 'r' AND leaf.relnamespace{OF_USER}
 """
 UNSTOPPABLE: Final = "SELECT tgname::text FROM pg_trigger WHERE tgenabled IN ('A', 'R') ORDER BY 1"
+NOT_VALID: Final = "SELECT conname::text FROM pg_constraint WHERE NOT convalidated ORDER BY 1"
 FORGET: Final = "DELETE FROM quorker_races.log"
 
 
@@ -100,13 +101,14 @@ class ChangeLog:
     `InvalidInput`."""
 
     def __init__(self, bridge: Bridge, prefix: str) -> None:
-        self._bridge = bridge
+        self._bridge, self._not_valid = bridge, list[str]()
         with bridge.unnoticed():
             self._backend = bridge.connect_as(ADMIN)
             self.ask(INSTALL)
             self._backend.close()
             self._backend = bridge.connect_as(ROLE)
         self._names = {oid: prefix + name for oid, name in self.ask(NAMES)}
+        self._not_valid += [name for (name,) in self.ask(NOT_VALID)]
         for (name,) in self.ask(UNSTOPPABLE):
             raise InvalidInput(
                 f"the trigger {name!r} would fire while Races restores rows: "
@@ -120,8 +122,16 @@ class ChangeLog:
         except QueryFailed as error:
             raise InvalidInput(
                 f"Races cannot restore the rows of {self._bridge.process.name} ({str(error)!r}): "
-                "end each transaction, and change the schema only in the setup"
+                + self._remedy(str(error))
             ) from None
+
+    def _remedy(self, error: str) -> str:
+        for name in (name for name in self._not_valid if f'constraint "{name}"' in error):
+            return (
+                f"a call has changed an old row that breaks {name!r}, which is NOT VALID. "
+                "Correct that row or drop the constraint in the setup of Postgres"
+            )
+        return "end each transaction, and change the schema only in the setup"
 
     def changes(self) -> dict[str, Change]:
         """Return the changes since `undo` or `forget`, by table. Partitions count as one table."""

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from quorker_sim.cases.case import FaultKind, Step
 from quorker_sim.framework.races.footprints import joined
 from quorker_sim.framework.races.oracle import Verdict
-from quorker_sim.framework.races.plan import Disturbance, Topic
+from quorker_sim.framework.races.plan import Disturbance, Origin, Topic
 from quorker_sim.framework.races.serial import order_words
 from quorker_sim.framework.races.statements import SqlStep
 from quorker_sim.framework.races.tally import Finding, Line
@@ -23,11 +23,16 @@ WAITS: Final = "waits for a lock of "
 
 
 def finding_of(
-    topic: Topic, disturbance: Disturbance, trial: Trial, verdict: Verdict, events: Sequence[StoryEvent]
+    topic: Topic,
+    disturbance: Disturbance,
+    trial: Trial,
+    verdict: Verdict,
+    events: Sequence[StoryEvent],
+    background: Collection[Origin],
 ) -> Finding:
     struck, names = trial.struck, _names_of(trial)
     assert struck is not None
-    owners, texts = dict(_owners(trial, names)), _texts(trial, events)
+    owners, texts = dict(_owners(trial, names, background)), _texts(trial, events)
     relevant = _relevant(trial, owners, texts, is_pair=len(topic) > 1)
     shown = _most_telling(relevant, struck, verdict, texts)
     rows = [(event.number, 0, _line(owners, step, event)) for step in shown for event in texts[step]]
@@ -71,12 +76,14 @@ def _disturbance_words(kind: FaultKind, struck: SqlStep, names: Sequence[str]) -
     return act, f"{act} at {struck.line}"
 
 
-def _owners(trial: Trial, names: Sequence[str]) -> Iterator[tuple[SqlStep, str]]:
+def _owners(
+    trial: Trial, names: Sequence[str], background: Collection[Origin]
+) -> Iterator[tuple[SqlStep, str]]:
     """Yield each step with its call. While both calls run, the step's session decides."""
     by_session: dict[tuple[str, str], str] = {}
     for step in trial.steps:
         calls = zip(names, trial.calls, strict=True)
-        running = [name for name, call in calls if call.covers(step)]
+        running = [name for name, call in calls if call.covers(step) and step.origin not in background]
         if len(names) > 1 and trial.calls[1].began_ns < step.at_ns < trial.released_ns:  # The first is held.
             running = [name for name in running if name != names[0]]
         if len(running) < 2:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from itertools import permutations
 from typing import Final, NamedTuple
 
@@ -16,12 +16,13 @@ from quorker_sim.framework.races.footprints import Footprint, joined
 from quorker_sim.framework.races.oracle import SerialOracle
 from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
 from quorker_sim.framework.races.serial import SerialRuns
-from quorker_sim.framework.races.statements import SqlStep, numbered
-from quorker_sim.framework.races.tally import Tally
+from quorker_sim.framework.races.statements import SqlStep, numbered, without_long_loops
+from quorker_sim.framework.races.tally import Alone, Tally
 from quorker_sim.framework.races.trials import Habits, Trial, Trials
 from quorker_sim.world.kernel import MS
 
 HOLD_MARGIN_NS: Final = 30 * MS
+SHORT_TOPIC: Final = 10  # So many disturbances of a topic are tried even if the time is over.
 # A program that chooses at random must not get a report by chance.
 CONFIRMING_TRIALS, CONFIRMING_REPETITIONS = 2, 5
 IN_MEMORY: Final = (
@@ -48,18 +49,27 @@ class Explorer:
             each.has_transactions for each in run.deployment.installation.services.values()
         )
 
-    def prepare(self, names: Iterable[str]) -> Script[None]:
+    def prepare(self, names: Iterable[str], on_new: Callable[[Alone], None] = lambda _: None) -> Script[None]:
         """Run the setup, and each of these calls alone."""
         yield from self._trials.prepare()
         self._doubt_restless()
         for name in dict.fromkeys(names):
             yield from self._serial.survey(name)
             self._doubt_call(name)
+            if name not in self._tally.alone:
+                trial = self._serial.alone(name)
+                self._tally.alone[name] = Alone(
+                    name, [*map(str, trial.calls[0].exchanges)], sorted(trial.changes)
+                )
+                on_new(self._tally.alone[name])
 
-    def explore(self, topic: Topic) -> Script[list[Suspect]]:
-        """Try each disturbance of a topic."""
-        oracle, suspects, trials = (yield from self._oracle_of(topic)), list[Suspect](), list[Trial]()
-        for disturbance in oracle.disturbances:
+    def explore(self, topic: Topic, suspects: list[Suspect], is_over: Callable[[], bool]) -> Script[None]:
+        """Try the disturbances of a topic. Add each suspect at once, so that no error loses it."""
+        oracle, trials = (yield from self._oracle_of(topic)), list[Trial]()
+        for number, disturbance in enumerate(oracle.disturbances):
+            if number >= SHORT_TOPIC and is_over():
+                self._tally.unfinished.append(topic)
+                break
             trial = yield from self._disturbed(disturbance, oracle.hold_ns)
             if trial.struck is None:
                 continue
@@ -73,14 +83,15 @@ class Explorer:
         if len(topic) > 1 and trials:
             self._doubt_overlap(topic, trials)
         (self._tally.tried if oracle.disturbances else self._tally.skipped).append(topic)
-        self._tally.suspected += bool(suspects)
-        return suspects
+        self._tally.suspected += any(each.topic == topic for each in suspects)
 
     def confirm(self, suspect: Suspect) -> Script[None]:
         """Add a finding if the suspect's trial is unexplained each time. This needs a story."""
         (topic, disturbance, _), story = suspect, self.run.site.trace.story
         assert story is not None
         oracle = yield from self._oracle_of(topic)
+        if len(topic) > 1:  # The first overlap opens a second connection, so its timing is unusual.
+            yield from self._disturbed(disturbance, oracle.hold_ns)
         for number in range(1, CONFIRMING_TRIALS + 1):
             trial = yield from self._disturbed(disturbance, oracle.hold_ns)
             end = len(story.events)
@@ -88,8 +99,9 @@ class Explorer:
             if trial.struck is None or not verdict.differences:
                 return
             if number == CONFIRMING_TRIALS:
+                background = self._serial.background_of(topic)
                 self._tally.findings.append(
-                    finding_of(topic, disturbance, trial, verdict, story.events[:end])
+                    finding_of(topic, disturbance, trial, verdict, story.events[:end], background)
                 )
 
     def _disturbed(self, disturbance: Disturbance, hold_ns: int) -> Script[Trial]:
@@ -104,6 +116,8 @@ class Explorer:
             )
         else:
             self._tally.struck[str(disturbance.kind)] += 1
+        if trial.restarted and len(trial.calls) > len(disturbance.calls):
+            yield from self._serial.checked(disturbance.calls)  # The retry may have lost its login.
         return trial
 
     # ------------------------------------------------------------------ the disturbances
@@ -138,9 +152,13 @@ class Explorer:
             and not step.has_committed
             and step.footprint.conflicts_with(footprint)
         ]
+        kept = without_long_loops([step for step, _ in steps])
+        self._tally.loops.update(step.line for step, _ in steps if step not in kept)
         if len(steps) > 1 and held != other and not self._needs_first_hold(steps[0][0], other):
             del steps[0]
-        return [Disturbance((held, other), FaultKind.HOLD, step.spot, nth) for step, nth in steps]
+        return [
+            Disturbance((held, other), FaultKind.HOLD, step.spot, nth) for step, nth in steps if step in kept
+        ]
 
     def _needs_first_hold(self, first: SqlStep, other: str) -> bool:
         """A hold before the first conflict gives a serial order, unless the call has read Redis or
@@ -154,6 +172,7 @@ class Explorer:
         for step, nth in numbered(self._serial.alone(name).steps):
             if step.has_committed:
                 yield Disturbance((name,), FaultKind.CONNECTION_RESET, step.spot, nth)
+            if step.has_committed and self._trials.habits.survives_restarts:
                 yield Disturbance((name,), FaultKind.CRASH, step.spot, nth)
 
     # ------------------------------------------------------------------ what a pass does not show
@@ -172,12 +191,21 @@ class Explorer:
 
     def _doubt_call(self, name: str) -> None:
         alone = self._serial.alone(name)
+        [call] = alone.calls
+        self._tally.servers.update(
+            step.spot.host for trial in self._serial.of[name,] for step in trial.steps[:1]
+        )
         if self._serial.has_background(name):
             self._tally.with_background.add(name)
-        if not alone.changes and (answer := alone.calls[0].answer).value is None:
+        if call.last_status >= 400:
             self._tally.warnings[f"idle {name}"] = (
-                f"{name} ends with {answer}, but changes no row: check its login and its data. "
-                "If it only reads, return what should be compared, such as `response.json()`"
+                f"even when {name} runs alone, its last request fails ({call.exchanges[-1]}): "
+                "check its login and its data"
+            )
+        elif not alone.changes and call.answer.value is None:
+            self._tally.warnings[f"idle {name}"] = (
+                f"{name} ends with {call.answer}, but changes no row: check its login and its data. "
+                "If it only reads, call `raise_for_status()` and return what should be compared, such as `response.json()`"
             )
         for error in alone.errors:
             self._warn(f"even when {name} runs alone, a program has the error {error}: correct that first")
@@ -196,5 +224,6 @@ class Explorer:
 
     def finish(self) -> None:
         self._tally.warnings |= self.run.timeline.cluster.evidence.suspicions
+        self._tally.skipped_handlers |= self.run.timeline.cluster.evidence.skipped_handlers
         for kind, text in self._trials.state.unrestored():
             self._tally.warnings.setdefault(kind, text)

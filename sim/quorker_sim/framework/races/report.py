@@ -23,7 +23,8 @@ DIFFERENCES_MAX: Final = 8
 
 class RaceReport:
     """Describes an outcome that no serial order gives. `print` shows the whole report. Other pairs
-    that go wrong at the same statement, and in the same tables or statuses, belong to it too."""
+    that go wrong at the same statement, and in the same tables or statuses, belong to it too. So do
+    all interruptions of one call."""
 
     title: str
     """The calls, such as "redeem & redeem" or "buy interrupted"."""
@@ -54,7 +55,8 @@ class RaceReport:
         if first.errors:
             yield f"  errors: {', '.join(first.errors)}"
         for other in others:
-            yield f"  with the same cause, {title_of(other.topic)}:"
+            title, is_same = title_of(other.topic), other.cause == first.cause
+            yield f"  with the same cause, {title}:" if is_same else f"  also {title}: {other.how}"
             yield from _difference_lines(other)
         yield f"  if harmless: accept={self.accept!r}"
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 from pathlib import Path
 from textwrap import wrap
 from typing import TYPE_CHECKING, Final
@@ -11,7 +12,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim.framework.races.plan import Topic, title_of
 from quorker_sim.framework.races.report import RaceReport
 from quorker_sim.framework.races.saved import SavedRaces
-from quorker_sim.framework.races.tally import Finding, Tally
+from quorker_sim.framework.races.tally import NAMES_MAX, Finding, Tally
 from quorker_sim.framework.summary import WIDTH, count_lines, harmless
 from quorker_sim.stories.words import shortened
 from quorker_sim.world.phrases import counted
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from quorker_sim.framework.races.races import Races
 
 SERIAL: Final = "each outcome has a serial order"
-NAMES_MAX: Final = 8
 UNSEEN: Final = (
     "states that the setup does not create",
     "three calls at once",
@@ -44,7 +44,7 @@ class RaceSearch:
     skipped: list[str]
     """The pairs without conflicting statements, and the calls without a commit to interrupt."""
     not_reached: list[str]
-    """The pairs and the calls for which no time was left."""
+    """The pairs and the calls that the search has not begun, or not finished."""
     not_repeated: list[str]
     """The differences that did not come again after a fresh start, and so got no report."""
     warnings: list[str]
@@ -53,16 +53,15 @@ class RaceSearch:
     def __init__(self, races: Races, topics: Sequence[Topic], tally: Tally, *, is_whole: bool) -> None:
         self._races, self._tally = races, tally
         self._findings = sorted(tally.findings, key=lambda each: topics.index(each.topic))
-        causes: dict[object, list[Finding]] = {}
-        for finding in self._findings:
-            tables = frozenset(place.partition(".")[0] for place in finding.differences)
-            causes.setdefault((finding.cause, tables), []).append(finding)
-        self.reports = [RaceReport(races, findings) for findings in causes.values()]
+        self._alone = [tally.alone[name] for name in races.plan.calls if name in tally.alone]
+        self.reports = [RaceReport(races, findings) for findings in _by_cause(self._findings)]
         self.trials, self.not_repeated = tally.trials, tally.unrepeated
         self.tried, self.skipped = (
             [title_of(t) for t in topics if t in each] for each in (tally.tried, tally.skipped)
         )
-        self.not_reached = [title_of(each) for each in topics if each not in tally.tried + tally.skipped]
+        finished = {*tally.tried, *tally.skipped} - {*tally.unfinished}
+        self.not_reached = [title_of(each) for each in topics if each not in finished]
+        self._left = ["the rest of " * (each in self.tried) + each for each in self.not_reached]
         self.warnings = [*map(harmless, [*tally.warnings.values(), *self._doubts(is_whole=is_whole)])]
 
     def _doubts(self, *, is_whole: bool) -> Iterator[str]:
@@ -74,7 +73,7 @@ class RaceSearch:
         if self._tally.error is not None:
             yield f"the search stopped early, because {self._tally.error}"
         elif self.not_reached:
-            yield f"the search ended before {shortened(self.not_reached, NAMES_MAX)}: allow more time, or more jobs"
+            yield f"the search ended before {shortened(self._left, NAMES_MAX)}: allow more time, or more jobs"
         elif not is_whole:
             for title in self.skipped:
                 yield f"{title} has no conflicting statement or commit any more, so its replay tests nothing"
@@ -106,15 +105,21 @@ class RaceSearch:
         verdict = counted(len(self.reports), "report") if self.reports else "no report"
         calls = counted(len(tally.tried) - pairs, "interrupted call")
         lines = [f"{verdict} from {counted(self.trials, 'trial')} of {counted(pairs, 'pair')} and {calls}"]
+        lines += [f"  {each}" for each in self._alone]
         lines += count_lines("faults", tally.struck, 1) + count_lines("refused cleanly", tally.losers, 2)
         for title, names in (
             ("skipped, without a conflict or a commit", self.skipped),
-            ("not reached", self.not_reached),
+            ("not reached", self._left),
             ("not repeated", self.not_repeated),
             ("new values not compared, because they vary", sorted(tally.varying)),
             ("background work compared, but never held", sorted(tally.with_background)),
+            ("loops of reads, held only at some repetitions", sorted(tally.loops)),
+            ("log handlers that did not run", sorted(tally.skipped_handlers)),
         ):
             lines += _wrapped(f"{title} ({len(names)}): {shortened(names, NAMES_MAX)}") if names else ()
+        if hosts := sorted(tally.servers):
+            servers = f"one process{' each' * (len(hosts) > 1)} ({shortened(hosts, NAMES_MAX)})"
+            lines += _wrapped(f"served by {servers}, so a lock in memory can hide a race between processes")
         return "\n".join([*lines, *_wrapped(f"cannot see: {'; '.join(UNSEEN)}")])
 
     def as_dict(self) -> dict[str, object]:
@@ -122,6 +127,7 @@ class RaceSearch:
         return {
             "reports": [each.as_dict() for each in self.reports],
             "trials": self.trials,
+            "alone": [each._asdict() for each in self._alone],
             "tried": self.tried,
             "skipped": self.skipped,
             "not_reached": self.not_reached,
@@ -130,6 +136,9 @@ class RaceSearch:
             "refused": dict(self._tally.losers),
             "varying": sorted(self._tally.varying),
             "background": sorted(self._tally.with_background),
+            "loops": sorted(self._tally.loops),
+            "skipped_handlers": sorted(self._tally.skipped_handlers),
+            "served_by": sorted(self._tally.servers),
             "cannot_see": [*UNSEEN],
             "warnings": self.warnings,
         }
@@ -141,6 +150,24 @@ class RaceSearch:
             raise InvalidInput("this search has no report to save: look at its `reports` first")
         topics = tuple(dict.fromkeys(each.topic for each in self._findings))
         SavedRaces(topics, self._races.reference, name).write(Path(path))
+
+
+def _by_cause(findings: Sequence[Finding]) -> list[list[Finding]]:
+    """Group the findings that are related, directly or through others, and keep their order."""
+    groups: list[list[int]] = []
+    for number, finding in enumerate(findings):
+        related = [each for each in groups if any(_are_related(finding, findings[at]) for at in each)]
+        groups = [*(each for each in groups if each not in related), sorted(chain([number], *related))]
+    return [[findings[at] for at in each] for each in sorted(groups)]
+
+
+def _are_related(one: Finding, other: Finding) -> bool:
+    """A shared status is no sign of one cause, but a shared column or number of rows is."""
+    shares_rows = any("." in place for place in one.differences.keys() & other.differences)
+    if one.topic == other.topic and (shares_rows or len(one.topic) == 1):
+        return True
+    ours, theirs = ({place.partition(".")[0] for place in each.differences} for each in (one, other))
+    return (one.cause, ours) == (other.cause, theirs)
 
 
 def _wrapped(text: str) -> Iterable[str]:

@@ -13,7 +13,7 @@ from quorker_sim.framework.races.comparison import UNCHANGED, Change
 from quorker_sim.framework.races.plan import Origin, Plan, Topic
 from quorker_sim.framework.races.state import JOBS
 from quorker_sim.framework.races.tally import Tally
-from quorker_sim.framework.races.trials import FailsAlone, Trial, Trials
+from quorker_sim.framework.races.trials import ChangedByRestart, FailsAlone, Trial, Trials
 from quorker_sim.world.kernel import MS
 
 LATER_NS: Final = 1_117 * MS  # for each repetition; both the seconds and their fraction change
@@ -21,6 +21,10 @@ PROMPT_NS: Final = 10 * MS
 REMEDY: Final = (
     "Races restores only PostgreSQL and Redis. Turn off throttles and caches that live in memory or in files, "
     "raise `settle` if background work comes late, or name a table with random rows in `accept`"
+)
+AFTER_RESTART: Final = (
+    "If the restart ends the login of `setup`, give the application a fixed signing key, "
+    "and keep its sessions in PostgreSQL or Redis"
 )
 
 
@@ -43,6 +47,11 @@ class SerialRuns:
         alone = self.alone(name)
         has_jobs = any(table.startswith(JOBS) for table in alone.changes)
         return has_jobs or any(step.has_committed and not alone.calls[0].covers(step) for step in alone.steps)
+
+    def background_of(self, topic: Topic) -> set[Origin]:
+        """Return the steps that come only after the answers, if these calls run alone."""
+        steps = [(trial.calls[0], step) for trial in map(self.alone, topic) for step in trial.steps]
+        return {step.origin for _, step in steps} - {step.origin for call, step in steps if call.covers(step)}
 
     def survey(self, name: str) -> Script[None]:
         """Run a call alone. If all its work ends promptly, later trials need not wait long. A
@@ -68,9 +77,13 @@ class SerialRuns:
         if self._problem(order, trial) and self._trials.may_be_damaged:
             yield from self._trials.restart()
             trial = yield from self._trials.serial(order, late_ns)
-        if problem := self._problem(order, trial):
-            raise InvalidInput(problem) if self.of[order[:1]] else FailsAlone(problem, order)
-        return trial
+        if not (problem := self._problem(order, trial)):
+            return trial
+        if not self.of[order[:1]]:
+            raise FailsAlone(problem, order)
+        if hosts := ", ".join(self._trials.restarted()):
+            raise ChangedByRestart(f"after a restart of {hosts}, {problem}. {AFTER_RESTART}")
+        raise InvalidInput(f"{problem}. {REMEDY}")
 
     def _problem(self, order: Topic, trial: Trial) -> str:
         first, alone = trial.calls[0], self.of[order[:1]]
@@ -81,7 +94,7 @@ class SerialRuns:
                 "correct the call, or let `setup` create what it needs"
             )
         words = self.disagreement((self.of[order] or alone or [trial])[0], trial)
-        return words and f"the serial runs of {order_words(order)} disagree: {words}. {REMEDY}"
+        return words and f"the serial runs of {order_words(order)} disagree: {words}"
 
     def disagreement(self, before: Trial, now: Trial) -> str:
         """Return how two trials differ in their statuses or their numbers of rows, or ""."""

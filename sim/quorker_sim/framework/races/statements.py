@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
@@ -16,6 +16,7 @@ from quorker_sim.framework.races.plan import Origin, Spot
 
 ANY_CLIENT: Final = "the client"
 NO_DIGITS: Final = str.maketrans("", "", "0123456789")  # Drivers number their cursors and savepoints.
+LOOP_HOLDS_MAX: Final = 10
 VALUES: Final = ("true", "false", "null", "e")
 
 
@@ -46,6 +47,18 @@ def numbered(steps: Iterable[SqlStep]) -> Iterator[tuple[SqlStep, int]]:
     for step in steps:
         counts[step.spot] += 1
         yield step, counts[step.spot]
+
+
+def without_long_loops(steps: Sequence[SqlStep]) -> set[SqlStep]:
+    """Of a read that one line repeats often, keep the first, the second, the last and a few between
+    them. A trial for each repetition would take quadratic time."""
+    kept, loops = {*steps}, defaultdict[Origin, list[SqlStep]](list)
+    for step in (step for step in steps if not step.footprint.written):
+        loops[step.origin].append(step)
+    gaps = LOOP_HOLDS_MAX - 2
+    for later in (each[1:] for each in loops.values() if len(each) > LOOP_HOLDS_MAX):
+        kept -= {*later} - {later[at * (len(later) - 1) // gaps] for at in range(gaps + 1)}
+    return kept
 
 
 class StatementWatch:

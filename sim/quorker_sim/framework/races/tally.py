@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from collections import Counter
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from quorker_sim.framework.races.comparison import Differences
 from quorker_sim.framework.races.plan import Origin, Topic
+from quorker_sim.framework.summary import harmless
+from quorker_sim.stories.words import shortened
+
+NAMES_MAX: Final = 8
 
 
 class Line(NamedTuple):
@@ -30,9 +34,28 @@ class Finding(NamedTuple):
     story: list[Line]
 
 
+class Alone(NamedTuple):
+    """Describes what a call does when nothing else runs."""
+
+    call: str
+    requests: list[str]  # with their statuses
+    changes: list[str]  # the tables
+
+    def __str__(self) -> str:
+        requests = self.requests
+        if len(requests) > NAMES_MAX:  # The last status matters most.
+            requests = [shortened(requests[:-1], NAMES_MAX - 1), requests[-1]]
+        changes = shortened(self.changes, NAMES_MAX) or "nothing"
+        return harmless(
+            f"{self.call} alone: {', '.join(requests) or 'no HTTP request seen'}; changes {changes}"
+        )
+
+
 @dataclass(slots=True)
 class Tally:
+    alone: dict[str, Alone] = field(default_factory=dict[str, Alone])
     tried: list[Topic] = field(default_factory=list[Topic])
+    unfinished: list[Topic] = field(default_factory=list[Topic])  # tried, until the time ran out
     skipped: list[Topic] = field(default_factory=list[Topic])  # without a conflict, or without a commit
     findings: list[Finding] = field(default_factory=list[Finding])
     unrepeated: list[str] = field(default_factory=list[str])  # the suspects that a fresh start has cleared
@@ -44,6 +67,9 @@ class Tally:
     accepted: set[str] = field(default_factory=set[str])  # the entries of `accept` that have matched
     varying: set[str] = field(default_factory=set[str])  # the columns with ids, times and tokens
     with_background: set[str] = field(default_factory=set[str])  # the calls that commit after their answer
+    loops: set[str] = field(default_factory=set[str])  # the lines whose reads were not all held
+    servers: set[str] = field(default_factory=set[str])  # the hosts that run the first statement of a call
+    skipped_handlers: set[str] = field(default_factory=set[str])
     warnings: dict[str, str] = field(default_factory=dict[str, str])  # by their kind
 
     @property
@@ -51,7 +77,9 @@ class Tally:
         return len(self.tried) + len(self.skipped)
 
     def add(self, other: Tally) -> None:
+        self.alone |= other.alone
         self.tried += other.tried
+        self.unfinished += other.unfinished
         self.skipped += other.skipped
         self.findings += other.findings
         self.unrepeated += other.unrepeated
@@ -63,4 +91,7 @@ class Tally:
         self.accepted |= other.accepted
         self.varying |= other.varying
         self.with_background |= other.with_background
+        self.loops |= other.loops
+        self.servers |= other.servers
+        self.skipped_handlers |= other.skipped_handlers
         self.warnings |= other.warnings

@@ -13,6 +13,7 @@ import simpy
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.framework.on_programs import ProgramRun
+from quorker_sim.framework.programs.network.http_exchanges import Exchange
 from quorker_sim.framework.races.background import Background, Script
 from quorker_sim.framework.races.calls import Answer, perform
 from quorker_sim.framework.races.comparison import Change, changed_places
@@ -38,12 +39,22 @@ class FailsAlone(InvalidInput):
         self.calls = calls
 
 
+class ChangedByRestart(InvalidInput):
+    """Says that a call behaves differently after a restart, as when its login has ended."""
+
+
 @dataclass(slots=True, eq=False)
 class MadeCall:
     name: str
     began_ns: int
     ended_ns: int = 0
     answer: Answer = Answer("no answer")  # noqa: RUF009  # a tuple
+    exchanges: list[Exchange] = field(default_factory=list[Exchange])
+
+    @property
+    def last_status(self) -> int:
+        """Return the status of the last HTTP request, whatever the call has made of it, or 0."""
+        return self.exchanges[-1].status if self.exchanges else 0
 
     def covers(self, step: SqlStep) -> bool:
         """Return whether a step may be this call's own. A transaction can outlast the answer, as
@@ -73,6 +84,7 @@ class Habits:
     is_slow_to_start: bool = False  # whether statements still run after the setup
     tail_ns: Counter[str] = field(default_factory=Counter[str])  # how long a call may outlast its answer
     prompt: set[str] = field(default_factory=set[str])  # the calls whose work ends with their answer
+    survives_restarts: bool = True  # whether the calls still work after a crash
 
 
 class Trials:
@@ -86,6 +98,7 @@ class Trials:
         self._run, self._plan, self._cluster, self._env = run, plan, run.timeline.cluster, run.kernel
         self._background = Background(run, plan.settle_ns)
         self._arguments: tuple[object, ...] = ()
+        self._starts = Counter[str]()  # at the end of the setup
         self._trial = Trial()
         self._react: Callable[[SqlStep], None] | None = None
 
@@ -97,6 +110,7 @@ class Trials:
             raise InvalidInput("Races judges answers and rows, and not errors: leave strict_errors out")
         for bridge in bridges_of(deployment):
             bridge.has_delays = False
+        self._run.timeline.steps.cuts_power = False  # No trial restores a file, such as a signing key.
         yield self._env.timeout(START_NS)
         if self._plan.setup is not None:
             yield from self._set_up(self._plan.setup)
@@ -109,6 +123,7 @@ class Trials:
             yield from self._learn_habits()
         self.state.keep()
         self._background.supervise()
+        self._starts = self._background.starts()
         deployment.errors.expect_all()
 
     def _set_up(self, setup: Callable[[], object]) -> Script[None]:
@@ -145,16 +160,15 @@ class Trials:
         order: Topic,
         late_ns: int = 0,
         *,
-        slow: Collection[Spot] = (),
-        hold_ns: int = 0,
+        delay_ns: Callable[[Trial, SqlStep], int] = lambda _, __: 0,
         is_hurried: bool = False,
         restarts: Collection[str] = (),
     ) -> Script[Trial]:
         """Make the calls in turn. Each waits for the background work of the call before it, unless
-        it is hurried. The `slow` spots are held, although nothing runs meanwhile."""
+        it is hurried. `delay_ns` says how long to hold each step."""
 
         def slow_down(step: SqlStep) -> None:
-            if step.spot in slow:
+            if hold_ns := delay_ns(self._trial, step):
                 self._strike(FaultKind.HOLD, step, hold_ns)
 
         def script() -> Script[None]:
@@ -196,6 +210,10 @@ class Trials:
             if not self._trial.calls[-1].answer.has_failed:
                 return
 
+    def restarted(self) -> list[str]:
+        """Return the hosts that have started again since the setup."""
+        return [*(self._background.starts() - self._starts)]
+
     def restart(self) -> Script[None]:
         self.may_be_damaged = False
         return self._background.restart(self._background.starts())
@@ -222,7 +240,8 @@ class Trials:
         self._trial.calls.append(made)
 
         def script() -> Script[None]:
-            call = yield client.call(perform, self._plan.calls[name], self._arguments, timeout_ms=CALL_MS)
+            arguments = self._plan.calls[name], self._arguments, made.exchanges
+            call = yield client.call(perform, *arguments, timeout_ms=CALL_MS)
             made.answer, made.ended_ns = call.value if call.ok else made.answer, self._env.now
             yield self._env.timeout(self.habits.tail_ns[name])
 

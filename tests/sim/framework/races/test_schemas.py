@@ -117,3 +117,10 @@ def test_what_cannot_be_restored_is_named():
         found(refresh, sql=f"{POSTS}; CREATE MATERIALIZED VIEW copied AS TABLE post")
     with pytest.raises(InvalidInput, match="the trigger 'bump' would fire"):
         found(like, sql=f"{HIDDEN}; ALTER TABLE child ENABLE ALWAYS TRIGGER bump")
+
+
+def test_old_row_that_breaks_a_check_is_named_with_a_remedy_that_works():
+    sql = f"{POSTS}; ALTER TABLE post ADD CONSTRAINT liked CHECK (likes > 0) NOT VALID"
+    with pytest.raises(InvalidInput, match=r"breaks 'liked', which is NOT VALID\. Correct that row"):
+        found(like_safely, sql=sql)
+    assert not found(like_safely, sql=f"{sql}; UPDATE post SET likes = 1")

@@ -5,6 +5,7 @@ import os
 import shlex
 import subprocess
 import sys
+from contextvars import Context
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -14,6 +15,7 @@ from quorker_core.errors import InvalidInput
 from quorker_sim import Programs, Races, SimulationWarning, Violation
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.calls import perform
+from quorker_sim.framework.races.parallel import shares_of
 from quorker_sim.framework.races.saved import SavedRaces, read_saved
 from tests.sim.framework.races.direct import connect, like, like_safely, races_of, run
 from tests.support.postgres import needs_postgres
@@ -116,8 +118,38 @@ def test_report_replays_alone_and_its_rows_stay_text(tmp_path):
     report.save(file := tmp_path / "saved.toml")
     with pytest.raises(Violation, match="1 report, about append & append"):
         Races(races.programs, {"append": moved}).check_regression(file)
-    with pytest.warns(SimulationWarning, match="its replay tests nothing"):
+    with pytest.warns(SimulationWarning), pytest.raises(InvalidInput, match=r"tested nothing .*append alone"):
         Races(races.programs, {"append": lambda: run("SELECT 2")}).check_regression(file)
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_replay_only_warns_if_a_fix_has_ended_the_conflict(tmp_path):
+    def note():
+        run("INSERT INTO note DEFAULT VALUES")
+
+    SavedRaces((("like", "note"),)).write(file := tmp_path / "saved.toml")
+    with pytest.warns(SimulationWarning, match="its replay tests nothing"):
+        races_of(like, note).check_regression(file)
+
+
+@pytest.mark.slow
+@needs_postgres
+def test_time_ends_a_long_pair_and_keeps_its_report():
+    def long():
+        like()
+        run(*["UPDATE post SET id = 1"] * 12)
+
+    with pytest.warns(SimulationWarning, match="ended before the rest of long & long"):
+        search = races_of(long).search(time="1ms")
+    assert search.as_dict()["struck"] == {"hold": 10}
+    assert search.not_reached == [each.title for each in search.reports] == ["long & long"]
+
+
+def test_processes_get_all_pairs_before_any_interruption():
+    topics = Races(races_of(like).programs, dict.fromkeys("abcde", like)).plan.topics()
+    shared = [topic for share in shares_of(topics, 2) for topic in share]
+    assert (sorted(shared), [*map(len, shared)]) == (sorted(topics), [2] * 15 + [1] * 5)
 
 
 @pytest.mark.slow
@@ -138,6 +170,8 @@ def test_command_line(tmp_path):
     assert "--seeds does not apply to Races" in python(tmp_path, "quorker sim test likes.py --seeds 3").stderr
     found = python(tmp_path, "quorker sim test likes.py --jobs 2 --time 10m --output json")
     document = json.loads(found.stdout)
+    assert [each["changes"] for each in document["alone"]] == [["post"], ["post"]]
+    assert [found.stderr.count(f"{name} alone: ") for name in "ab"] == [1, 1]
     assert (found.returncode, document["tried"]) == (1, ["a & a", "b & b", "a & b"])
     assert [each["accept"] for each in document["reports"]] == [["a & a: post.likes", "a & b: post.likes"]]
     (tmp_path / "likes.py").write_text(FIXED)
@@ -188,4 +222,7 @@ def test_pytest_saves_the_reports_and_says_what_a_pass_has_tried(tmp_path):
     ],
 )
 def test_failed_call_shows_the_text_of_an_error_page(body, shown):
-    assert perform(lambda: SimpleNamespace(status_code=403, headers={}, text=body), ()).detail == shown
+    assert (
+        Context().run(perform, lambda: SimpleNamespace(status_code=403, headers={}, text=body), (), []).detail
+        == shown
+    )

@@ -334,3 +334,61 @@ def test_snapshot_that_is_older_than_the_first_conflict_is_tried():
             db.execute("UPDATE post SET likes = likes + 1")
 
     assert found(edit, bump, accept=["edit & edit: *"]) == {"bump & edit: SerializationFailure"}
+
+
+@pytest.mark.parametrize("is_early", [True, False])
+def test_job_before_its_commit_is_found_and_a_stored_duration_is_not(is_early):
+    def confirm(note):
+        time.sleep(0.025)
+        run(f"UPDATE note SET text = 'confirmed' WHERE id = {note}")
+
+    def order():
+        began = time.monotonic()
+        with connect(autocommit=not is_early) as db:
+            note = db.execute("INSERT INTO note (text) VALUES ('new') RETURNING id").fetchone()
+            threading.Thread(target=confirm, args=note).start()
+            db.execute("INSERT INTO took VALUES (%s)", [(time.monotonic() - began) // 0.025])
+
+    search = races_of(order, sql=f"{POSTS}; CREATE TABLE took (ticks int)").search()
+    assert [each.accept for each in search.reports] == [["order & order: note.text"]] * is_early
+    assert ("background | UPDATE note" in str(search)) == is_early
+    assert "took.ticks" in search.as_dict()["varying"]
+
+
+def test_hold_before_the_commit_is_confirmed_although_other_holds_do_not_repeat():
+    starts = []
+
+    def unlock_early():
+        with connect() as db:
+            db.execute("SELECT pg_advisory_lock(%s)", [random.getrandbits(30) if len(starts) == 1 else 0])
+            likes = [db.execute("SELECT likes FROM post").fetchone()[0] for _ in range(3)]
+            db.execute("UPDATE post SET likes = %s", [likes[0] + 1])
+            db.execute("SELECT pg_advisory_unlock_all()")
+
+    assert found(unlock_early, setup=lambda: starts.append(1)) == {"unlock_early & unlock_early: post.likes"}
+
+
+def test_one_race_and_one_interrupted_call_get_one_report_each():
+    def replace():
+        old = {table: run(f"SELECT id FROM {table}") for table in "ab"}
+        for table, number in old.items():
+            run(f"INSERT INTO {table} DEFAULT VALUES")
+            run(f"DELETE FROM {table} WHERE id = {number}")
+
+    sql = "".join(f"CREATE TABLE {each} (id serial); INSERT INTO {each} DEFAULT VALUES;" for each in "ab")
+    race, interruption = races_of(replace, sql=sql, crashes=True).search().reports
+    assert (race.title, interruption.title) == ("replace & replace", "replace interrupted")
+    assert "also replace interrupted: " in str(interruption)
+    assert not found(replace, sql=sql, crashes=True, accept=race.accept + interruption.accept)
+
+
+def test_longer_loop_of_reads_needs_no_more_trials():
+    def search(count):
+        def read():
+            run(*["TABLE post"] * count, "UPDATE post SET likes = likes + 1")
+
+        return races_of(read).check()
+
+    short, long = search(10), search(30)
+    assert short.trials == long.trials
+    assert ["loops of reads" in str(each) for each in (short, long)] == [False, True]

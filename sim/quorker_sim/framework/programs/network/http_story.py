@@ -11,11 +11,11 @@ import re
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
+from quorker_sim.framework.programs.network.http_exchanges import START, record_sent
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.stories.arrivals import LATE_NS
 from quorker_sim.stories.story import EventKind, StoryEvent
 
-START: Final = re.compile(rb"([A-Z]{3,20} [!-~]+) HTTP/1\.[01]\r\n|HTTP/1\.[01] (\d{3}[ -~]*)\r\n")
 LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d{1,18})", re.IGNORECASE)
 CHUNKED: Final = re.compile(rb"\r\ntransfer-encoding:[^\r]*chunked", re.IGNORECASE)
 CHUNK_SIZE: Final = re.compile(rb"(?:^|\r\n)[0-9a-fA-F]+\r\n(?:\r\n$)?|\r\n$")
@@ -91,6 +91,9 @@ _OVER_TLS: Final = WeakKeyDictionary[object, HttpStory]()
 
 def tell_plain_text(process: ProgramProcess, tls: Any, data: bytes) -> None:
     """Tell the HTTP that a program writes to a TLS object. Only a client knows its peer."""
+    if START.match(data):
+        binding = tls.get_channel_binding()  # Both ends of a connection have the same.
+        record_sent(data, binding, binding)
     story = process.site.trace.story
     if story is None or process.is_dead or not (tls in _OVER_TLS or START.match(data)):
         return

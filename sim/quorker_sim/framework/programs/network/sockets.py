@@ -306,6 +306,7 @@ class ProgramSocket(socket.socket):
         was_dead = self.process.is_dead
         if self.connection is not None:
             self.connection.note_line()
+            self.connection.note_http(part)
         sent = self._perform("send", EVENT_WRITE, lambda: self._established().send(part), flags)
         if self.process.is_dead and not was_dead:
             die()

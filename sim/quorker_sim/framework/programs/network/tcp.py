@@ -12,12 +12,14 @@ import math
 import os
 import socket
 import sys
+import weakref
 from collections.abc import Sequence
 from traceback import walk_stack
 from typing import Any, Final, TypeAlias
 from zlib import crc32
 
 from quorker_sim.cases.case import Fault, FaultKind, Step
+from quorker_sim.framework.programs.network.http_exchanges import record_sent
 from quorker_sim.framework.programs.network.http_story import HttpStory
 from quorker_sim.framework.programs.processes.process import ProgramProcess
 from quorker_sim.framework.programs.threading.switching import is_collecting
@@ -180,6 +182,11 @@ class Connection(Socket):
         message is sent by an event loop."""
         if self.other.process.wants_lines and not self._is_within_message:
             self.line = line_with_caller(walk_stack(sys._getframe()))  # pyright: ignore[reportPrivateUsage]
+
+    def note_http(self, data: bytes) -> None:
+        """Record a request or its status. Call this in the sender's own thread."""
+        if not (self._is_within_message or self.process.is_dead):
+            record_sent(data, weakref.ref(self), weakref.ref(self.other))
 
     def send(self, data: bytes) -> int:
         """Send a part of `data` and return its size, or raise `BlockingIOError`."""

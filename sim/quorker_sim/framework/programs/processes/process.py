@@ -253,8 +253,11 @@ class ProgramProcess(Process):
         return due.fault
 
     def crash_for(self, fault: Fault) -> None:
-        self.restart_seconds = max(self.restart_seconds or 0, fault.for_ns / SECOND)
-        in_loop(self.kill)
+        host = self.host
+        host.restart_seconds = max(
+            host.restart_seconds or 0, self.restart_seconds or 0, fault.for_ns / SECOND
+        )
+        in_loop(partial(host.kill, POWER_LOSS if self.steps.cuts_power else "is killed"))
 
     # ------------------------------------------------------------------ waiting
 

@@ -88,7 +88,11 @@ def test_requests_of_each_call_are_shown_before_the_pairs_and_in_the_result(sche
         "api alone: GET /api 401; changes post",
         "page alone: GET /page 302, GET /login 200; changes post",
     ]
-    assert capsys.readouterr().err.splitlines()[:2] == lines
+    printed = capsys.readouterr().err.splitlines()
+    assert [each for each in printed if " alone: " in each] == lines
+    assert any(
+        "GET /api" in each for each in printed[printed.index(lines[1]) :]
+    )  # the server's log of a pair
     assert all(each in str(search) for each in (*lines, "served by one process (web)"))
 
 

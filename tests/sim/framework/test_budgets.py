@@ -163,6 +163,14 @@ def test_process_that_dies_is_an_error_that_names_its_seed(checking):
     assert main(str(raised.value).split("`")[1].split()[1:]) == 0
 
 
+def test_command_saves_the_run_of_a_process_that_dies(checking, capsys):
+    checking("if is_child: os._exit(0)")
+    assert main(["sim", "test", FILE, "--seeds", "2", "--jobs", "2"]) == EXIT_REFUSED
+    assert "seed 1 ended with exit code 0" in capsys.readouterr().err
+    assert load("shrunk.toml").case.seed == 1
+    assert main(["sim", "replay", "shrunk.toml"]) == 0
+
+
 def test_error_of_another_process_is_raised_here(checking):
     with pytest.raises(SystemExit, match="misuse"):
         checking("if seed == 1: raise SystemExit('misuse')").search(2, jobs=2)

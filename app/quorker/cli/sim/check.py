@@ -28,15 +28,16 @@ from quorker.cli.sim.runs import (
 from quorker.cli.values import DurationOption, option
 from quorker.values.printable import printable
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.failures import shrink_and_save
+from quorker_sim.campaign.failures import CaseFailure, shrink_and_save
 from quorker_sim.campaign.processes import interrupts_wait
 from quorker_sim.campaign.shrink import describe
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
+from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import file_line
 from quorker_sim.framework.named_searches import searches_at
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
-from quorker_sim.framework.seed_runs import Budget, seed_range, stop_after
+from quorker_sim.framework.seed_runs import Budget, SeedDied, seed_range, stop_after
 from quorker_sim.framework.simulation import Simulation, search_within
 from quorker_sim.framework.simulation_run import (
     BEFORE_REQUESTS,
@@ -151,7 +152,7 @@ def _search(
 ) -> int:
     with interrupts_wait(once=True) as came:
         budget = replace(budget, is_stopped=lambda: bool(came))
-        found = search_within(tested, budget)
+        found = _search_or_save_death(tested, budget, shrinking.to)
         for warning in found.warnings:
             warn(warning)
         document = _document(found, warnings)
@@ -164,6 +165,17 @@ def _search(
             lines = f"interrupted: {found.evidence()}\nto continue, pass --first {next_first}"
             show({**document, "interrupted": True}, *lines.splitlines())
     return _judge_pass(found, document, show)
+
+
+def _search_or_save_death(tested: Simulation, budget: Budget, to: Path) -> Search:
+    """A run that has ended its process is saved as it is, because it could end this one too."""
+    try:
+        return search_within(tested, budget)
+    except SeedDied as death:
+        report = RunReport(tested.case(death.seed), "", Violation("exception", str(death)), 0, 0, 0)
+        if shrink_and_save(CaseFailure(report), to, 0)[1] is None:
+            print_note(f"written: {to} ({file_line(to)})")
+        raise
 
 
 def _shrunk(failure: SimulationRun, shrinking: _Shrinking, budget: Budget) -> SimulationRun:

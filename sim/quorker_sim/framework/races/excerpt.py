@@ -71,7 +71,8 @@ def _disturbance_words(kind: FaultKind, struck: SqlStep, names: Sequence[str]) -
     """Return the words for the story, and those for the heading."""
     if kind is FaultKind.HOLD:
         what = "commit" if struck.spot.step is Step.BEFORE_COMMIT else "statement"
-        return "is held", f"{names[1]} runs while {names[0]} is held before its {what} at {struck.line}"
+        other = names[1] if len(names) > 1 else "background work"
+        return "is held", f"{other} runs while {names[0]} is held before its {what} at {struck.line}"
     act = f"{struck.spot.host} {'crashes after' if kind is FaultKind.CRASH else 'loses the reply to'} the commit"
     return act, f"{act} at {struck.line}"
 

@@ -130,6 +130,10 @@ class Explorer:
             for order in orders:
                 yield from self._serial.repeat(order, 1)
                 disturbances += self._holds(*order)
+            if len(orders) == 1 and self._serial.has_background(topic[0]):
+                # A call also races with its own job, and the job of a second call may repair that.
+                commits = [each for each in disturbances if each.spot.step is Step.BEFORE_COMMIT]
+                disturbances += [each._replace(calls=topic[:1]) for each in commits]
         calls = (call for order in orders for trial in self._serial.of[order] for call in trial.calls)
         hold_ns = HOLD_MARGIN_NS + 2 * max((call.ended_ns - call.began_ns for call in calls), default=0)
         hold_ns += max(self._trials.habits.tail_ns[name] for name in topic)
@@ -211,7 +215,7 @@ class Explorer:
             self._warn(f"even when {name} runs alone, a program has the error {error}: correct that first")
 
     def _doubt_overlap(self, topic: Topic, trials: Iterable[Trial]) -> None:
-        for trial in trials:
+        for trial in (each for each in trials if len(each.calls) > 1):
             held, other = self._footprint(trial.calls[0].name), trial.calls[1]
             meanwhile = (step for step in trial.steps if other.began_ns < step.at_ns < trial.released_ns)
             if any(step.footprint.conflicts_with(held) for step in meanwhile):

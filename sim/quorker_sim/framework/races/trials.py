@@ -199,7 +199,7 @@ class Trials:
         first = self._call(calls[0])
         yield first | struck
         self._react = None
-        yield first & self._call(calls[1])
+        yield self._env.all_of([first, *map(self._call, calls[1:])])
         yield from self._wait_after(calls)
 
     def _interrupt(self, name: str) -> Script[None]:

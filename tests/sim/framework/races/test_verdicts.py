@@ -355,6 +355,21 @@ def test_job_before_its_commit_is_found_and_a_stored_duration_is_not(is_early):
     assert "took.ticks" in search.as_dict()["varying"]
 
 
+def test_early_job_is_found_although_the_job_of_a_second_call_repairs_its_result():
+    def copy():
+        time.sleep(0.025)
+        run("UPDATE listing SET likes = (SELECT likes FROM post)")
+
+    def publish():
+        with connect() as db:
+            db.execute("UPDATE post SET likes = likes + 1")
+            threading.Thread(target=copy).start()
+
+    [report] = races_of(publish, sql=f"{POSTS}; CREATE TABLE listing AS TABLE post").search().reports
+    assert report.accept == ["publish & publish: listing.likes"]
+    assert "background work runs while publish is held before its commit" in str(report)
+
+
 def test_hold_before_the_commit_is_confirmed_although_other_holds_do_not_repeat():
     starts = []
 

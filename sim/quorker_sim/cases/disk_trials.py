@@ -91,6 +91,7 @@ class Trial:
         self._op(K.SEND, 50, count=self._draw.between(8, 16))
         self._fault(F.CRASH, 0, 1_000, FOLLOWER)
         self._fault(F.SNAPSHOT, 950, 0, LEADER)
+        self._aftermath = 1_000
 
     def interrupted_snapshot(self) -> None:
         self._fall_behind()
@@ -113,10 +114,12 @@ class Trial:
         self._fault(F.DISK_SLOW, 0, 3_500, LEADER, self._draw.between(510, 700))
 
     def low_disk(self) -> None:
-        """Leave the only member room for its log, but not for new jobs."""
+        """Leave the only member room for its log, but not for new jobs. Its timers keep running."""
         self._set(voters=1)
         self._set_disk(segment_bytes=LARGE_SEGMENT)
         self._op(K.RECUR, -100, interval_ms=300)
+        for delay_ms in (1_300, 1_800):
+            self._op(K.ENQUEUE, -100, delay_ms=delay_ms)
         self._fault(F.FILE_FULL, 0, 2_000, LEADER, self._draw.below(8_000))
         self._aftermath = 1_500
 
@@ -159,12 +162,15 @@ class Trial:
         self._maybe_crash_leader(400)
 
     def unexpected_older_directory(self) -> None:
-        """Restore a copy without `--rejoin`. If the member has restarted since, its peers must
-        refuse it. Otherwise it must learn of the loss from a leader that stays."""
+        """Restore a copy without `--rejoin`. The member must learn of the loss from its leader."""
         self._fault(F.ROLL_BACK, 0, 700, FOLLOWER, UNNOTICED)
-        for restart in range(self._draw.choice((0, 0, 1, 2))):
-            self._fault(F.CRASH, 10 + 250 * restart, 60, FOLLOWER)
         self._aftermath = 1_000
+
+    def directory_of_an_earlier_start(self) -> None:
+        """Restore a copy from before a restart, which the other members must refuse."""
+        self.unexpected_older_directory()
+        for restart in range(self._draw.between(1, 2)):
+            self._fault(F.CRASH, 10 + 250 * restart, 60, FOLLOWER)
 
     def _maybe_crash_leader(self, at: int) -> None:
         if self._draw.below(2):
@@ -186,7 +192,7 @@ TROUBLES: Final = (
     Trial.low_disk, Trial.stalled_disk, Trial.unexpected_empty_directory, Trial.interrupted_snapshot,
     Trial.full_disk, Trial.damaged_file, Trial.refused_snapshot, Trial.empty_directory, Trial.failed_disk,
     Trial.unexpected_older_directory, Trial.slow_disk, Trial.interrupted_snapshot, Trial.diverged_member,
-    Trial.older_directory, Trial.low_leader, Trial.differing_replay,
+    Trial.older_directory, Trial.low_leader, Trial.differing_replay, Trial.directory_of_an_earlier_start,
 )  # fmt: skip
 
 

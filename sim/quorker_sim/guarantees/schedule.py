@@ -61,7 +61,7 @@ class Schedule:
                 yield from self._up_to(source, max(int(rounds * rates[source.name]), must_run))
             if rounds == ROUNDS:
                 for source in self.sources:
-                    yield from self._up_to(source, 1)
+                    yield from self._up_to(source, source.runs_min)
                 yield from self._until_at_stake(tested, UNTESTED_MS)
 
     def _until_at_stake(self, tested: Container[str], limit_ms: int) -> Iterator[Chunk]:

@@ -16,6 +16,7 @@ from enum import StrEnum
 from functools import cache, partial
 
 from quorker_sim.cases.case import Case, RunReport
+from quorker_sim.cases.disk_trials import TROUBLES
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.scenario import SHIPPED, SUFFIX, load, shipped
 from quorker_sim.guarantees.table import GUARANTEES, Guarantee
@@ -40,6 +41,7 @@ class Source:
     guarantees: Sequence[Guarantee]
     seeds: range | None = None
     bugs: Sequence[Mutant] = ()
+    runs_min: int = 1  # in a `verify` without a time limit
 
     def at_stake(self, report: RunReport) -> list[str]:
         """Return the guarantees that a run of this source could have broken. The situation alone
@@ -62,7 +64,10 @@ def source_named(name: str) -> Source:
         tested = [each for each in GUARANTEES.values() if any(map(each.has_bug, bugs))]
         return Source(name, SourceKind.CASE, bugs[0].case, tested, bugs=bugs)
     tested = [each for each in GUARANTEES.values() if name in each.profiles]
-    return Source(name, SourceKind.PROFILE, partial(expand, profile=PROFILES[name]), tested)
+    runs_min = 2 * len(TROUBLES) if PROFILES[name].disk_trials else 1
+    return Source(
+        name, SourceKind.PROFILE, partial(expand, profile=PROFILES[name]), tested, runs_min=runs_min
+    )
 
 
 def first_source(guarantee: Guarantee) -> Source:

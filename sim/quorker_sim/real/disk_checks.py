@@ -86,6 +86,7 @@ class DiskChecks:
         if raft.rejoining is not None and applied > 1 and not (harm.damage or harm.is_replaced):
             raise Violation("intact disks are read", f"{name} gives up its vote, although its disk is intact")
         if node.config.rejoin:
+            harm.must_rejoin = False
             if raft.rejoining is None:
                 raise Violation("no say", f"{name} starts with --rejoin, and keeps its vote")
             members, processes = self.deployment.members, self.deployment.processes
@@ -144,9 +145,7 @@ class MemberWatch:
 
     def _check_promise(self, message: Message) -> None:
         disk, harm = self.node.disk, self.process.computer.harm
-        if disk.hard_state.forgotten:
-            harm.must_rejoin = False  # From now on, the disk knows it.
-        if (harm.must_rejoin or disk.hard_state.forgotten) and has_a_say(message):
+        if harm.must_rejoin or (disk.hard_state.forgotten and has_a_say(message)):
             raise Violation("no say", f"{self._name} has lost data, and sends {message_words(message)}")
         match message:
             case AppendResponse(rejected=False):

@@ -25,7 +25,7 @@ DIVISORS: Final = (
     (snapshot_receiver, "WAITING_BYTES_MAX", 4_096),
     (snapshots, "WRITE_BYTES", 512),
     (snapshot_sender, "TRANSFER_SECONDS", 20),
-    (disk_thread, "COPY_WRITTEN_MS", 20),
+    (disk_thread, "COPY_WRITTEN_MS", 10),
     (log_writer, "SLOW_WRITE_MS", 5),
     (disk_trouble, "SLOW_DISK_MS", 5),
 )

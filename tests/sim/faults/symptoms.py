@@ -15,6 +15,7 @@ from itertools import permutations
 from quorker_sim import Host, Hosts, Programs
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.framework.programs.processes.process import here
+from quorker_sim.real.devices import Harm
 from quorker_sim.world.kernel import MS
 
 TICK_MS, LATENCY_MS, LATE_MS = 10, 12, 25
@@ -184,7 +185,7 @@ def sample_real_stack(seen, cluster):
         states["campaigns", who] = node is not None and "candidate" in node.replica.raft.role.value
         is_full = process.files.capacity != UNLIMITED
         states["disk", who] = computer.is_disk_stalled or computer.disk_slowness > 1 or is_full
-        seen.note_change("damage", who, now, computer.harm.damage or computer.harm.diverged_at)
+        seen.note_change("damage", who, now, computer.harm != Harm())
         seen.note_clocks(who, now, computer.clock.monotonic_ms(ns), computer.clock.wall_ms(ns))
         seen.note_change(
             "snapshot", who, now, [path for path in process.files.image() if path.endswith(".snap")]

@@ -2,10 +2,13 @@
 
 import pytest
 
+from quorker_core.jobs import maintenance
 from quorker_sim import run
 from quorker_sim.cases.coverage import NOTED, never_seen
-from quorker_sim.cases.disk_trials import TROUBLES
+from quorker_sim.cases.disk_trials import TROUBLES, Trial, trial
 from quorker_sim.cases.expansion import DISKS, expand
+from quorker_sim.guarantees.schedule import Schedule
+from quorker_sim.guarantees.table import GUARANTEES, selected
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.runs.cluster import run_case
@@ -19,6 +22,17 @@ def test_one_round_of_trials_reaches_every_situation_and_breaks_nothing():
     seen = {what for each in reports for what in each.sometimes}
     assert never_seen([DISKS.name], seen) == {}
     assert seen <= NOTED
+
+
+def test_default_verify_has_every_trouble():
+    chunks = Schedule(selected([]), 0).chunks(GUARANTEES, is_endless=False)
+    assert sum(each.count for each in chunks if each.profile == DISKS.name) >= len(TROUBLES)
+
+
+def test_leader_that_fires_schedules_on_a_full_disk_is_rejected(monkeypatch):
+    due = maintenance.due_commands
+    monkeypatch.setattr(maintenance, "due_commands", lambda *arguments, has_space: due(*arguments))
+    assert run_case(trial(0, Trial.low_disk)).violation.oracle == "a full leader makes no jobs"
 
 
 @pytest.mark.parametrize(

@@ -136,3 +136,10 @@ def test_option_sets_the_time_for_shrinking(run):
     assert code == 1
     assert "1 of Asks" in printed
     assert "Shrinking was stopped" not in printed
+
+
+def test_short_passes_share_a_note_and_raise_no_warning(run):
+    tests = "".join(f"def test_{number}(): asking().check(2)\n" for number in range(4))
+    code, printed = run("pytest -W error::quorker_sim.SimulationWarning", tests)
+    assert (code, printed.count("is short")) == (0, 1), printed
+    assert "test_0 and 3 more (see -v): this search is short" in printed

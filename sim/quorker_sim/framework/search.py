@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -22,6 +23,7 @@ from quorker_sim.world.warning import warn
 PROGRESS_SECONDS: Final = 10  # between two lines about a long search
 FRUITLESS_BY_CHANCE: Final = 3  # Faults alone can spoil this many runs of a very short search.
 SEEDS: Final = 100
+SEEDS_MIN: Final = 20  # A pass of fewer seeds says that it is short.
 CHEAP_SEEDS: Final = 1_000  # on the command line, for state machines and `Hosts`
 REPEATED_FIRST, REPEATED_EVERY = 3, 10  # which of the runs that pass a search repeats
 SAMPLED, SAMPLED_EVERY = (0, 2), 40  # the same if determinism is not required; run 10 is the next
@@ -99,6 +101,8 @@ class Search:
     """The number of jobs by their last state, such as "succeeded" or "failed"."""
     runs_without_success: int = 0
     """The number of runs in which no call succeeded outside of `setup` and `check`."""
+    notes: list[str] = field(default_factory=list[str], repr=False)
+    """What a pass has left untested, such as a hint that it had fewer than 20 seeds."""
 
     def add(self, result: Result) -> None:
         case = result.report.case
@@ -116,6 +120,12 @@ class Search:
             self._show_progress(case.seed)
         else:
             self.failure, result.failure.search_number = result.failure, self._number
+
+    def conclude(self, blind_spots: Sequence[str]) -> None:
+        # These are no warnings, because a test may be short on purpose, and fail on any warning.
+        if self.failure is None:
+            short = f"this search is short, and may miss common bugs: run at least {SEEDS_MIN} seeds"
+            self.notes = [short, *blind_spots] if self.runs < SEEDS_MIN else [*blind_spots]
 
     def should_repeat(self, number: int) -> bool:
         """Return whether to repeat the run with this number, from 0, even if it passes."""
@@ -195,7 +205,7 @@ class Search:
             f"sometimes, {name}: in {runs} of {self.runs} runs" for name, runs in self.sometimes.items()
         ]
         lines += [f"in {runs} runs, {remark}" for remark, runs in sorted(self._remarks.items())]
-        return "\n".join(map(harmless, lines))
+        return "\n".join(map(harmless, lines + self.notes))
 
     def require_situations(self) -> None:
         for problem in self._unreached():

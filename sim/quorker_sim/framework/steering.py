@@ -84,7 +84,7 @@ class Steering:
     searches: int = 0  # how many the current test has begun
     was_used: bool = False  # whether a search of the current test has taken the replay, or else the limits
     raised: SimulationRun | RacesFailure | None = None  # the last failure that the current test has raised
-    passes: list[str] = field(default_factory=list[str])  # what the `Races` of the current test have tried
+    passes: list[str] = field(default_factory=list[str])  # what pytest prints if the current test passes
 
     def set_options(
         self,

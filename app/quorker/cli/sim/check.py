@@ -219,6 +219,7 @@ def _document(found: Search, warnings: list[str]) -> dict[str, object]:
         "server_errors": dict(found.server_errors),
         "jobs": dict(found.jobs),
         "runs_without_success": found.runs_without_success,
+        "notes": found.notes,
         "warnings": warnings,
         "interrupted": False,
     }

@@ -157,7 +157,8 @@ def test_only_half_of_the_seeds_draw_the_faults_that_keep_calls_from_completing(
         return {fault.kind for case in map(Simulation(subject, Calls).case, seeds) for fault in case.plan}
 
     kinds = {"client-cancel", "client-isolate", "silent-crash"}
-    assert sum(bool(kinds & kinds_of(range(first, 200, 20))) for first in range(20)) <= 10
+    for firsts in (range(0, 5_000, 1_000), range(20, 120, 20)):
+        assert sum(bool(kinds & kinds_of(first + place for first in firsts)) for place in range(20)) <= 10
     assert kinds <= kinds_of(range(0, 120, 2)) & kinds_of(range(1, 120, 2))
 
 

@@ -10,6 +10,8 @@ import redis
 
 from quorker import App
 from quorker_sim import Postgres, Programs, Redis, Simulation, SimulationWarning, Workload
+from quorker_sim.framework.programs.faults.fault_drawing import DRAWN, LIKELY
+from quorker_sim.framework.steering import STEERING
 from quorker_sim.world.kernel import MS
 from tests.support.postgres import needs_postgres
 
@@ -52,16 +54,51 @@ class Calls(Workload):
 def test_search_begins_gently_and_keeps_harsh_seeds(first, app, duration):
     simulation = Simulation(Programs({"web": echo}, app=app), Calls(chat), duration=duration)
     cases = [simulation.case(first + number) for number in range(100)]
-    assert [len(case.plan) for case in cases[:4]] == [0, 1, 1, 1]
+    assert [len(case.plan) for case in cases[:3]] == [0, 1, 1]
+    for case, kind in zip(cases[3:5], ["hold", "crash"], strict=True):
+        assert sum(fault.kind == kind for fault in case.plan) >= 5
     assert [len(case.custom) for case in cases[:4]] == [10, 20, 20, 20]
-    for case in cases[:4]:
+    for case in cases[:3]:
         assert (case.clocks, case.traps) == ((), ())
         assert any(later.at_ns - each.at_ns < MS for each, later in pairwise(case.custom))
-    assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 25
+    assert sum(len({fault.kind for fault in case.plan}) > 2 for case in cases) >= 50
+
+
+def test_long_search_draws_rare_faults_almost_as_often_as_harsh_seeds_alone(monkeypatch):
+    simulation = Simulation(Programs({"web": echo}), Calls(chat, requests=2))
+
+    def rare_faults():
+        plans = (simulation.case(seed).plan for seed in range(300))
+        return sum(fault.kind in DRAWN and fault.kind not in LIKELY for plan in plans for fault in plan)
+
+    drawn = rare_faults()
+    monkeypatch.setattr(Programs, "is_gentle", lambda *_: False)
+    assert drawn > 0.85 * rare_faults()
+
+
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize("seeds", [19, 20])
+def test_short_pass_says_so_without_a_warning(seeds):
+    search = Simulation(Programs({"web": echo}), Calls(int, requests=2), faults=[]).search(seeds)
+    assert ("run at least 20 seeds" in search.evidence()) == (seeds < 20)
+    assert STEERING.passes == search.notes
+
+
+@pytest.mark.filterwarnings("ignore::quorker_sim.SimulationWarning")
+@pytest.mark.parametrize("faults", [[], ["hold"], None])
+@pytest.mark.parametrize("host", [echo, Redis()])
+def test_pass_without_faults_beside_a_service_names_hold(host, faults):
+    search = Simulation(Programs({"web": host}), Calls(int, requests=1), faults=faults).search(1)
+    assert ('faults=["hold"]' in search.evidence()) == (faults == [] and host is not echo)
+
+
+def test_failure_has_no_note():
+    search = Simulation(Programs({"web": echo}), Calls({}.popitem)).search(1)
+    assert (bool(search.failure), search.notes) == (True, [])
 
 
 @pytest.mark.parametrize("requests", [1, 3, 6])
-@pytest.mark.parametrize("first", [0, 20, 7_000])
+@pytest.mark.parametrize("first", [0, 1_000, 7_000])
 def test_second_seed_has_a_fault_that_strikes_any_program(first, requests):
     simulation = Simulation(Programs({"web": echo}), Calls(int, requests=requests))
     search = simulation.search([first, first + 1])
@@ -127,7 +164,7 @@ def refuse():
 def test_warning_of_an_error_without_a_fault_leads_to_its_story(call):
     workload = Calls(*call, requests=4)
     with pytest.warns(SimulationWarning) as seen:
-        assert not Simulation(Programs({"web": echo}), workload).search(range(40, 42)).failure
+        assert not Simulation(Programs({"web": echo}), workload).search(range(2_000, 2_002)).failure
     seed = int(re.match(r"in seed (\d+), .* pass strict_errors=True", str(seen[0].message))[1])
     smallest = (
         Simulation(Programs({"web": echo}, strict_errors=True), workload).search([seed]).failure.shrink()

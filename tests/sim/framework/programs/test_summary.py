@@ -69,6 +69,7 @@ def test_troubles_after_a_fault_are_counted_without_a_warning():
         "excused errors: 2 FileNotFoundError here",
         "unknown calls: 2 (ConnectionRefusedError here), 2 (the time ran out)",
         "HTTP server errors: 2 status 500 from web",
+        "this search is short, and may miss common bugs: run at least 20 seeds",
     ]
 
 
@@ -144,7 +145,7 @@ def test_text_of_a_program_cannot_steer_the_terminal():
         raise type("Odd\x1b[2J\nforged\u202e", (Exception,), {})
 
     search = search_of((fail,))
-    for text in (search.evidence().splitlines()[-1], search.warnings[0]):
+    for text in (search.evidence().splitlines()[-2], search.warnings[0]):
         assert r"Odd\x1b[2J\nforged\u202e" in text
 
 

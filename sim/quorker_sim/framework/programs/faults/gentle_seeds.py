@@ -6,7 +6,8 @@ story is long. So a gentle seed has all requests of its workloads, in bursts, on
 data centre. It has no fault, one fault, or faults of one kind and perhaps wrong clocks.
 
 A seed alone must decide its case, whichever search runs it. The order therefore repeats, and a
-search from any multiple of 20 begins gently.
+search from any multiple of 1,000 begins gently. After the opening, most seeds are harsh, because
+only they draw the rare kinds of fault.
 """
 
 from __future__ import annotations
@@ -46,7 +47,6 @@ BURSTS: Final = (2, 3, 2, 3, 2, 3, None, 1, 2, None)
 
 class Mix(Enum):
     NO_FAULT = auto()
-    ONE_HOLD = auto()
     ONE_CRASH = auto()
     ONE_FAULT = auto()  # It waits for no step, so it strikes even a program that does little.
     SILENCE = auto()  # one silent crash, which leaves half-open connections
@@ -58,18 +58,29 @@ class Mix(Enum):
 
 
 M = Mix
-ORDER: Final = (
-    M.NO_FAULT,     M.ONE_FAULT, M.ONE_CRASH, M.ONE_HOLD,
+OPENING: Final = (
+    M.NO_FAULT,     M.ONE_FAULT, M.ONE_CRASH, M.HOLDS,
     M.LOST_REPLIES, M.HOLDS,     M.CANCELS,   M.HARSH,
     M.CRASHES,      M.HOLDS,     M.HARSH,     M.HARSH,
     M.CANCELS,      M.SILENCE,   M.HARSH,     M.CANCELS,
     M.HARSH,        M.HARSH,     M.HARSH,     M.HARSH,
 )  # fmt: skip
-"""A harsh seed draws its faults by its column: the last two also disturb the clients."""
+LATER: Final = (
+    M.HARSH,        M.ONE_FAULT,    M.HARSH,   M.HARSH,
+    M.HARSH,        M.HOLDS,        M.CANCELS, M.HARSH,
+    M.HARSH,        M.HOLDS,        M.HARSH,   M.HARSH,
+    M.HARSH,        M.LOST_REPLIES, M.HARSH,   M.HARSH,
+    M.HARSH,        M.HARSH,        M.HARSH,   M.HARSH,
+)  # fmt: skip
+"""A harsh seed draws its faults by its column. The last two also disturb the clients. The second
+only holds messages, so a gentle seed in that column displaces no rare fault."""
+OPENING_EVERY: Final = 1_000
+FAST_EVERY: Final = 20  # With `faults=[]`, these seeds get the network and the bursts of a gentle seed.
 
 
 def mix_of(seed: int) -> Mix:
-    return ORDER[seed % len(ORDER)]
+    place = seed % OPENING_EVERY
+    return OPENING[place] if place < len(OPENING) else LATER[place % len(LATER)]
 
 
 def without_faults(case: Case) -> Case:
@@ -92,7 +103,7 @@ def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) 
     clocks = case.clocks
     case, has_database = without_faults(case), Step.BEFORE_STATEMENT in steps
     match mix := mix_of(case.seed):
-        case M.ONE_HOLD | M.HOLDS:
+        case M.HOLDS:
             case = with_holds(case, LONG_HOLD_NS)
             case = with_late_commits(case) if has_database else case
         case M.ONE_CRASH:
@@ -108,6 +119,6 @@ def with_gentle_faults(case: Case, faults: FaultDrawing, steps: Sequence[Step]) 
             case = with_followers(replace(case, plan=by_time(draw_cancels(case))))
         case _:
             pass
-    if mix in (M.ONE_HOLD, M.ONE_CRASH, M.ONE_FAULT, M.SILENCE):
+    if mix in (M.ONE_CRASH, M.ONE_FAULT, M.SILENCE):
         return replace(case, plan=tuple(Stream(case.seed, "one fault").sample(case.plan, 1)))
     return case if mix is M.NO_FAULT else replace(case, clocks=clocks)

@@ -35,7 +35,7 @@ START_MS: Final = 1_000  # By then, the cluster works. The times below count fro
 def lock_lines(seed: int) -> Case:
     """Return a run without faults, in which locks pass between all kinds of holders."""
     draw = Stream(seed, "lock lines")
-    actions = ("lock-line", "lock", "storage-lock", "brief-locks")
+    actions = ("lock-line", "lock", "eventful-lock", "storage-lock", "brief-locks")
     return _case(seed, 1_000, [*_uses(draw, 1, actions), *_uses(draw, 2, actions)])
 
 
@@ -60,6 +60,22 @@ def short_outage(seed: int) -> Case:
     cut = _fault(lease_ms // 3 - 100, F.CLIENT_ISOLATE, draw.between(450, 600))
     leases = {"ttl_ms": lease_ms, "invisibility_ms": lease_ms, "endless_ppm": MILLION}
     return _case(seed, lease_ms, ops, [cut], clients=1, **leases)
+
+
+def lapsed_leases(seed: int) -> Case:
+    """Return a run in which holders pass their local deadlines, but their session survives."""
+    draw = Stream(seed, "lapsed leases")
+    actions = ("session-lock", "session-lock", "storage-lock", "renewed-fetch", "eventful-fetch", "work")
+    plan = [_fault(150, F.CRASH, draw.between(850, 1_000))]
+    return _case(seed, 2_200, _uses(draw, 1, actions), plan, clients=1, endless_ppm=MILLION)
+
+
+def healthy_worker(seed: int) -> Case:
+    """Return a run without faults, in which a worker prefetches jobs, loses some and shuts down."""
+    draw = Stream(seed, "healthy worker")
+    ops = _uses(draw, 1, ("prefetch", "prefetch"))
+    ops += [_op(draw.between(650, 700), K.USE, action="revoke"), _op(draw.between(1_100, 1_200), K.CLOSE)]
+    return _case(seed, 1_800, ops, clients=1, slots=1, grace_ms=300)
 
 
 def late_messages(seed: int) -> Case:

@@ -12,7 +12,7 @@ CALL_SECONDS: Final = 4.0  # the timeout of calls on the real stack, in a case w
 BRIEF_HOLDS_MS: Final = 50  # how long the actions `brief-locks` and `brief-fetches` begin new calls
 FETCH_EVENTS: Final = (
     "entered late", "taken back", "kept by a refused commit", "cleaned up after a cancel", "acknowledged in doubt",
-    "requeued in doubt",
+    "requeued in doubt", "left with an error", "acknowledged too late",
 )  # fmt: skip
 """The `draw` of the action `eventful-fetch` chooses one of these."""
 

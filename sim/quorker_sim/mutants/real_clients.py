@@ -10,7 +10,15 @@ from quorker_core.jobs.locks import handlers
 from quorker_core.member.member import Member
 from quorker_sim.cases import client_trials as trials
 from quorker_sim.mutants.mutant import Argument, Original, after, always, around, bug, instead, keeping
-from quorker_sim.mutants.real_stack import CLIENT, LATE_HOLDER, RENEWAL, SESSION, STALE, TRANSACTION
+from quorker_sim.mutants.real_stack import (
+    CLIENT,
+    LATE_HOLDER,
+    LEFT_BEHIND,
+    RENEWAL,
+    SESSION,
+    STALE,
+    TRANSACTION,
+)
 
 KEPT_FETCH: Final = ("renewals keep a fetch",)
 
@@ -50,6 +58,10 @@ REAL_CLIENTS: Final = (
         instead(RENEWAL, "RETRY_MS", 10_000), oracles=KEPT_FETCH, case=trials.short_outage),
     bug("real-acknowledgement-counts-as-a-loss", "A fetch counts as lost while its acknowledgement has no reply.",
         after(f"{RENEWAL}.Settlement", "begin_attempt", _forget_attempt), oracles=KEPT_FETCH, case=trials.healthy_fetches),
+    bug("real-lost-lock-is-not-released", "A lock that is lost by its local deadline stays with a session that survives.",
+        instead("quorker.client.lock_requests", "submit_release", always(None)), oracles=LEFT_BEHIND, case=trials.lapsed_leases),
+    bug("real-prefetched-jobs-wait-for-ever", "Prefetched jobs stay with their worker behind a long job.",
+        instead("quorker.worker.backlog", "HOLD_SECONDS", 60), oracles=("workers keep their bounds",), case=trials.healthy_worker),
     bug("real-late-message-costs-a-grant", "Grants are not repeated after a late message has moved their session.",
         instead(Member, "_repeat_notices", always(None)), oracles=("liveness",), case=trials.late_messages),
     bug("real-worker-keeps-returned-jobs", "Jobs that return from a run to the backlog also stay in the run.",

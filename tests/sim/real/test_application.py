@@ -20,7 +20,7 @@ from quorker_sim.cases.case import (
     OpKind,
     by_time,
 )
-from quorker_sim.cases.client_trials import ended_sessions, short_outage
+from quorker_sim.cases.client_trials import ended_sessions, lock_lines, short_outage
 from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND
 from quorker_sim.cases.limits import check_case
@@ -75,7 +75,11 @@ def test_seeds_generate_every_option_of_tasks_and_calls():
 
 def test_seeds_generate_every_client_action_membership_change_and_upgrade():
     cases = [make(seed, PRODUCT) for seed in range(60) for make in (expand, expand_plain)]
-    cases += [expand(seed, LEASES) for seed in range(ROUND)] + [ended_sessions(0), short_outage(0)]
+    cases += [expand(seed, LEASES) for seed in range(ROUND)] + [
+        lock_lines(0),
+        ended_sessions(0),
+        short_outage(0),
+    ]
     assert {op.action for case in cases for op in case.ops} == {*ACTIONS} - {"fill"}
     assert {op.kind for case in cases for op in case.ops} >= {OpKind.ADD_MEMBER, OpKind.REMOVE, OpKind.SWAP}
     assert {fault.kind for case in cases for fault in case.plan} >= {FaultKind.UPGRADE, FaultKind.DISK_STALL}

@@ -39,7 +39,7 @@ from quorker_sim.real.application.calls import (
 from quorker_sim.real.application.connections import recall_slowly
 from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
-from quorker_sim.real.application.locks import LOCKS, LockUser
+from quorker_sim.real.application.locks import LOCKS, LockUser, hold_eventful_lock
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import (
     FETCH_QUEUE,
@@ -266,6 +266,10 @@ class Actions:
                 user = LockUser(self._program, Stream(self._draw.below(1 << 32), "lock"), self._name)
                 nursery.start_soon(_ignoring_errors, partial(user.hold_in_line, has_ttl=has_ttl))
                 await trio.sleep(0.005)
+
+    async def eventful_lock(self) -> None:
+        with self._program.holder.asking(self._name):
+            await hold_eventful_lock(self._program, self._name)
 
     async def storage_lock(self) -> None:
         await hold_storage_lock(self._program, self._draw)

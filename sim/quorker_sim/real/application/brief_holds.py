@@ -16,10 +16,12 @@ import trio
 from quorker_sim.cases.lease_situations import BRIEF_HOLDS_MS
 from quorker_sim.real.application.program import Program, Work
 from quorker_sim.real.application.storage_api import offer_job, settle_fetch
+from quorker_sim.real.application.timeline import AS_ASKED, require
 from quorker_sim.world.randomness import Stream
 from quorker_transport.hangfire_api.storage import StorageConnection
 
 LONG_TTL_SECONDS: Final = 300  # Such a lock does not expire during a run.
+CANCEL_SECONDS: Final = 2.1  # A cancelled call waits a second for each of at most two answers.
 
 
 async def _repeat(program: Program, what: str, hold: Work, draw: Stream) -> None:
@@ -29,6 +31,8 @@ async def _repeat(program: Program, what: str, hold: Work, draw: Stream) -> None
         with trio.move_on_after(patience) as call:
             await hold()
         if call.cancelled_caught:
+            late = trio.current_time() - max(call.deadline, program.process.resumed_at)
+            require(late <= CANCEL_SECONDS, AS_ASKED, f"a call for {what} ends {late:.1f} s after its cancel")
             program.tell(f"has cancelled its call for {what} after {patience} s")
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from concurrent.futures import Future
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, cast
 
@@ -13,11 +12,11 @@ from quorker.client.gateway import Gateway, wait_for
 from quorker.client.operations import _answer_blocking  # pyright: ignore[reportPrivateUsage]
 from quorker.errors import LockLost, LockTimeout
 from quorker.locks import HeldLock, Lock
-from quorker_core.errors import OperationError
-from quorker_sim.oracles.checks import Violation
+from quorker_core.errors import InvalidInput, OperationError
+from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_sim.real.application.calls import written
-from quorker_sim.real.application.program import Program
-from quorker_sim.real.application.timeline import AS_ASKED, require
+from quorker_sim.real.application.program import Planned, Program
+from quorker_sim.real.application.timeline import AS_ASKED, must_raise, require
 from quorker_sim.real.threads import call_in_loop, run_in_thread
 from quorker_sim.world.randomness import Stream
 
@@ -32,6 +31,27 @@ def answer_in_thread(request: Any, gateway: Gateway) -> Any:
     if isinstance(request, Future):
         return call_in_loop(partial(wait_for, cast("Future[object]", request)))
     return _answer_blocking(request, gateway)
+
+
+async def hold_eventful_lock(program: Program, name: str) -> None:
+    """Use one lock object for two blocks. The first raises, and the second loses its lock by a
+    command, which only the release can notice."""
+    lock, intents = program.app.lock(name, timeout=1), program.ledger.intents
+    with must_raise(Planned, f"the failing block of the lock {name}"):
+        async with lock:
+            with must_raise(InvalidInput, f"a second block of the lock {name}"):
+                await _pass_through(lock)
+            with must_raise(LockTimeout, f"a rival for the lock {name}", when=intents.is_quiet):
+                await _pass_through(program.app.lock(name, timeout=0))
+            raise Planned(name)
+    with must_raise(LockLost, f"the block of the lost lock {name}", when=intents.is_quiet):
+        async with lock as held:
+            await program.connection.submit(ReleaseLock(name, held.fence))
+
+
+async def _pass_through(lock: Lock) -> None:
+    async with lock:
+        pass
 
 
 class LockUser:
@@ -114,12 +134,12 @@ class LockUser:
             if not held.is_lost:
                 held.check()
                 self._check_options(held)
+        require(held.is_lost or not self._losses, AS_ASKED, f"{held} was lost, and counts as held again")
         if held.is_lost:
             await trio.sleep(NOTICE_SECONDS)
             self._require_without_faults(len(self._losses) == 1, f"is lost, and on_lost got {self._losses}")
-            with suppress(LockLost):
+            with must_raise(LockLost, f"the check of {held}"):
                 held.check()
-                raise Violation(AS_ASKED, f"{held} passes its check")
         return held.is_lost
 
     def _check_options(self, held: HeldLock) -> None:

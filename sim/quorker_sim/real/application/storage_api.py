@@ -18,8 +18,8 @@ from quorker_core.errors import Rejected
 from quorker_core.jobs.commands.catalogue import RequeueFetched
 from quorker_sim.cases.case import JobsKnobs
 from quorker_sim.cases.lease_situations import FETCH_EVENTS
-from quorker_sim.real.application.program import Program
-from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, require
+from quorker_sim.real.application.program import Planned, Program
+from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, must_raise, require
 from quorker_sim.real.leases import Holder
 from quorker_sim.stories.ledger import fetch_of
 from quorker_sim.world.randomness import Stream
@@ -263,8 +263,26 @@ async def _hold_through(event: str, program: Program, draw: Stream) -> None:
         if event == "entered late":
             await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000 * draw.choice((0.5, 0.9, 1.2)))
         with suppress(LeaseLost):
-            hold = _settle_in_doubt if event.endswith("in doubt") else _renew_through
-            await hold(event, program, fetched, lease_ms)
+            await _BLOCKS.get(event, _renew_through)(event, program, fetched, lease_ms)
+
+
+async def _fail(event: str, _program: Program, fetched: LeasedJob, _lease_ms: int) -> None:
+    with must_raise(Planned, f"the failing block of {fetch_of(fetched.job_id)}"):
+        async with fetched.renewing():
+            raise Planned(event)
+
+
+async def _lose(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
+    """Take the job back. Its holder notices that by its next renewal or acknowledgement, and
+    despite faults by its local deadline."""
+    what, intents = fetch_of(fetched.job_id), program.ledger.intents
+    with must_raise(LeaseLost, f"the block of {what}, which is lost,"):
+        async with fetched.renewing() as lease:
+            await program.connection.submit(RequeueFetched(fetched.token))
+            if event == "taken back" and lease_ms <= LONGEST_FETCH_MS:
+                await trio.sleep(lease_ms / 1000 * (0.6 if intents.is_quiet and intents.is_fast else 1))
+                require(lease.is_lost, AS_ASKED, f"{what} is lost unnoticed")
+            require(not await fetched.remove_from_queue(), AS_ASKED, f"{what} is lost and acknowledged")
 
 
 async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
@@ -275,6 +293,9 @@ async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lea
         with trio.move_on_after(0):
             await settle()
         was_lost = lease.is_lost
+        with must_raise(LeaseLost, f"a new block of {fetched.job_id}", when=program.ledger.intents.is_quiet):
+            async with fetched.renewing():
+                pass
         await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000)
         answers = was_lost or lease.is_lost, await settle(), await settle()
         if answers != (False, True, False):
@@ -282,17 +303,20 @@ async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lea
             program.holder.on_fetch_lost(problem, lease_ms)
 
 
+_BLOCKS: Final[dict[str, Callable[[str, Program, LeasedJob, int], Awaitable[None]]]] = {
+    "left with an error": _fail,
+    "taken back": _lose,
+    "acknowledged too late": _lose,
+    "acknowledged in doubt": _settle_in_doubt,
+    "requeued in doubt": _settle_in_doubt,
+}
+
+
 async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
     what, work, holder = fetch_of(fetched.job_id), trio.CancelScope(), program.holder
     seconds = min(lease_ms, LONGEST_FETCH_MS) / 1000
     with trio.CancelScope() as block:
-        async with fetched.renewing(on_lost=lambda _: work.cancel()) as lease:
-            if event == "taken back":
-                await program.connection.submit(RequeueFetched(fetched.token))
-                await trio.sleep(seconds)
-                require(lease.is_lost or lease_ms > LONGEST_FETCH_MS, AS_ASKED, f"{what} is lost unnoticed")
-                require(not await fetched.remove_from_queue(), AS_ASKED, f"{what} is lost and acknowledged")
-                return
+        async with fetched.renewing(on_lost=lambda: work.cancel()) as lease:
             if event == "kept by a refused commit":
                 await _commit_in_vain(StorageConnection(program.connection), fetched)
             if event == "cleaned up after a cancel":

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
@@ -41,6 +42,14 @@ AS_DECLARED: Final = "jobs end as declared"
 AS_ASKED: Final = "the API does what is asked"
 IN_ORDER: Final = "in the order of its key [F3]"
 ROUNDING_MS: Final = 2
+
+
+@contextmanager
+def must_raise(kind: type[Exception], what: str, *, when: bool = True) -> Generator[None]:
+    """Catch this kind of error, and check that the block does not end without an error."""
+    with suppress(kind):
+        yield
+        require(not when, AS_ASKED, f"{what} does not raise {kind.__name__}")
 
 
 def require(holds: object, oracle: str, problem: str) -> None:

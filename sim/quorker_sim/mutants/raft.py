@@ -476,7 +476,7 @@ DAMAGE: Final = (
         known="seventeen implementations in a survey of rejoining members; Viewstamped Replication 4.3"),
     bug("votes-while-it-rejoins-unwatched", "The same, while no oracle checks members that rejoin.",
         VOTES_WHILE_REJOINING,
-        instead(checks, "_has_a_say", always(False)), oracles=TWICE, budget=200, case=cases.damaged),
+        instead(checks, "has_a_say", always(False)), oracles=TWICE, budget=200, case=cases.damaged),
     bug("has-its-say-at-once", "A member votes again as soon as it has started, whatever it still lacks.",
         instead(rejoin, "_is_complete", always(True)),
         oracles=(*TWICE, "durability"), budget=200, case=cases.damaged),

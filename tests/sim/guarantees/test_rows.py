@@ -1,12 +1,13 @@
 """Each row of `quorker sim verify` depends on the production code that keeps its guarantee."""
 
+from functools import cache
 from inspect import ismodule
 from pkgutil import resolve_name
 
 import pytest
 
 from quorker_sim.cases.case import Case, RunReport
-from quorker_sim.guarantees.fuzz import Totals, run_chunk
+from quorker_sim.guarantees.fuzz import Chunk, Totals, run_chunk
 from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.sources import first_source
 from quorker_sim.guarantees.table import GUARANTEES, selected
@@ -66,6 +67,16 @@ def test_twins_count_only_if_they_run_all_the_code_of_the_row(guarantee):
     on_twins = row_after(Case())
     assert on_twins.verdict is (Verdict.NOT_TESTED if guarantee.real_code else Verdict.HELD)
     assert all(name in on_twins.reason for name in guarantee.real_code)
+
+
+@cache
+def at_stake_in(source, seed):
+    return run_chunk(Chunk(source, seed, 1)).at_stake
+
+
+@every_row
+def test_first_source_puts_its_row_at_stake(guarantee):
+    assert any(guarantee.name in at_stake_in(first_source(guarantee).name, seed) for seed in range(20))
 
 
 def test_rows_of_the_readmes_command_hold_after_a_few_runs_each():

@@ -123,6 +123,8 @@ def roaming_readers(seed: int) -> Case:
     plan = [_fault(-200, F.TRANSFER, 1, node=1), _fault(0, F.DEAF, 900, node=draw.between(2, 3))]
     plan += [_fault(at, F.LINE_RESET, 1, node=node) for at in range(150, 900, 150) for node in (1, 2, 3)]
     ops = [_op(at + 130, K.SEND, 2) for at in range(0, 900, 300)]
+    # Later reads wait for what their client has seen, which would hide a missing confirmation.
+    ops += [_op(5, K.SEND), *(_op(25, K.READ_LINEAR, client) for client in (2, 3, 4))]
     for at in range(0, 900, 50):
         ops.append(_op(at + 30, K.INCREMENT))
         kinds = (K.READ_LOCAL, K.READ_LOCAL, K.READ_LINEAR)

@@ -20,6 +20,7 @@ from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import InstallSnapshot
 from quorker_core.session import ClientSession, SessionState
 from quorker_sim.cases.case import Case, Fault, FaultKind, MachineKnobs
+from quorker_sim.cases.client_trials import roaming_readers
 from quorker_sim.cases.expansion import LEASES, REAL, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND, Held, Trouble, situation_of
 from quorker_sim.disks.crash_states import ForgetfulFileSystem
@@ -246,7 +247,7 @@ REAL_STACK: Final = (
     bug("real-client-mixes-up-callers", "The callers of joined enqueues get each other's job ids.",
         before(ENQUEUES, "_submit", lambda _, calls: calls.callers.reverse()), oracles=(LOST,), case=real),
     bug("real-client-reads-locally", "The client does not ask for a linearizable read.",
-        around(CLIENT, "query", _query_locally), oracles=STALE, budget=60, case=real),
+        around(CLIENT, "query", _query_locally), oracles=STALE, case=roaming_readers),
     bug("real-client-ignores-a-restore", "After a restore, reads wait for a log index of the former cluster.",
         instead(CLIENT, "_forget_former_cluster", always(None)), instead(CLIENT, "_on_identity", always(None)),
         instead(CONNECTED_CLIENT, "_index_to_wait_for", _trust_the_index), oracles=("liveness",), case=real),

@@ -9,6 +9,7 @@ from typing import Final, NamedTuple
 
 from quorker_sim.cases.case import FaultKind, Step
 from quorker_sim.framework.on_programs import ProgramRun
+from quorker_sim.framework.programs.verdict.errors import FOR_STORY
 from quorker_sim.framework.races.accept import accepting
 from quorker_sim.framework.races.background import Script
 from quorker_sim.framework.races.excerpt import finding_of
@@ -16,7 +17,7 @@ from quorker_sim.framework.races.footprints import Footprint, joined
 from quorker_sim.framework.races.oracle import SerialOracle
 from quorker_sim.framework.races.plan import Disturbance, Plan, Topic, title_of
 from quorker_sim.framework.races.serial import SerialRuns
-from quorker_sim.framework.races.statements import SqlStep, numbered, without_long_loops
+from quorker_sim.framework.races.statements import SqlStep, numbered, with_other_rows, without_long_loops
 from quorker_sim.framework.races.tally import Alone, Tally
 from quorker_sim.framework.races.trials import Habits, Trial, Trials
 from quorker_sim.world.kernel import MS
@@ -129,6 +130,7 @@ class Explorer:
         elif self._footprint(topic[0]).conflicts_with(self._footprint(topic[1])):
             for order in orders:
                 yield from self._serial.repeat(order, 1)
+            for order in orders:
                 disturbances += self._holds(*order)
             if len(orders) == 1 and self._serial.has_background(topic[0]):
                 # A call also races with its own job, and the job of a second call may repair that.
@@ -146,8 +148,8 @@ class Explorer:
 
     def _holds(self, held: str, other: str) -> list[Disturbance]:
         """Return a hold before each statement or commit that conflicts with the other call."""
-        alone, both = self._serial.alone(held), self._serial.of[held, other][0]
-        as_second = (step.footprint for step in both.steps if step.at_ns >= both.calls[1].began_ns)
+        alone = self._serial.alone(held)
+        as_second = (step.footprint for step in self._steps_of_second(held, other))
         footprint = joined([self._footprint(other), *as_second])
         steps = [
             (step, nth)
@@ -156,13 +158,20 @@ class Explorer:
             and not step.has_committed
             and step.footprint.conflicts_with(footprint)
         ]
+        # In a loop, the few reads whose rows the other call changes must not be left out.
+        changed = with_other_rows(alone.steps, self._steps_of_second(other, held))
         kept = without_long_loops([step for step, _ in steps])
+        kept |= without_long_loops([step for step, _ in steps if step in changed])
         self._tally.loops.update(step.line for step, _ in steps if step not in kept)
         if len(steps) > 1 and held != other and not self._needs_first_hold(steps[0][0], other):
             del steps[0]
         return [
             Disturbance((held, other), FaultKind.HOLD, step.spot, nth) for step, nth in steps if step in kept
         ]
+
+    def _steps_of_second(self, first: str, second: str) -> list[SqlStep]:
+        both = self._serial.of[first, second][0]
+        return [step for step in both.steps if step.at_ns >= both.calls[1].began_ns]
 
     def _needs_first_hold(self, first: SqlStep, other: str) -> bool:
         """A hold before the first conflict gives a serial order, unless the call has read Redis or
@@ -201,10 +210,13 @@ class Explorer:
         )
         if self._serial.has_background(name):
             self._tally.with_background.add(name)
-        if call.last_status >= 400:
+        entry = f"{name} alone: status {call.last_status}"
+        if call.last_status >= 400 and entry in self._plan.accept:
+            self._tally.accepted.add(entry)
+        elif call.last_status >= 400:
             self._tally.warnings[f"idle {name}"] = (
                 f"even when {name} runs alone, its last request fails ({call.exchanges[-1]}): "
-                "check its login and its data"
+                f"check its login and its data. If it should fail, add {entry!r} to `accept`"
             )
         elif not alone.changes and call.answer.value is None:
             self._tally.warnings[f"idle {name}"] = (
@@ -227,7 +239,8 @@ class Explorer:
         )
 
     def finish(self) -> None:
-        self._tally.warnings |= self.run.timeline.cluster.evidence.suspicions
+        for kind, text in self.run.timeline.cluster.evidence.suspicions.items():
+            self._tally.warnings[kind] = text.replace(f"{FOR_STORY}; ", "")  # Races refuses that option.
         self._tally.skipped_handlers |= self.run.timeline.cluster.evidence.skipped_handlers
         for kind, text in self._trials.state.unrestored():
             self._tally.warnings.setdefault(kind, text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import lru_cache
+from hashlib import blake2b
 from typing import Final, NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -31,6 +32,7 @@ class SqlStep(NamedTuple):
     at_ns: int
     began_ns: int  # of its transaction
     event: int  # the number of the story's last event before the step
+    rows: blake2b  # the hash of what the statement returns, once it has run
 
     @property
     def has_committed(self) -> bool:
@@ -61,6 +63,12 @@ def without_long_loops(steps: Sequence[SqlStep]) -> set[SqlStep]:
     return kept
 
 
+def with_other_rows(steps: Iterable[SqlStep], again: Iterable[SqlStep]) -> set[SqlStep]:
+    """Return the steps of a call that return other rows in another trial, or are missing there."""
+    rows = {(step.spot, nth): step.rows.digest() for step, nth in numbered(again)}
+    return {step for step, nth in numbered(steps) if rows.get((step.spot, nth)) != step.rows.digest()}
+
+
 class StatementWatch:
     """Passes each step at a database to `on_step`, before a fault can strike there."""
 
@@ -79,8 +87,9 @@ class StatementWatch:
         spot = Spot(ANY_CLIENT if client.is_client else client.name, step, shape)
         event = 0 if site.trace.story is None else len(site.trace.story.events)
         line, name = session.connection.other.line, (self._host, str(session))
-        began_ns = self._began_ns.setdefault(session, site.now_ns())
-        self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), began_ns, event))
+        began_ns, rows = self._began_ns.setdefault(session, site.now_ns()), blake2b()
+        session.on_row = rows.update
+        self._on_step(SqlStep(spot, footprint, line, client.name, name, site.now_ns(), began_ns, event, rows))
 
     def _follow_statement(self, session: SqlSession) -> tuple[str, Footprint]:
         shape, words = _read("\n".join(dict.fromkeys(call.statement.sql for call in session.calls())))

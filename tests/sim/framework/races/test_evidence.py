@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from types import SimpleNamespace
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -14,10 +15,11 @@ import httpx2
 import psycopg
 import pytest
 import trustme
+from django.views import View
 
 from quorker_core.errors import InvalidInput
 from quorker_sim import SimulationWarning
-from tests.sim.framework.races.direct import connect, found, like_safely, races_of, response, run
+from tests.sim.framework.races.direct import connect, found, like, like_safely, races_of, response, run
 from tests.support.postgres import needs_postgres
 
 pytestmark = [pytest.mark.slow, needs_postgres]
@@ -117,6 +119,21 @@ def test_server_error_counts_once_whatever_the_call_returns():
     assert not found(telling, retrying, accept=["telling()"], **options)
 
 
+def test_call_that_should_fail_gets_remedies_that_work():
+    def guess():
+        return get("/")
+
+    def hosts(status):
+        return {"web": partial(serve, lambda _: like_safely() or status)}
+
+    with pytest.warns(SimulationWarning) as caught:
+        found(guess, hosts=hosts(503))
+    of_call, of_server = (str(each.message) for each in caught)
+    assert "add 'guess alone: status 503' to `accept`" in of_call
+    assert "strict_errors" not in of_server
+    assert not races_of(guess, hosts=hosts(401), accept=["guess alone: status 401"]).check().warnings
+
+
 def races_with_login(key_at_start, **options):
     keys = []
 
@@ -192,3 +209,21 @@ def test_report_names_the_line_behind_a_wrapper_of_queries():
 
     [report] = races_of(counted).search().reports
     assert report.as_dict()["how"].endswith(f" from test_evidence.py:{counted.__code__.co_firstlineno + 3}")
+
+
+def test_views_that_inherit_one_race_share_a_report():
+    class Page(View):
+        def get(self, request):
+            like()
+
+    class RawPage(Page):
+        def dispatch(self, request):
+            return super().dispatch(request)
+
+    def page():
+        Page().dispatch(SimpleNamespace(method="GET"))
+
+    def raw_page():
+        RawPage().dispatch(SimpleNamespace(method="GET"))
+
+    assert len(races_of(page, raw_page).search().reports) == 1

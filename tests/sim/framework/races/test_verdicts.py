@@ -407,3 +407,17 @@ def test_longer_loop_of_reads_needs_no_more_trials():
     short, long = search(10), search(30)
     assert short.trials == long.trials
     assert ["loops of reads" in str(each) for each in (short, long)] == [False, True]
+
+
+def test_long_loop_is_held_between_the_rows_that_the_other_call_changes():
+    def total():
+        with connect() as db:
+            return sum(
+                db.execute(f"SELECT cents FROM account WHERE id = {n}").fetchone()[0] for n in range(20)
+            )
+
+    def transfer():
+        run("UPDATE account SET cents = cents + CASE id WHEN 3 THEN -1 ELSE 1 END WHERE id IN (3, 4)")
+
+    sql = "CREATE TABLE account AS SELECT generate_series(0, 19) AS id, 5 AS cents"
+    assert found(total, transfer, sql=sql) == {"total & transfer: total()"}

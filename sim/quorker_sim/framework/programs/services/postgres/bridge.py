@@ -266,6 +266,8 @@ class Bridge(Engine[SqlSession]):
         """Take note of a reply, and return it with sessions' numbers instead of process ids."""
         reader = Reader(reply.body)
         match reply.kind:
+            case wire.ROW if session.on_row is not None:
+                session.on_row(reply.body)
             case wire.BACKEND_KEY:
                 return Message(reply.kind, wire.number(session.number) + wire.number(0))
             case wire.NOTIFICATION:

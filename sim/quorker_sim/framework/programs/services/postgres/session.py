@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from typing import Final
 
 from quorker_sim.framework.programs.network.tcp import Connection
@@ -39,6 +40,7 @@ class SqlSession(Session):
         super().__init__(connection, number)
         self.has_started = self.is_parked = self.listens = False
         self.narrator = Narrator()
+        self.on_row: Callable[[bytes], None] | None = None  # gets each row that the server returns
         self.batch: list[Message] = []  # waits for `starts_at`
         self.starts_at = math.inf
         self.transaction_us = self.statement_us = 0  # on the wall clock of the host

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import signal
 import traceback
 from collections.abc import Callable, Container, Sequence
 from contextlib import contextmanager
@@ -42,13 +43,27 @@ def violation_in(run: Callable[[], None], case: Case, story: Story | None) -> Vi
     with collection_paused():
         try:
             run()
-        except Warning:  # The caller has turned warnings into errors.
-            raise
         except Exception as error:  # noqa: BLE001  # The core never raises, whatever its input.
+            raise_callers_error(error)
             violation = violation_of(error)
     if violation is not None and story is not None:
         end_story(story, violation, consequences_in(case, violation))
     return violation
+
+
+def raise_callers_error(error: BaseException) -> None:
+    """Raise an error that says nothing about the run: a warning that the caller has made an error,
+    or one that a signal handler has raised. trio and simpy may have wrapped the latter."""
+    if isinstance(error, Warning):
+        raise error
+    handlers = [getattr(signal.getsignal(number), "__code__", None) for number in signal.Signals]
+    errors, seen = [error], set[int]()
+    while errors:
+        seen.add(id(each := errors.pop()))
+        if any(frame.f_code in handlers for frame, _ in traceback.walk_tb(each.__traceback__)):
+            raise each
+        wrapped = *getattr(each, "exceptions", ()), each.__cause__
+        errors += [inner for inner in wrapped if inner is not None and id(inner) not in seen]
 
 
 def traceback_of(violation: Violation | None) -> str:

@@ -1,5 +1,6 @@
 """A run of quorker's own code always ends with a report, and only a real hang is called one."""
 
+import asyncio
 import signal
 import threading
 import time
@@ -106,3 +107,31 @@ def test_shrinking_ends_at_the_first_hang(first, runs):
 
     found = shrink(case := expand(3), run)
     assert (found.case, found.runs) == (case, runs)
+
+
+def test_signals_of_an_event_loop_still_arrive(monkeypatch):
+    async def main():
+        asyncio.get_running_loop().add_signal_handler(signal.SIGUSR1, (arrived := asyncio.Event()).set)
+        watchdog.guarded_report(lambda _: time.sleep(0.5), Case(), Trace())
+        signal.raise_signal(signal.SIGUSR1)
+        await asyncio.wait_for(arrived.wait(), 10)
+
+    monkeypatch.setattr(watchdog, "LOOK_SECONDS", 0.0005)
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("case", "error"),
+    [(Case(), SystemExit), (Case(), TimeoutError), (REAL, SystemExit), (REAL, pytest.fail.Exception)],
+)
+def test_error_of_a_signal_handler_is_no_violation(monkeypatch, case, error):
+    def handle(*_):
+        raise error("time is up")
+
+    monkeypatch.setattr(RaftLog, "is_up_to_date", lambda *_: signal.raise_signal(signal.SIGUSR1))
+    before = signal.signal(signal.SIGUSR1, handle)
+    try:
+        with pytest.raises(error):
+            run_case(case)
+    finally:
+        signal.signal(signal.SIGUSR1, before)

@@ -14,6 +14,7 @@ import pytest
 from quorker_core.errors import InvalidInput
 from quorker_core.raft.state import RaftState
 from quorker_jepsen_like.commands import COMMAND
+from quorker_sim.campaign.processes import Died
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.expansion import SHORT, expand
 from quorker_sim.cases.scenario import judge, load
@@ -295,3 +296,13 @@ def test_interruption_waits_until_results_are_counted() -> None:
     with pytest.raises(KeyboardInterrupt):
         FuzzCampaign(FuzzPlan(("short",), 100), Totals(), interrupted).run()
     assert told == [50]
+
+
+@pytest.mark.parametrize(("exit_code", "kept"), [(-9, 0), (1, 1)])
+def test_continued_campaign_repeats_only_a_seed_that_was_killed_from_outside(tmp_path, exit_code, kept):
+    work = fuzz._SharedWork(plan := FuzzPlan(("short",), 5), None)
+    totals = work.totals_of_dead(work.task(0, Chunk("short", 0, 5)), Died(exit_code))
+    save_state(tmp_path / "state", totals)
+    saved = load_state(tmp_path / "state")
+    assert (len(totals.failures), len(saved.failures), saved.runs) == (1, kept, kept)
+    assert [*chunks_of(plan, saved.done)] == [Chunk("short", kept, 5 - kept)]

@@ -39,11 +39,7 @@ def troubled_transfer(seed: int) -> Case:
 
 
 def diverged_member(seed: int) -> Case:
-    return trial(seed, Trial.diverged_member)
-
-
-def differing_replay(seed: int) -> Case:
-    return trial(seed, Trial.differing_replay)
+    return trial(seed, Trial.diverged_member, Trial.differing_replay)
 
 
 def _ignore_failure(original: Original, writer: Argument) -> object:
@@ -77,6 +73,6 @@ REAL_DISKS: Final = (
         oracles=("members agree on their state [C5]",), budget=3, case=diverged_member),
     bug("real-replay-raises-no-alarm", "A member does not compare its replay with the state that it had before.",
         instead("quorker_transport.member.replay_watch.ReplayWatch", "tick", always(None)),
-        oracles=("members agree on their state [C5]",), budget=3, case=differing_replay),
+        oracles=("members agree on their state [C5]",), budget=3, case=diverged_member),
 )
 # fmt: on

@@ -100,7 +100,9 @@ class Strike:
     def _misses(self) -> bool:
         """Return whether the fault needs a process that is down, links a node to itself, or would
         harm more data than the cluster can lose."""
-        if self._fault.kind in HARMFUL - {K.WIPE}:
+        if self._fault.kind is K.WIPE:  # A workload may wipe several disks in turn.
+            return any(f"fault {kind}" in self._site.sometimes for kind in HARMFUL - {K.WIPE})
+        if self._fault.kind in HARMFUL:
             is_down = self._fault.kind is K.DIVERGE and self._process.name not in self._deployment.nodes
             harms = (each.harm for each in self._deployment.computers.values())
             return is_down or len(self._members) < 3 or any(harm != Harm() for harm in harms)

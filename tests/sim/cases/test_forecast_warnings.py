@@ -38,3 +38,11 @@ def test_replay_and_story_warn_of_a_job_that_is_cut_short(tmp_path, capsys):
     main(["sim", "replay", str(file)])
     assert "1 job started after its end" in capsys.readouterr().err
     assert "A job starts after the end of `chaos`" in run(file).tell()
+
+
+def test_amount_of_a_wipe_warns_unless_it_has_an_effect():
+    wipe = {"kind": "wipe", "at": "1s", "for": "1s"}
+    parse({"real": True, "jobs": JOBS, "plan": [wipe | {"amount": 1}]})
+    for real, amount in ((False, 1), (True, 2)):
+        with pytest.warns(SimulationWarning, match="amount: this key has no effect"):
+            parse({"real": real, "jobs": JOBS, "plan": [wipe | {"amount": amount}]})

@@ -1,12 +1,17 @@
 """Real members meet trouble with their disks, and the oracles notice if they mishandle it."""
 
+import warnings
+
 import pytest
 
+from quorker import App
 from quorker_core.jobs import maintenance
-from quorker_sim import run
+from quorker_sim import Simulation, Workload, run
 from quorker_sim.cases.coverage import NOTED, never_seen
 from quorker_sim.cases.disk_trials import TROUBLES, Trial, trial
 from quorker_sim.cases.expansion import DISKS, expand
+from quorker_sim.cases.fault_rules import HARMFUL
+from quorker_sim.cases.limits import check_case
 from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.table import GUARANTEES, selected
 from quorker_sim.mutants.catalogue import MUTANTS
@@ -78,3 +83,39 @@ def test_call_waits_for_a_slow_sync_and_for_a_pause_inside_it(timing, colocated,
     }).check().calls()  # fmt: skip
     assert call["outcome"] == "ok"
     assert least_ms <= call["wait_ms"] <= 4 * least_ms
+
+
+class Idle(Workload):
+    requests = 2
+
+    def request(self, client, draw):
+        yield client.call(int)
+
+
+@pytest.mark.parametrize("kind", sorted(HARMFUL))
+def test_seeds_of_an_app_draw_only_one_loss_of_data(kind):
+    simulation = Simulation(App("shop"), Idle, faults=[kind])
+    for case in map(simulation.case, range(20)):
+        check_case(case, "case")
+        assert [each.kind for each in case.plan] == [kind]
+
+
+def test_recovery_of_an_idle_cluster_waits_for_the_successor_of_a_diverged_member():
+    simulation = Simulation(App("shop"), Idle, faults=["diverge"])
+    assert [simulation.run(seed).violation for seed in range(3)] == [None] * 3
+
+
+def test_injected_wipe_spares_a_cluster_with_a_damaged_member():
+    class Harming(Idle):
+        def setup(self, client):
+            self.faults = [("wipe", 2), ("roll-back", 1)]
+
+        def request(self, client, draw):
+            while self.faults:
+                self.cluster.inject(*self.faults.pop(), duration="100ms")
+                yield client.call(int)
+
+    with warnings.catch_warnings(action="ignore"):
+        report = Simulation(App("shop"), Harming, faults=[]).run().report
+    assert report.violation is None
+    assert [each for each in report.sometimes if each.startswith("fault ")] == ["fault roll-back"]

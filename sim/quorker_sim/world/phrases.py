@@ -28,3 +28,8 @@ def time_words(ns: int) -> str:
     """Return a duration with three significant digits."""
     size, unit = next((each for each in _UNITS if ns >= each[0]), _UNITS[-1])
     return f"{ns / size:.{3 if ns < 999 * size else 6}g} {unit}"
+
+
+def instant_words(ns: int) -> str:
+    """Return a true time since the start of the run, as the lines of a story show it."""
+    return f"{ns / 1e9:.3f} s" if ns >= LONG_RUN_NS else f"{ns / 1e6:.0f} ms"

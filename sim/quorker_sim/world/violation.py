@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from traceback import walk_tb
-from typing import Final
+from typing import Final, Self, TypeAlias, TypedDict, Unpack, cast
+
+Subject: TypeAlias = tuple[str, int | str]  # a key of `About` and one value
 
 _CODE: Final = re.compile(r" \[[A-Z]\d+\]$")
 
@@ -38,18 +41,57 @@ def error_words(error: BaseException) -> str:
     return f"{words} (raised at {places[-1]})" if places else words
 
 
+class About(TypedDict, total=False):
+    """Lists the kinds of things that a violation can be about. Each takes one value or several."""
+
+    job: str | Iterable[str]  # its id
+    token: int | Iterable[int]  # of a job's lease, a fetch or a lock
+    lock: str | Iterable[str]  # its resource
+    session: int | Iterable[int]
+    call: str | Iterable[str]  # see `call_of`
+    read: str | Iterable[str]  # the lane of the process that asks or answers
+    entry: int | Iterable[int]  # its index
+    term: int | Iterable[int]  # with its election and its votes
+    file: str | Iterable[str]  # the lane of the member whose files are meant
+    key: str | Iterable[str]  # or the name of a counter, a queue or a recurring job
+    who: str | Iterable[str]  # the lanes of further processes that have a part in it
+
+
+def call_of(session: int, seq: int) -> str:
+    """Name a client's command, as a subject and in the `detail` of a violation."""
+    return f"call {seq} of session {session}"
+
+
+def subjects_of(**about: Unpack[About]) -> frozenset[Subject]:
+    """Return a pair for each value, except for 0 and the empty string."""
+    return frozenset(
+        (kind, value)
+        for kind, values in cast("Mapping[str, int | str | Iterable[int | str]]", about).items()
+        for value in ([values] if isinstance(values, int | str) else values)
+        if value
+    )
+
+
 class Violation(Exception):
     """Raised when a run breaks a guarantee. `oracle` identifies the guarantee, and `detail` says
     what was observed.
 
     A story blames the member or client with whose name `detail` begins, or the lane `blames`.
+    It follows the `subjects`. It also puts its own names into `detail`, in place of "n1", "c1", a
+    job's id, "token 7", "session 7" and the result of `call_of`.
     """
 
-    def __init__(self, oracle: str, detail: str, *, blames: str = "") -> None:
+    def __init__(self, oracle: str, detail: str, *, blames: str = "", **about: Unpack[About]) -> None:
         super().__init__(oracle, detail)
         self.oracle = oracle
         self.detail = detail
         self.blames = blames
+        self.subjects = subjects_of(**about)
+
+    def about(self, **about: Unpack[About]) -> Self:
+        """Add subjects that only a caller of the check knows."""
+        self.subjects |= subjects_of(**about)
+        return self
 
     def __str__(self) -> str:
         return f"{plain_name(self.oracle)}: {self.detail}"

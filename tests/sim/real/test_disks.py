@@ -3,6 +3,7 @@
 import warnings
 
 import pytest
+from hypothesis import given
 
 from quorker import App
 from quorker_core.jobs import maintenance
@@ -98,6 +99,11 @@ def test_seeds_of_an_app_draw_only_one_loss_of_data(kind):
     for case in map(simulation.case, range(20)):
         check_case(case, "case")
         assert [each.kind for each in case.plan] == [kind]
+
+
+@given(Simulation(App("shop"), Idle, faults=["file-rot", "wipe"]).cases())
+def test_hypothesis_draws_only_one_loss_of_data(case):
+    check_case(case, "case")
 
 
 def test_recovery_of_an_idle_cluster_waits_for_the_successor_of_a_diverged_member():

@@ -13,10 +13,9 @@ from quorker_core.jobs.commands.bounds import FIRST_LEVEL
 from quorker_core.jobs.commands.outcome import Notice
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.store import JobStore
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import check_store
 from quorker_sim.selftest.model.reference_model import ReferenceModel
-from quorker_sim.world.violation import plain_name
+from quorker_sim.world.violation import Violation, plain_name
 
 RETRY = c.RetryPolicy(attempts=1, delays_ms=(20,))
 
@@ -98,8 +97,9 @@ def pair():
 
 
 def rejects(act, about="", promise="witness [C1]"):
-    with pytest.raises(Violation, match=f"^{re.escape(f'{plain_name(promise)}: {about}')}"):
+    with pytest.raises(Violation, match=f"^{re.escape(plain_name(promise))}: .*{re.escape(about)}") as raised:
         act()
+    assert raised.value.subjects
 
 
 def says(reply):

@@ -21,6 +21,7 @@ from quorker_sim.clients.recorder import CallRecorder, OnRead
 from quorker_sim.network.connection import SimConnection, SimQuery
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import Violation
 
 PATIENCE_MS: Final = 600
 OUTCOME_MS: Final = 24 * 3600 * 1000  # the timeout of commands whose outcome a client must know
@@ -263,7 +264,11 @@ class StoreRequests(Requests):
         if number in self._reads:
             query, floor, record = self._reads.pop(number)
             record(value, None, index)
-            self.client.oracles.real_time.on_read(index, floor, linearizable=query.linearizable)
+            try:
+                self.client.oracles.real_time.on_read(index, floor, linearizable=query.linearizable)
+            except Violation as violation:
+                violation.about(read=f"c{self.client.id}")
+                raise
             self.client.seen = max(self.client.seen, index)
 
     # ------------------------------------------------------------------ the client as a worker

@@ -13,8 +13,8 @@ from bisect import bisect_right
 from typing import Final
 
 from quorker_core.member.reads import UNKNOWN
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.violation import Violation, call_of
 
 
 class RealTime:
@@ -38,11 +38,18 @@ class RealTime:
         `floor`, the value that `newest` had when the command was sent."""
         index = self._indexes.get((session, seq))
         if index is None:
-            raise Violation("answers have a place [C1]", f"{seq} of session {session} was never applied")
+            raise Violation(
+                "answers have a place [C1]",
+                f"{call_of(session, seq)} is answered with a success, but no member has applied it",
+                call=call_of(session, seq),
+            )
         if index <= floor:
             raise Violation(
                 "real time [C1]",
-                f"{seq} of session {session} took effect in entry {index}, after an answer about entry {floor}",
+                f"{call_of(session, seq)} takes effect in entry {index}, "
+                f"but a client had seen entry {floor} before the call began",
+                call=call_of(session, seq),
+                entry=(index, floor),
             )
         self.newest = max(self.newest, index)
         return index
@@ -52,7 +59,12 @@ class RealTime:
         self.reads += 1
         if index < floor:
             what = "linearizable read [C4]" if linearizable else "reads never go back [C4]"
-            raise Violation(what, f"a read shows the state after entry {index}, but entry {floor} was known")
+            raise Violation(
+                what,
+                f"a read returns the old state as of entry {index}, "
+                f"but {'a' if linearizable else 'its'} client had seen entry {floor} before the read began",
+                entry=floor,
+            )
         if linearizable:
             self.linearizable_reads += 1
             self.newest = max(self.newest, index)
@@ -89,15 +101,21 @@ class Ages:
             return
         self.told += 1
         if age_ms < 0:
-            raise Violation("as new as it says [C4]", f"n{node_id} reports an age of {age_ms} ms")
+            raise Violation(
+                "as new as it says [C4]",
+                f"n{node_id} answers a read, and gives its data the negative age of {age_ms} ms",
+                read=f"n{node_id}",
+            )
         since_ns = now_ns - (age_ms + 1) * MS * PPM // self._rate - 1
         position = bisect_right(self._when_ns, since_ns)
         if position and self._newest[position - 1] > index:
             late_ms = (now_ns - self._when_ns[position - 1]) // MS
             raise Violation(
                 "as new as it says [C4]",
-                f"n{node_id} answers as of {index}, {age_ms} ms old by its clock; {self._newest[position - 1]} was "
-                f"applied {late_ms} ms ago",
+                f"n{node_id} answers a read with data that it calls at most {age_ms} ms old, "
+                f"but the data lacks entry {self._newest[position - 1]}, which was applied {late_ms} ms ago",
+                read=f"n{node_id}",
+                entry=self._newest[position - 1],
             )
 
 
@@ -120,4 +138,8 @@ class ReportedEnds:
         """Check that the log has ended a session that `who` reports as ended."""
         self.told += 1
         if session not in self._ended:
-            raise Violation("told ends are true", f"{who}: session {session} ended ({reason}), but it lives")
+            raise Violation(
+                "told ends are true",
+                f"{who} reports that session {session} has ended ({reason}), but it is still open in the store",
+                session=session,
+            )

@@ -12,6 +12,7 @@ from typing import Final, Protocol
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import EventKind
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.phrases import instant_words
 
 TIMED_OUT: Final = "timeout"  # the reason for revoking a job whose worker did not report in time
 
@@ -81,14 +82,18 @@ class Beliefs:
             for token in self._expired.intersection(held):
                 holder = held[token].holder
                 if not (holder.paused or holder.waking or held[token].may_overlap):
-                    problem = f"c{holder.id} still holds {what} with token {token}, which has expired"
-                    raise Violation("no overlap [T3]", problem)
+                    problem = (
+                        f"c{holder.id} still holds {what} with token {token}, although its lease has expired"
+                    )
+                    raise Violation("no overlap [T3]", problem, token=token)
 
     def hold(self, what: str, token: int, holder: Believer, *, may_overlap: bool = False) -> None:
         if token in self._revoked:
             return
         if token in self._begun:
-            raise Violation("started once", f"c{holder.id} begins {what} with token {token} again")
+            raise Violation(
+                "started once", f"c{holder.id} starts {what} a second time with token {token}", token=token
+            )
         self._begun.add(token)
         others = self._held.setdefault(what, {})
         for other in others.values():
@@ -97,8 +102,9 @@ class Beliefs:
             elif other.token != token and not (may_overlap or other.may_overlap):
                 raise Violation(
                     "no overlap [T3]",
-                    f"c{holder.id} holds {what} with token {token}, but c{other.holder.id} has held it with token {other.token} "
-                    f"since {other.since_ns / 1e6:.3f} ms",
+                    f"c{holder.id} gets {what} with token {token}, "
+                    f"but c{other.holder.id} has held it with token {other.token} since {instant_words(other.since_ns)} and has not stopped",
+                    token=(token, other.token),
                 )
         others[token] = Belief(holder, token, self._world.now_ns(), may_overlap)
         story = self._world.trace.story

@@ -40,9 +40,11 @@ from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
 from quorker_sim.selftest.model.reference_model import ReferenceModel
 from quorker_sim.selftest.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import fields_words, record_words, reply_words
 from quorker_sim.world.kernel import MS, ignore
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import call_of
 
 ROUNDING_MS: Final = 2
 WHOLE: Final = "batches are whole [J19]"
@@ -192,17 +194,26 @@ class JobOracles:
         elif known != outcome:
             raise Violation(
                 "replicas are equal [C5]",
-                f"n{node_id} gets {record_words(outcome)} from entry {index}, and others {record_words(known)}",
+                f"n{node_id} gets {record_words(outcome)} from entry {index}, but other members get {record_words(known)}",
+                entry=index,
             )
 
     def on_state(self, node_id: NodeId, index: int, store: JobStore) -> None:
         digest = store.digest()
         if self._digests.setdefault(index, digest) != digest:
-            raise Violation("replicas are equal [C5]", f"the store of n{node_id} differs at {index}")
+            raise Violation(
+                "replicas are equal [C5]",
+                f"n{node_id} has a different store than other members after entry {index}",
+                entry=index,
+            )
 
     def on_snapshot(self, node_id: NodeId, index: int, content: bytes) -> None:
         if self._snapshots.setdefault(index, content) != content:
-            raise Violation("replicas are equal [C5]", f"the snapshot of n{node_id} differs at {index}")
+            raise Violation(
+                "replicas are equal [C5]",
+                f"n{node_id} saves a different snapshot than other members after entry {index}",
+                entry=index,
+            )
 
     def check_invariants(self, node_id: NodeId, store: JobStore) -> None:
         """Check that a store's indexes and counters agree with its records. All members are
@@ -226,7 +237,12 @@ class JobOracles:
 
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
         if outcome.faults:
-            raise Violation("entries make sense", f"entry {entry.index}: {record_words(outcome.faults)}")
+            raise Violation(
+                "entries make sense",
+                f"the store cannot apply entry {entry.index}: {record_words(outcome.faults)}",
+                blames=LOG,
+                entry=entry.index,
+            )
         self._pass_raises(entry.index)
         batch = decode_entry(batch_in(entry))
         self._judge_time(entry, batch.lt, batch.wt)
@@ -287,13 +303,16 @@ class JobOracles:
         if lt < last_lt or (wt < last_wt and not self._wall_follows):
             raise Violation(
                 "time goes on [T1]",
-                f"log time and wall time go from {last_lt} and {last_wt} ms in entry {index} to {lt} and {wt} ms",
+                f"the leader sets the {'log' if lt < last_lt else 'wall'} time back by {last_lt - lt if lt < last_lt else last_wt - wt} ms from entry {index} to entry {entry.index}",
+                entry=(index, entry.index),
             )
         most_ms = (now_ns - last_ns) * (1_000_000 + self._rate_ppm) // 1_000_000 // MS + ROUNDING_MS
         if self.judges_time and index and lt - last_lt > most_ms:
             raise Violation(
                 "log time is slow enough [T1]",
-                f"log time advances by {lt - last_lt} ms up to entry {entry.index}, but at most {most_ms} ms have passed",
+                f"the leader advances the log's clock by {lt - last_lt} ms from entry {index} to entry {entry.index}, "
+                f"but at most {most_ms} ms have passed",
+                entry=(index, entry.index),
             )
         if self._wall_follows and last_wt + lt - last_lt - wt > CLOCK_ERROR_MS:
             self.schedules.on_set_back()
@@ -312,7 +331,9 @@ class JobOracles:
                 if answered != [group.session, seq]:
                     raise Violation(
                         "answers in order",
-                        f"{seq} of session {group.session} is answered as {record_words(answered)}",
+                        f"the store answers call {answered[1]} of session {answered[0]}, but {call_of(group.session, seq)} is next",
+                        blames=LOG,
+                        call=call_of(group.session, seq),
                     )
                 if not group.session and wire[0] in UPKEEP and self.late_ends is not None:
                     self.late_ends.on_maintenance(self._last[3])
@@ -358,7 +379,12 @@ class JobOracles:
         for job, job_id in zip(jobs, ids, strict=False):  # the model compares the lengths
             order = self.orders.get(name_in(job.args))
             if order is None:
-                raise Violation("no job from nowhere [J2]", f"nobody has enqueued {record_words(job)}")
+                raise Violation(
+                    "no job from nowhere [J2]",
+                    f"the store creates job {job_id}, which no client has enqueued",
+                    blames=LOG,
+                    job=job_id,
+                )
             order.ids.append(job_id)
             if self.on_event is not ignore:
                 self.on_event(f"{job_id} is created with {fields_words(job._replace(args=b'', retry=None))}")
@@ -386,7 +412,12 @@ class JobOracles:
         self.schedules.on_granted(grant)
         order = self.orders.get(name_in(grant.args))
         if order is not None and order.batch and grant.job_id not in order.ids:
-            raise Violation(WHOLE, f"{grant.job_id} is granted without its batch")
+            raise Violation(
+                WHOLE,
+                f"the store grants job {grant.job_id}, but has not created its batch",
+                blames=LOG,
+                job=grant.job_id,
+            )
         job = self.model.state.jobs.get(grant.job_id) if self.model is not None else None
         for combination in combinations_of(job, term) if job is not None else ():
             self._raft.note(combination)
@@ -411,7 +442,9 @@ class JobOracles:
             ids = found.get(payload, [])
             if len(ids) > 1:
                 raise Violation(
-                    "applied once [C2]", f"the call {record_words(payload)} became {record_words(ids)}"
+                    "applied once [C2]",
+                    f"a client enqueued one job, but the store has created {len(ids)}: {record_words(ids)}",
+                    job=ids,
                 )
             evicted = (order.brief or self._has_retention_rule) and self._ended.issuperset(order.ids)
             evicted = evicted or not self._gone.isdisjoint(order.ids)
@@ -420,15 +453,20 @@ class JobOracles:
                 raise Violation(
                     "acknowledged is not lost [J1]",
                     f"the acknowledged job {record_words(order.ids)} is not in the store",
+                    job=order.ids,
                 )
             if order.fate == "refused" and ids:
                 raise Violation(
-                    "honest refusal [C3]", f"the call {record_words(payload)} became {record_words(ids)}"
+                    "honest refusal [C3]",
+                    f"a client was told that its enqueue was refused and had no effect, but the call has created job {ids[0]}",
+                    job=ids,
                 )
             if ids and not all(other.ids for other in order.batch):
                 raise Violation(
                     WHOLE,
-                    f"the call {record_words(payload)} became {record_words(ids)}, without its whole batch",
+                    f"the store has job {ids[0]}, but not all other jobs of its batch",
+                    blames=LOG,
+                    job=ids,
                 )
 
     def compare(self, store: JobStore) -> None:

@@ -45,7 +45,9 @@ from quorker_core.raft.messages import NOBODY, Entry, EntryKind, NodeId
 from quorker_core.raft.roles import Leader
 from quorker_sim.cases.case import Case
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.story import LOG
 from quorker_sim.world.kernel import MS, ignore
+from quorker_sim.world.phrases import instant_words, time_words
 
 PPM: Final = 1_000_000
 ROUNDING_MS: Final = 3  # the error of reading clocks in whole milliseconds
@@ -125,7 +127,8 @@ class LateEnds:
         if last_term and lt - last_lt < least_ms:
             raise Violation(
                 "log time is fast enough [T5]",
-                f"log time advances by {lt - last_lt} ms, but at least {least_ms} ms have passed",
+                f"the leader advances the log's clock by only {lt - last_lt} ms, but at least {least_ms} ms have passed",
+                term=term,
             )
         self._last = term, lt, written_ns
 
@@ -153,7 +156,7 @@ class LateEnds:
             return
         late = self._late(leadership, now_ns)
         if late is not None and not self._is_blocked(leadership) and not is_maintenance(entry):
-            self._reject(late, "another entry is proposed before")
+            self._reject(late, "another entry is proposed before its end")
 
     def on_applied(self, leadership: WatchedLeader, index: int, now_ns: int) -> None:
         """Record that the leader has applied an entry, after which it looks for due maintenance.
@@ -187,7 +190,7 @@ class LateEnds:
         if self._is_blocked(leadership):
             leadership.free_ns = now_ns
         elif now_ns - leadership.free_ns > self._patience_ns:
-            self._reject(late, f"nothing has blocked its end for {now_ns - leadership.free_ns} ns")
+            self._reject(late, f"nothing has blocked its end for {time_words(now_ns - leadership.free_ns)}")
 
     # ------------------------------------------------------------------ how
 
@@ -220,7 +223,11 @@ class LateEnds:
 
     def _reject(self, late: tuple[int, int], why: str) -> None:
         session, late_ms = late
-        raise Violation("leases end in time [T5]", f"session {session} is {late_ms} ms late: {why}")
+        raise Violation(
+            "leases end in time [T5]",
+            f"session {session} expired {late_ms} ms ago, but the leader has not ended it: {why}",
+            session=session,
+        )
 
 
 def is_maintenance(entry: Entry) -> bool:
@@ -303,8 +310,9 @@ class LeaseGaps:
         if (ended_ns - renewed_ns) * (PPM + self._rate_ppm) < (ttl_ms - GAP_ROUNDING_MS) * MS * PPM:
             raise Violation(
                 "leases last [T2]",
-                f"session {session} expired {ended_ns - renewed_ns} ns after its last renewal was sent; "
-                f"{ttl_ms} ms are more, even {self._rate_ppm} ppm too fast",
+                f"session {session} is ended by the leader only {time_words(ended_ns - renewed_ns)} after its last renewal was sent at {instant_words(renewed_ns)}, "
+                f"but should last {time_words(ttl_ms * MS)}",
+                session=session,
             )
 
 
@@ -380,4 +388,9 @@ class AbsentSessions:
                 self._gone[session_id] = (gone_ns, gone_term, followed + 1)
         for session_id in granted:
             if self._gone.get(session_id, (0, 0, 0))[2] > ON_THE_WAY:
-                raise Violation("no job for who is gone [T5]", f"session {session_id} got one")
+                raise Violation(
+                    "no job for who is gone [T5]",
+                    f"the store grants a job to session {session_id}, although the leader knows that its member n{self._ways[session_id][1]} is disconnected",
+                    blames=LOG,
+                    session=session_id,
+                )

@@ -28,7 +28,7 @@ def ages() -> Ages:
 
 def test_oracle_rejects_an_answer_that_is_older_than_it_claims(ages: Ages) -> None:
     with pytest.raises(
-        Violation, match=f"{TOO_NEW}: n1 answers as of 5, 80 ms old by its clock; 6 was applied 100"
+        Violation, match=f"{TOO_NEW}: n1 answers .* at most 80 ms old, .* entry 6, which was applied 100"
     ):
         ages.on_answer(1, 5, 80, 300 * MS)
 

@@ -7,7 +7,7 @@ import pytest
 from quorker_sim.oracles.answers import ReportedEnds
 from quorker_sim.oracles.checks import Violation
 
-LIVES = r"^told ends are true: n2: session 9 ended \(expired\), but it lives"
+LIVES = r"^told ends are true: n2 reports that session 9 has ended \(expired\), but it is still open"
 
 
 def test_oracle_rejects_reporting_a_session_as_ended_while_it_is_still_open() -> None:

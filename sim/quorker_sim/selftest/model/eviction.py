@@ -15,6 +15,8 @@ from typing import Final
 from quorker_sim.selftest.model.batches import record_evicted_member
 from quorker_sim.selftest.model.lifecycle import remove_from_queues
 from quorker_sim.selftest.model.state import BATCH, ENDED, RUNNABLE, ModelJob, ModelState
+from quorker_sim.stories.story import LOG
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import Violation
 
 ENDED_JOBS_GO: Final = "only ended jobs make room [J24]"
@@ -109,7 +111,12 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
         actual = next(state.evicted, "no job")
         job, rank = free.get(actual), _rank(state)
         if job is None or (first is not None and rank(first) < rank(job)):
-            raise Violation(ENDED_JOBS_GO, f"{actual} went at {state.index}, must be first of {[*free]}")
+            raise Violation(
+                ENDED_JOBS_GO,
+                f"the store evicts {actual} to make room, but should evict the first of these ended jobs: {listed([*free])}",
+                blames=LOG,
+                job=(actual if actual in state.jobs else "", first.id if first else ""),
+            )
         state.note("ended job made room for a new one")
         if _goes_last(state, job):
             state.on_failed_evicted()
@@ -128,7 +135,9 @@ def evict_surplus(state: ModelState, needed: Collection[str] = ()) -> bool:
 
 def check_no_more_evicted(state: ModelState) -> None:
     if rest := [*state.evicted]:
-        raise Violation(ENDED_JOBS_GO, f"{rest} went at {state.index}, although there was room")
+        raise Violation(
+            ENDED_JOBS_GO, f"the store evicts {listed(rest)}, although it has room", blames=LOG, job=rest
+        )
 
 
 def all_held(state: ModelState) -> set[str | int]:

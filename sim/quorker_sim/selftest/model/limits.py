@@ -16,6 +16,7 @@ from typing import Final
 
 from quorker_core.jobs.commands.catalogue import StartOptions
 from quorker_sim.selftest.model.state import ModelJob, ModelState, QueueEntry
+from quorker_sim.stories.story import LOG
 from quorker_sim.world.violation import Violation
 
 
@@ -181,7 +182,12 @@ def _check_shares(
     for tenant, key in oldest:
         if not key and running[tenant] // _weight(state, tenant) < running[winner] // _weight(state, winner):
             shares = f"{winner!r} runs {running[winner]} jobs, and {tenant!r} only {running[tenant]}"
-            raise Violation(TURNS, f"at {state.index}, {chosen[2]} starts, although {shares}")
+            raise Violation(
+                TURNS,
+                f"the store starts job {chosen[2]}, although its tenant {shares}",
+                blames=LOG,
+                job=(chosen[2], oldest[tenant, key][2]),
+            )
 
 
 def _count_passing(
@@ -197,7 +203,12 @@ def _count_passing(
         counts[winner] += key == shared_key
         if counts[winner] > _weight(state, winner) // _weight(state, tenant) + 1:
             passing = f"{counts[winner]} jobs of tenant {winner!r} have passed {entry[2]} of {tenant!r}"
-            raise Violation(TURNS, f"at {state.index}, {passing}")
+            raise Violation(
+                TURNS,
+                f"{passing}, which is more than their weights allow",
+                blames=LOG,
+                job=(chosen[2], entry[2]),
+            )
 
 
 def _weight(state: ModelState, tenant: str) -> int:

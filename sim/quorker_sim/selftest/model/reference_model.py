@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterable
 from dataclasses import replace
-from typing import Final, TypeAlias
+from typing import Final, TypeAlias, Unpack
 
 from quorker_core.jobs.capacity import LEAST_RETENTION, SETTINGS_KEY
 from quorker_core.jobs.commands import catalogue as c
@@ -29,20 +29,34 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.selftest.model import job_logs
 from quorker_sim.selftest.model.commands import ANY_ANSWER, ModelCommands
+from quorker_sim.selftest.model.differences import (
+    deadline_words,
+    lock_words,
+    pairs_words,
+    session_words,
+    sessions_words,
+    tokens_words,
+    wrong_reply,
+)
 from quorker_sim.selftest.model.dispatch import dispatch, give_slots, what_forbids
 from quorker_sim.selftest.model.eviction import begin_evicting, check_no_more_evicted, set_minimum_retention
 from quorker_sim.selftest.model.limits import holders_of, open_keys
 from quorker_sim.selftest.model.recurring import actual_rows
 from quorker_sim.selftest.model.state import CLOCK_ERROR_MS, DAY_MS, LOST_MAX, PENDING
-from quorker_sim.stories.story import LOG
-from quorker_sim.stories.words import command_words, record_words, result_words
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.kernel import ignore
-from quorker_sim.world.violation import Violation
+from quorker_sim.world.violation import About, Violation
 
 COUNTED_IN_ORDER: Final = (PENDING, "Succeeded", "Failed", "Deleted", "Quarantined")
 OF_RECURRING_JOBS: Final = (
     c.SetRecurring, c.SetDatedRecurring, c.RemoveRecurring, c.TriggerRecurring, c.PauseRecurring, c.AdvanceRecurring,
 )  # fmt: skip
+JOB_FIELDS: Final = (
+    ("state", "state"),
+    ("failures", "number of failed attempts"),
+    ("deliveries", "number of deliveries"),
+    ("lost", "number of lost workers"),
+)
 JobData: TypeAlias = tuple[str, dict[str, str | None]] | None
 """Holds the state and parameters of a job, or None if it does not exist."""
 
@@ -81,8 +95,9 @@ class ReferenceModel(ModelCommands):
                 actual = next(replies)[2]
                 reply = self.answer(group.session, seq, wire, actual)
                 if brief(actual) != brief(reply):
-                    what = f"reply to {command_words(seq, wire)} of session {group.session}"
-                    raise self._explain(outcome) or self._wrong_reply(what, actual, reply)
+                    raise self._explain(outcome) or self._wrong_reply(
+                        group.session, seq, wire, (actual, reply)
+                    )
         check_no_more_evicted(state)
         set_minimum_retention(
             state, int(self.collections.hashes.get(SETTINGS_KEY, {}).get(LEAST_RETENTION) or 0)
@@ -119,23 +134,22 @@ class ReferenceModel(ModelCommands):
                 session.suspended = False
                 give_slots(self.state, session)
 
-    def _wrong_reply(self, what: str, actual: Decoded, expected: Decoded) -> Violation:
-        found, right = result_words(actual), result_words(expected)
+    def _wrong_reply(
+        self, session: int, seq: int, wire: Decoded, replies: tuple[Decoded, Decoded]
+    ) -> Violation:
+        call, found, right, about = wrong_reply(self.state, session, seq, wire, replies=replies)
         if self.promise == "applied once [C2]":
-            found, right = (
-                f"executed the repeated command again ({found})",
-                f"repeated its first reply ({right})",
+            return self.wrong(
+                f"executes {call} again ({found})", f"repeat its first reply ({right})", self.promise, **about
             )
-        return self.differ(what, found, right, self.promise)
+        return self.wrong(f"answers {call} with {found}", f"answer with {right}", self.promise, **about)
 
     def _explain(self, outcome: ApplyResult) -> Violation | None:
         """Return a violation if the store has started a job that must not start, or else None. That
         violation explains more than one about a wrong reply."""
         for notice in outcome.notices if self.promise == ANY_ANSWER else ():
-            if isinstance(notice.payload, JobGrant) and (
-                promise := what_forbids(self.state, notice.payload.job_id)
-            ):
-                return self.differ("start", notice.payload.job_id, "another job", promise)
+            if isinstance(notice.payload, JobGrant) and what_forbids(self.state, notice.payload.job_id):
+                return self._wrong_grant(notice.session, notice.payload, None)
         return None
 
     def _judge_notices(self, outcome: ApplyResult) -> None:
@@ -149,9 +163,19 @@ class ReferenceModel(ModelCommands):
         for notice in outcome.notices:
             actual[notice.kind].append((notice.session, notice.payload))
         self._judge_grants(self.grants)
-        self._agree("cancels", [(to, cancel.job_id) for to, cancel in actual["cancel"]], state.cancelled)
-        self._agree("locks", [(to, lock.resource) for to, lock in actual["lock"]], state.lock_granted)
-        self._agree("ends of sessions", [to for to, _ in actual["session_closed"]], list(state.closed))
+        if (cancels := [(to, each.job_id) for to, each in actual["cancel"]]) != state.cancelled:
+            both = cancels, state.cancelled
+            found, right = (pairs_words("session {} to stop job {}", each, "nobody to stop") for each in both)
+            raise self.wrong(f"tells {found}", f"tell {right}", job=[job for each in both for _, job in each])
+        if (locks := [(to, each.resource) for to, each in actual["lock"]]) != state.lock_granted:
+            both = locks, state.lock_granted
+            found, right = (pairs_words("the lock on {1} to session {0}", each, "no lock") for each in both)
+            raise self.wrong(
+                f"grants {found}", f"grant {right}", lock=[name for each in both for _, name in each]
+            )
+        if (ended := [to for to, _ in actual["session_closed"]]) != list(state.closed):
+            found, right = sessions_words(ended), sessions_words([*state.closed])
+            raise self.wrong(f"ends {found}", f"end {right}", session=[*ended, *state.closed])
         for _, lock in actual["lock"]:
             held = state.locks.get(lock.resource)
             # The tickets differ if the lock was granted and lost again within this entry.
@@ -165,9 +189,10 @@ class ReferenceModel(ModelCommands):
             to, grant = next(given, (0, None))
             if grant is None or (to, grant.job_id) != (session.id, job.id):
                 raise self._wrong_grant(to, grant, (session.id, job.id))
-            self._agree(
-                f"{job.id} is prefetched", grant.is_prefetched, len(session.dispatched) >= session.slots
-            )
+            if grant.is_prefetched != (len(session.dispatched) >= session.slots):
+                ways = "for a free slot", "as prefetched"
+                found, right = ways[grant.is_prefetched], ways[not grant.is_prefetched]
+                raise self.wrong(f"grants job {job.id} {found}", f"grant it {right}", job=job.id, session=to)
         for to, grant in given:
             raise self._wrong_grant(to, grant, None)
         for _, grant in actual:
@@ -180,17 +205,22 @@ class ReferenceModel(ModelCommands):
             promise = "callbacks come [J20]"
         elif grant is None and expected and state.own_options_of(expected[1]).tenant:
             promise = "no slot idles for fairness [F2]"
-        actual = "granted nothing" if grant is None else f"granted job {grant.job_id} to session {to}"
-        right = (
-            "granted nothing" if expected is None else f"granted job {expected[1]} to session {expected[0]}"
-        )
+        actual = "grants no job" if grant is None else f"grants job {grant.job_id} to session {to}"
+        right = "grant no job" if expected is None else f"grant job {expected[1]} to session {expected[0]}"
         if grant is not None and promise:
-            right = "to keep that job waiting"
-        return self.differ("grants", actual, right, promise or ANY_ANSWER)
+            right = "keep that job waiting"
+        session, job_id = expected or (0, "")
+        jobs = job_id, grant.job_id if grant else ""
+        return self.wrong(actual, right, promise or ANY_ANSWER, job=jobs, session=(to, session))
 
-    def _agree(self, what: str, actual: object, expected: object) -> None:
+    def _agree(self, what: str, actual: object, expected: object, job: str = "") -> None:
         if actual != expected:
-            raise self.differ(what, actual, expected)
+            raise self.differ(f"{what} of job {job}" if job else what, actual, expected, job=job)
+
+    def _wrong_presence(self, what: str, is_kept: bool, **about: Unpack[About]) -> Violation:
+        if is_kept:
+            return self.wrong(f"still has {what}", "have removed it", **about)
+        return self.wrong(f"does not have {what}", "have it", **about)
 
     # ------------------------------------------------------------------ reads
 
@@ -213,8 +243,10 @@ class ReferenceModel(ModelCommands):
             expected = (self._data_at(about, index) or ("",))[0]
             value = "" if value is None else value["name"]
         if value != expected:
-            actual = f"{name} of {about} at {index} is read as {record_words(value)}, must be {record_words(expected)}"
-            raise Violation(ANY_ANSWER, actual, blames=LOG)
+            what = f"the counter {about}" if name == "counter" else f"job {about}"
+            does = f"answers a read of {what} as of entry {index} with {record_words(value)}"
+            subject = About(key=about) if name == "counter" else About(job=about)
+            raise self.wrong(does, f"answer with {record_words(expected)}", **subject)
 
     def _data_at(self, job_id: str, index: int) -> JobData:
         past = [data for at, data in self._past.get(job_id, []) if at <= index]
@@ -230,7 +262,10 @@ class ReferenceModel(ModelCommands):
         if recent != self._compared:
             touched |= {job.id: None for job in recent.values() if self._compared.get(job.id) is not job}
             self._compared = recent.copy()
-        self._agree("number of jobs", len(store.jobs), len(state.jobs))
+        if len(store.jobs) != len(state.jobs):
+            raise self.differ(
+                "number of jobs", len(store.jobs), len(state.jobs), job=state.jobs.keys() ^ store.jobs
+            )
         for job_id in touched:
             self._compare_job(store, job_id)
         specs = [state.jobs[job_id].spec for job_id in touched if job_id in state.jobs]
@@ -248,8 +283,9 @@ class ReferenceModel(ModelCommands):
 
     def compare(self, store: JobStore) -> None:
         """Check that the store holds what the model holds, and nothing else."""
-        self._agree("place in the log", store.applied_index, self.state.index)
-        self._agree("jobs", sorted(store.jobs), sorted(self.state.jobs))
+        self._agree("last applied entry", store.applied_index, self.state.index)
+        if (kept := sorted(store.jobs)) != (right := sorted(self.state.jobs)):
+            raise self.differ("list of jobs", kept, right, job={*kept} ^ {*right})
         for job_id in self.state.jobs:
             self._compare_job(store, job_id)
         self._compare_queues(store, self.state.queues)
@@ -264,8 +300,17 @@ class ReferenceModel(ModelCommands):
         for batch_id, batch in self.state.batches.items():
             kept, states = store.batches[batch_id], batch.states()
             counts = tuple(states.count(state) for state in COUNTED_IN_ORDER)
-            self._agree(f"counts of batch {batch_id}", (kept.state, *kept[4:9]), (batch.state(), *counts))
-            self._agree(f"end of batch {batch_id}", kept.expires_lt, batch.expires)
+            self._agree(
+                f"state and job counts of batch {batch_id}",
+                (kept.state, *kept[4:9]),
+                (batch.state(), *counts),
+            )
+            if kept.expires_lt != batch.expires:
+                raise self._wrong_expiry(f"batch {batch_id}", kept.expires_lt, batch.expires)
+
+    def _wrong_expiry(self, what: str, actual: int, expected: int, job: str = "") -> Violation:
+        found, right = (deadline_words(each, self.state.lt) for each in (actual, expected))
+        return self.wrong(f"lets {what} expire {found}", f"let it expire {right}", job=job)
 
     def _compare_recurring(self, store: JobStore) -> None:
         rows: Decoded = store.query("recurring:list", {"limit": 1000})
@@ -277,50 +322,74 @@ class ReferenceModel(ModelCommands):
 
     def _compare_job(self, store: JobStore, job_id: str) -> None:
         job = self.state.jobs.get(job_id)
-        self._agree(f"existence of {job_id}", job_id in store.jobs, job is not None)
+        if (job_id in store.jobs) != (job is not None):
+            raise self._wrong_presence(f"job {job_id}", job is None, job=job_id)
         if job is None:
             return
         kept = store.jobs[job_id]
-        for name in ("state", "failures", "deliveries", "lost", "token", "due_wt"):
-            self._agree(f"{name} of {job_id}", getattr(kept, name), getattr(job, name))
-        self._agree(f"arguments of {job_id}", kept.spec.args, job.spec.args)
-        self._agree(f"parameters of {job_id}", dict(kept.parameters), job.parameters)
+        for name, words in JOB_FIELDS:
+            self._agree(words, getattr(kept, name), getattr(job, name), job_id)
+        if kept.token != job.token:
+            found, right = tokens_words([kept.token]), tokens_words([job.token])
+            raise self.wrong(f"has {found} for job {job_id}", f"have {right}", job=job_id)
+        if kept.due_wt != job.due_wt:
+            found, right = (deadline_words(each.due_wt, self.state.wt) for each in (kept, job))
+            raise self.wrong(f"makes job {job_id} due {found}", f"make it due {right}", job=job_id)
+        self._agree("arguments", kept.spec.args, job.spec.args, job_id)
+        self._agree("parameters", dict(kept.parameters), job.parameters, job_id)
         transitions = [(record.name, record.log_index) for record in kept.states]
-        self._agree(f"history of {job_id}", transitions, job.transitions)
-        self._agree(f"end of {job_id}", kept.expires_lt, job.expires)
+        self._agree("past states (with their log entries)", transitions, job.transitions, job_id)
+        if kept.expires_lt != job.expires:
+            raise self._wrong_expiry(f"job {job_id}", kept.expires_lt, job.expires, job_id)
         actual: Decoded = store.query("job_journal", {"job_id": job_id})
         lines = [(line["number"], line["attempt"], line["text"]) for line in actual["lines"]]
-        self._agree(f"lines of {job_id}", lines, job_logs.kept(job))
-        self._agree(f"lines of {job_id} that are gone", actual["dropped"], len(job.log_lines) - len(lines))
+        self._agree("log lines", lines, job_logs.kept(job), job_id)
+        self._agree("number of dropped log lines", actual["dropped"], len(job.log_lines) - len(lines), job_id)
         progress = actual["progress"] and tuple(actual["progress"].values())[:4]
-        self._agree(f"progress of {job_id}", progress, job.progress)
+        self._agree("progress", progress, job.progress, job_id)
 
     def _compare_queues(self, store: JobStore, names: Iterable[str]) -> None:
         for name in names:
             positions = self.state.queues.get(name, [])
             page: Decoded = store.query("enqueued_jobs", {"queue": name, "count": 1000})
-            self._agree(
-                f"queue {name}", [job_id for job_id, _ in page or ()], [position[2] for position in positions]
-            )
+            found, right = [job_id for job_id, _ in page or ()], [position[2] for position in positions]
+            if found != right:
+                raise self.differ(f"jobs in the queue {name}", found, right, job={*found} ^ {*right} or right)
         for state, count in self.state.stats.items():
-            self._agree(f"count of {state}", store.query("counter", {"key": f"stats:{state}"}), count)
+            self._agree(f"number of {state} jobs", store.query("counter", {"key": f"stats:{state}"}), count)
 
     def _compare_holders(self, store: JobStore) -> None:
         state = self.state
-        self._agree("sessions", sorted(store.sessions), sorted(state.sessions))
+        for odd in sorted(state.sessions.keys() ^ store.sessions):
+            raise self._wrong_presence(f"session {odd}", odd in store.sessions, session=odd)
         for session_id, session in state.sessions.items():
             kept, tokens = store.sessions[session_id], [state.token_of(held) for held in session.held]
             expected = (session.tasks, session.slots, tokens)
-            self._agree(f"session {session_id}", (kept.tasks, kept.slots, list(kept.leases)), expected)
+            if (kept.tasks, kept.slots, list(kept.leases)) != expected:
+                found, right = session_words(kept.tasks, kept.slots, [*kept.leases]), session_words(*expected)
+                raise self.wrong(
+                    f"gives session {session_id} {found}",
+                    f"give it {right}",
+                    session=session_id,
+                    token={*tokens} ^ {*kept.leases},
+                )
         fetched = [(token, store.leases[token].job_id) for token in store.leases.fetched]
-        self._agree("fetched jobs", fetched, [(token, lent.job_id) for token, lent in state.fetched.items()])
-        self._agree("locks", sorted(store.locks), sorted(state.locks))
+        if fetched != (lent := [(token, each.job_id) for token, each in state.fetched.items()]):
+            found, right = (pairs_words("job {1} with token {0}", each, "no job") for each in (fetched, lent))
+            tokens = [token for token, _ in {*fetched} ^ {*lent} or lent]
+            raise self.wrong(f"lists {found} as fetched (by last renewal)", f"list {right}", token=tokens)
+        for name in sorted(state.locks.keys() ^ store.locks):
+            raise self._wrong_presence(f"the lock on {name}", name in store.locks, lock=name)
         for name, lock in state.locks.items():
             own, tickets = store.locks[name], [ticket for ticket, _, _ in lock.waiters]
             actual = (own.session, own.token, own.owner, own.expires_lt, list(own.waiters))
-            self._agree(f"lock {name}", actual, (lock.session, lock.token, lock.owner, lock.expires, tickets))
+            if actual != (modelled := (lock.session, lock.token, lock.owner, lock.expires, tickets)):
+                found, right = lock_words(actual, state.lt), lock_words(modelled, state.lt)
+                raise self.wrong(f"has the lock on {name} {found}", f"have it {right}", lock=name)
         keys = {key: unique.job_id for key, unique in store.unique_keys.items()}
-        self._agree("unique keys", keys, {key: job_id for key, (job_id, _) in state.unique.items()})
+        self._agree(
+            "holders of unique keys", keys, {key: job_id for key, (job_id, _) in state.unique.items()}
+        )
 
     def _compare_limits(self, store: JobStore) -> None:
         state = self.state
@@ -335,15 +404,17 @@ class ReferenceModel(ModelCommands):
         ]
         rows: Decoded = store.query("limits", {"count": 1000})
         actual = [(row["key"], row["holders"], row["waiting"], row["next_lt"]) for row in rows]
-        self._agree("limits", actual, expected)
+        self._agree("limits (key, running jobs, waiting jobs, next start)", actual, expected)
         late = {job.id: job.start_by for job in state.jobs.values() if job.start_by}
-        self._agree("what may be too late", store.start_by, late)
+        self._agree("latest start times of jobs", store.start_by, late)
         lines: dict[str, list[str]] = {}
         for _, job_id in sorted(
             (job.in_line_since, job.id) for job in state.jobs.values() if job.in_line_since
         ):
             lines.setdefault(state.own_options_of(job_id).key, []).append(job_id)
-        self._agree("ordered keys", {key: list(line) for key, line in store.ordered_keys.items()}, lines)
+        self._agree(
+            "jobs of each ordered key", {key: list(line) for key, line in store.ordered_keys.items()}, lines
+        )
 
 
 def brief(reply: Decoded) -> Decoded:

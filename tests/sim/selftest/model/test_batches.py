@@ -58,12 +58,12 @@ def test_model_predicts_refusals_of_batches(pair):
 
 def test_model_rejects_a_store_that_refuses_a_valid_batch(pair):
     command = c.EnqueueBatch("b", (MEMBER,))
-    rejects(lambda: pair.do(command, tamper=says((1, "store_full", ""))), "reply to a batch")
+    rejects(lambda: pair.do(command, tamper=says((1, "store_full", ""))), "should create the batch")
 
 
 def test_model_rejects_a_wrong_count_of_cancelled_batch_jobs(pair):
     batch_id, _, _ = make(pair, MEMBER)
-    rejects(lambda: pair.do(c.CancelBatch(batch_id), tamper=says((0, (2, None)))), "reply to")
+    rejects(lambda: pair.do(c.CancelBatch(batch_id), tamper=says((0, (2, None)))), "the store answers ")
 
 
 def test_wrong_counts_of_a_batch_are_rejected(pair):
@@ -72,7 +72,7 @@ def test_wrong_counts_of_a_batch_are_rejected(pair):
     pair.store.batches[batch_id] = batch._replace(pending=2)
     rejects(lambda: pair.model.compare(pair.store), "counts of batch")
     pair.store.batches[batch_id] = batch._replace(expires_lt=5)
-    rejects(lambda: pair.model.compare(pair.store), "end of batch")
+    rejects(lambda: pair.model.compare(pair.store), "lets batch")
     del pair.store.batches[batch_id]
     rejects(lambda: pair.model.compare(pair.store), "batches")
 

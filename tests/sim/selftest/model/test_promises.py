@@ -361,4 +361,4 @@ def test_full_store_refuses_only_what_does_not_fit(pair):
     pair.do(c.EnqueueJobs((c.NewJob("t"),)))  # refused, as the model expects
     pair.do(c.DeleteJob(job))
     full = says((1, "store_full", ""))
-    rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"),)), tamper=full), "reply to new jobs")
+    rejects(lambda: pair.do(c.EnqueueJobs((c.NewJob("t"),)), tamper=full), "should create the jobs")

@@ -44,20 +44,22 @@ def test_model_accepts_a_correct_job_life_cycle(pair):
 def test_model_rejects_a_wrong_reply_to_a_command(pair, command, reply):
     session = pair.worker(1)
     pair.do(c.IncrementCounter("later", 1, 500))
-    rejects(lambda: pair.do(command, session=session, tamper=says(reply)), "reply to ")
+    rejects(lambda: pair.do(command, session=session, tamper=says(reply)), "the store answers ")
 
 
 def test_model_rejects_a_transaction_that_is_applied_despite_a_failed_precondition(pair):
     """A failed precondition refuses all of it [J14]."""
     command = c.Transaction((c.JobInState("nobody", ()),), (c.IncrementCounter("k", 1),))
-    rejects(lambda: pair.do(command, tamper=says((0, (1,)))), "reply to ")
+    rejects(lambda: pair.do(command, tamper=says((0, (1,)))), "the store answers ")
 
 
 def test_model_rejects_a_store_that_refuses_a_valid_job_completion(pair):
     session = pair.worker(1)
     (job,) = pair.jobs(1)
     report = c.CompleteJob(job, pair.token(job))
-    rejects(lambda: pair.do(report, session=session, tamper=says((1, "lease_lost", ""))), "reply to ")
+    rejects(
+        lambda: pair.do(report, session=session, tamper=says((1, "lease_lost", ""))), "the store answers "
+    )
 
 
 def reverse(outcome):
@@ -96,9 +98,9 @@ def test_grant_of_an_unknown_job_is_rejected(pair):
 
 def test_model_rejects_missing_or_unexpected_notices_to_sessions(pair):
     session = pair.worker(0)
-    rejects(lambda: pair.do(c.CloseSession(), session=session, tamper=says_nothing), "ends of sessions")
+    rejects(lambda: pair.do(c.CloseSession(), session=session, tamper=says_nothing), "should end ")
     cancel = Notice(session, "cancel", Cancellation(9, "J1", "timeout"))
-    rejects(lambda: pair.do(tamper=lambda outcome: outcome.notices.append(cancel)), "cancels")
+    rejects(lambda: pair.do(tamper=lambda outcome: outcome.notices.append(cancel)), "to stop job")
 
 
 @pytest.mark.parametrize("what", ["job", "state", "queue", "counter", "lock", "session", "key"])
@@ -139,9 +141,9 @@ def test_reads_are_checked_at_their_position_in_the_log(pair):
     model.on_read("counter", "k", last, 2)
     model.on_read("state", job, first, None)
     model.on_read("state", job, last, {"name": "Enqueued"})
-    rejects(lambda: model.on_read("counter", "k", last, 1), "counter of k")
-    rejects(lambda: model.on_read("counter", "k", first, 2), "counter of k")
-    rejects(lambda: model.on_read("state", job, last, None), "state of")
+    rejects(lambda: model.on_read("counter", "k", last, 1), "read of the counter k")
+    rejects(lambda: model.on_read("counter", "k", first, 2), "read of the counter k")
+    rejects(lambda: model.on_read("state", job, last, None), "read of job")
 
 
 @pytest.mark.sim_self_test
@@ -220,7 +222,7 @@ def test_model_follows_refusals_about_recurring_jobs(ticking):
     ],
 )
 def test_model_rejects_a_wrong_reply_to_a_command_that_advances_a_schedule(ticking, wrong):
-    rejects(lambda: maintain(ticking, says(wrong)), "reply")
+    rejects(lambda: maintain(ticking, says(wrong)), "the store answers ")
 
 
 def test_outdated_schedule_advance_that_fires_jobs_is_rejected(ticking):
@@ -228,7 +230,7 @@ def test_outdated_schedule_advance_that_fires_jobs_is_rejected(ticking):
     stale = [c.decode(wire) for wire in ticking.store.due(ticking.lt, ticking.lt)]
     ticking.do(replace(TICK, every_ms=70))
     answer = (0, (("r", 150, "J1"), ("r", 250, "J2")))
-    rejects(lambda: ticking.do(*stale, tamper=says(answer)), "reply")
+    rejects(lambda: ticking.do(*stale, tamper=says(answer)), "the store answers ")
 
 
 def test_recurring_job_that_differs_from_the_model_is_rejected(ticking):

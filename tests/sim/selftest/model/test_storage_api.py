@@ -92,13 +92,13 @@ def test_unrenewed_job_is_reclaimed_until_it_is_quarantined(pair):
 def test_model_rejects_a_wrong_reply_to_a_storage_api_command(pair, command, value):
     fetched(pair, "j")
     pair.do(c.TryLock("held", "you", 500))
-    rejects(lambda: pair.do(command, tamper=says((0, value))), "reply to ")
+    rejects(lambda: pair.do(command, tamper=says((0, value))), "the store answers ")
 
 
 def test_job_that_is_fetched_out_of_order_is_rejected(pair):
     pair.do(create("one"), create("two"), c.AddToQueue("contract", "one"), c.AddToQueue("contract", "two"))
     fetch = c.FetchNext(("contract",))
-    rejects(lambda: pair.do(fetch, tamper=says((0, ["two", "contract", 1 << 40]))), "reply to ")
+    rejects(lambda: pair.do(fetch, tamper=says((0, ["two", "contract", 1 << 40]))), "the store answers ")
 
 
 @pytest.mark.parametrize("what", ["parameter", "history", "expiry", "lease", "owner"])
@@ -128,7 +128,9 @@ def test_reads_of_job_data_are_checked_at_their_position_in_the_log(pair):
     model.on_read("job", "j", first - 1, None)
     model.on_read("job", "j", first, {"state": None, "parameters": {"p": "1"}})
     model.on_read("job", "j", last, pair.store.query("job", {"job_id": "j"}))
-    rejects(lambda: model.on_read("job", "j", last, {"state": "Odd", "parameters": {"p": "1"}}), "job of j")
+    rejects(
+        lambda: model.on_read("job", "j", last, {"state": "Odd", "parameters": {"p": "1"}}), "read of job j"
+    )
 
 
 def test_model_predicts_the_default_expiry_of_each_state(pair):

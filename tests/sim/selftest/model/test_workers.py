@@ -25,7 +25,9 @@ def test_model_predicts_job_logs(pair):
 def test_job_log_line_of_a_former_holder_is_rejected(pair):
     session = pair.worker(1)
     (one,) = pair.jobs(1)
-    rejects(lambda: pair.do(c.WriteJournal(one, 5), session=session, tamper=says((0, None))), "reply to ")
+    rejects(
+        lambda: pair.do(c.WriteJournal(one, 5), session=session, tamper=says((0, None))), "the store answers "
+    )
 
 
 def test_lost_job_log_line_is_rejected(pair):
@@ -33,7 +35,7 @@ def test_lost_job_log_line_is_rejected(pair):
     (one,) = pair.jobs(1)
     pair.do(c.WriteJournal(one, pair.token(one), None, ("a",)), session=session)
     pair.store.job_logs.remove(one)
-    rejects(lambda: pair.model.compare(pair.store), f"lines of {one}")
+    rejects(lambda: pair.model.compare(pair.store), f"lines of job {one}")
 
 
 def divided(pair, slots, weights, each=()):
@@ -64,7 +66,7 @@ def test_model_rejects_a_grant_that_ignores_the_queue_weights_of_the_worker(pair
         assert shares is not None
         shares.weights.update(default=3, other=1)
     opening = (c.SetQueuePaused("default", paused=False), c.SetQueuePaused("other", paused=False))
-    rejects(lambda: pair.do(*opening), "grants in entry ")
+    rejects(lambda: pair.do(*opening), "the store grants ")
 
 
 def test_paused_worker_gets_jobs_again_when_it_is_resumed(pair):

@@ -32,7 +32,12 @@ def _leases_of(story: Story, ledger: Ledger, wanted: str | None) -> list[Lease]:
             "use a simulation of an App, or a scenario with [jobs] that enqueues a job"
         )
     if wanted is None:
-        return max(by_subject.values(), key=_interest)
+        blamed = [
+            each
+            for each in by_subject.values()
+            if any(lease.about.intersection(story.subjects or ()) for lease in each)
+        ]
+        return max(blamed or by_subject.values(), key=_interest)
     by_name = {story.names.job(each): leases for each, leases in by_subject.items()}
     # The table of leases has names such as "job A" and "lock resource 0".
     by_what = {story.names.renamed(each.what): leases for leases in by_subject.values() for each in leases}

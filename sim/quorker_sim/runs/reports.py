@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import signal
 import traceback
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
@@ -47,7 +47,7 @@ def violation_in(run: Callable[[], None], case: Case, story: Story | None) -> Vi
             raise_callers_error(error)
             violation = violation_of(error)
     if violation is not None and story is not None:
-        end_story(story, violation, consequences_in(case, violation))
+        end_story(story, violation, case)
     return violation
 
 
@@ -72,13 +72,16 @@ def traceback_of(violation: Violation | None) -> str:
     return "" if cause is None else "".join(traceback.format_exception(cause))
 
 
-def end_story(story: Story, violation: Violation, consequences: Sequence[str] = ()) -> None:
+def end_story(story: Story, violation: Violation, case: Case | None = None) -> None:
     """Record a violation, with its guarantee and with what a user would have lost."""
     oracle, detail = violation.oracle, violation.detail
     # The process that acts when a check fails is often not the one at fault. It is only if its own
     # code has raised.
     is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
     blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
+    consequences = consequences_in(case, violation) if case else []
+    is_own = case is not None and not case.simulation
+    story.subjects = violation.subjects if is_own else None
     story.violation(oracle, detail, lanes_named(detail), blames, consequences="\n".join(consequences))
 
 
@@ -107,7 +110,7 @@ def report_of_real(cluster: RealStack) -> RunReport:
     site, committed = cluster.site, cluster.deployment.committed
     violation, sometimes = site.violation, dict(sorted(site.sometimes.items()))
     if violation is not None and trace.story is not None:
-        end_story(trace.story, violation, consequences_in(case, violation))
+        end_story(trace.story, violation, case)
     return RunReport(
         case=case,
         digest=trace.digest(),

@@ -58,7 +58,7 @@ def content_of(story: Story) -> dict[str, Any]:
         "messages": messages,
         "events": _columns(story, lanes, kinds, messages, begin_ns),
         "outline": _outline(story),
-        "sentences": _sentences(story),
+        "sentences": story.sentences,
         "renamed": {
             each.number: text
             for each in story.events
@@ -103,19 +103,6 @@ def _outline(story: Story) -> list[int]:
             if each.kind not in OF_THINGS - {EventKind.VIOLATION} or each.number in about
         ]
     return [event.number for event in events]
-
-
-def _sentences(story: Story) -> list[tuple[int, str]]:
-    """Return the sentences of a scenario's story, each with its event. A line of the trace adds the
-    violation."""
-    if not story.sentences:
-        return []
-    untold = [
-        (each.number, story.names.renamed(f"{each.lane} {each.text}"))
-        for each in story.events
-        if each.kind is EventKind.VIOLATION
-    ]
-    return sorted([*story.sentences, *untold], key=lambda each: each[0])
 
 
 def _about_violation(story: Story) -> list[int]:

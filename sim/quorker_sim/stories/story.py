@@ -18,7 +18,7 @@ from quorker_sim.stories.facts import Facts
 from quorker_sim.stories.ledger import Ledger
 from quorker_sim.stories.names import Names
 from quorker_sim.world.phrases import time_words
-from quorker_sim.world.violation import plain_name
+from quorker_sim.world.violation import Subject, plain_name
 
 Detail: TypeAlias = int | str | list[str]
 P = ParamSpec("P")
@@ -116,6 +116,9 @@ class Story:
         self.ledger: Ledger | None = None  # set when a scenario is narrated
         self.is_of_programs = False
         self.sentences: list[tuple[int, str]] = []  # a scenario's story: event numbers and sentences
+        self.subjects: frozenset[Subject] | None = None  # of the violation; None if only its text has them
+        self.breach = ""  # the violation's detail, in the names of the sentences
+        self.key_events: list[int] = []  # those at which the sentences follow the subjects
         self.cause = NOTHING
         self.also: tuple[int, ...] = ()
         self.taken: tuple[int, ...] = ()

@@ -1,6 +1,7 @@
 """Finds the events that a violation is about.
 
-Oracles name things in a few fixed ways: a job, token or session by its id, a command as "7 of
+quorker's own oracles name their subjects as data. For a user's simulation, and for an event that is
+no violation, the text must do: it names a job, token or session by its id, a command as "7 of
 session S", a log entry as "entry 7" and an election as "term 7". A user's oracle quotes values.
 If the violation of a user's protocol names nothing, the last steps of its hosts stand in.
 """
@@ -10,9 +11,12 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
+from itertools import pairwise
 from typing import Final
 
 from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
+from quorker_sim.stories.words import fields_words
+from quorker_sim.world.violation import Subject, subjects_of
 
 IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
 """Matches the id of a job, a token or a session. Terms and log indexes are shorter."""
@@ -26,10 +30,17 @@ QUOTED: Final = re.compile(r"(?<!\w)'([\w-]+)'")
 ENTRY: Final = re.compile(r"\bentry (\d+)\b")
 TERM: Final = re.compile(r"\bterm (\d+)\b")
 HOST: Final = re.compile(r"n\d+")  # matches lanes
+OF_STORE: Final = frozenset({"job", "token", "lock", "session", "call", "key"})  # kinds of subjects
+_KEYS: Final = re.compile(r"(?:key|queues?|tenant|name|recurring_id) ([^,()]+)")
 REPEATS_MAX: Final = 3  # a message that a process sends or receives more often is like a heartbeat
 
 
-def subjects_of(text: str) -> re.Pattern[str] | None:
+def keys_in(record: object) -> list[str]:
+    """Return the keys, queues, tenants and names in a command or a new job."""
+    return [key for found in _KEYS.findall(fields_words(record)) for key in found.split(" and ")]
+
+
+def pattern_for(text: str) -> re.Pattern[str] | None:
     """Return a pattern that matches texts about the same jobs, locks, commands or values as `text`,
     or None if `text` names none.
 
@@ -46,27 +57,66 @@ def subjects_of(text: str) -> re.Pattern[str] | None:
 
 def events_about(story: Story, number: int) -> list[int]:
     """Return the earlier events that concern the same things as event `number`, in order."""
-    return _named_by(story, number) or _last_steps(story, number)
+    if story.subjects is None or story[number].kind is not EventKind.VIOLATION:
+        return _named_by(story, number) or _last_steps(story, number)
+    found = {*story.key_events, *events_of_members(story, number, story.subjects)}
+    things = [each for each in story.subjects if each[0] in OF_STORE]
+    # The other commands of a session would hide the rest.
+    if patterns := [*map(_pattern_of, [each for each in things if each[0] != "session"] or things)]:
+        pattern = re.compile(rf"\b(?:{'|'.join(patterns)})\b")
+        found.update(each.number for each in story.events[: number - 1] if pattern.search(each.text))
+    return sorted(found) or _life_of_cause(story, number)
+
+
+def _pattern_of(subject: Subject) -> str:
+    kind, text = subject[0], str(subject[1])
+    if kind == "call" and (pattern := pattern_for(text)):
+        return pattern.pattern
+    return re.escape(f"key {text}" if kind == "key" else text)
+
+
+def events_of_members(story: Story, number: int, subjects: frozenset[Subject]) -> list[int]:
+    """Return the events before event `number` that concern these entries, terms, files and reads.
+    How an entry was replicated does not matter if the job store is concerned."""
+    earlier, lane, found = story.events[: number - 1], story[number].lane, set[int]()
+    is_of_store = lane == LOG or any(kind in OF_STORE for kind, _ in subjects)
+    for kind, value in subjects:
+        if kind == "entry" and not is_of_store:
+            found.update(_life_of_entry(earlier, int(value)))
+        elif kind == "term":
+            found.update(
+                each.number for each in earlier if each.details.get("term") == value and _elects(each)
+            )
+        elif kind == "file":
+            found.update(_life_of_files(earlier, str(value)))
+        elif kind == "read":
+            found.update([each.number for each in earlier if each.lane == value and _reads(each)][-3:])
+    if any(kind in ("entry", "term") for kind, _ in subjects) and not is_of_store:
+        changes = [each for each in earlier if (each.kind, each.lane) == (EventKind.CONFIG, lane)]
+        found.update([later.number for each, later in pairwise(changes) if each.text != later.text][-2:])
+    return sorted(found)
+
+
+def _reads(event: StoryEvent) -> bool:
+    is_asked = event.kind is EventKind.OPERATION and "read" in event.text
+    return is_asked or event.kind is EventKind.READ or event.details.get("message") in ("query", "answer")
+
+
+def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
+    """Return a member's last writes, and what has happened to its files and its process."""
+    own = [each for each in events if each.lane in (member, f"d{member[1:]}") and each.at_ns]
+    writes = [each for each in own if each.kind in (EventKind.PERSIST, EventKind.DURABLE)]
+    kinds = (EventKind.NOTE, EventKind.DISK_FAILED, EventKind.SNAPSHOT, EventKind.CRASH, EventKind.START)
+    rare = [each for each in own if each.kind in kinds and not each.text.startswith("commits")]
+    return [each.number for each in (*writes[-4:], *rare[-8:])]
 
 
 def _named_by(story: Story, number: int) -> list[int]:
-    text, earlier = story[number].text, story.events[: number - 1]
-    if subjects := subjects_of(text):
-        return [event.number for event in earlier if subjects.search(event.text)]
-    found = {each for index in ENTRY.findall(text) for each in _life_of_entry(earlier, int(index))}
-    terms = [] if " commits " in text else TERM.findall(text)
-    for term in map(int, terms):  # A later term counts only if nothing else was found.
-        found |= {event.number for event in earlier if event.details.get("term") == term and _elects(event)}
-        if found:
-            break
-    lane = story[number].lane
-    if "voters" in text:
-        found |= {event.number for event in earlier if (event.kind, event.lane) == (EventKind.CONFIG, lane)}
-    if "crash" in text:
-        found |= {
-            event.number for event in earlier if (event.kind, event.lane) == (EventKind.NOTE, f"d{lane[1:]}")
-        }
-    return sorted(found) or _life_of_cause(story, number)
+    text = story[number].text
+    if pattern := pattern_for(text):
+        return [event.number for event in story.events[: number - 1] if pattern.search(event.text)]
+    named = subjects_of(entry=map(int, ENTRY.findall(text)), term=map(int, TERM.findall(text)))
+    return events_of_members(story, number, named) or _life_of_cause(story, number)
 
 
 def events_around(story: Story, numbers: Sequence[int]) -> list[int]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from textwrap import shorten
 from typing import Final
 
 LONG_RUN_NS: Final = 100 * 10**9  # From here on, instants are easier to read in seconds.
@@ -33,3 +34,8 @@ def time_words(ns: int) -> str:
 def instant_words(ns: int) -> str:
     """Return a true time since the start of the run, as the lines of a story show it."""
     return f"{ns / 1e9:.3f} s" if ns >= LONG_RUN_NS else f"{ns / 1e6:.0f} ms"
+
+
+def clipped(text: str, chars_max: int = 90) -> str:
+    """Return a text on one line. A long one is cut between two words."""
+    return shorten(text, chars_max, placeholder=" …")

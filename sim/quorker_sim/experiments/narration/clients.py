@@ -77,7 +77,7 @@ class ClientNews:
             if self._states.get(job.id, "") != job.state:
                 self._states[job.id] = job.state
                 self._writes[job.id].append(written)
-        for session, command, value, refusal in changes.commands:
+        for session, command, value, refusal, _ in changes.commands:
             if isinstance(command, c.OpenSession) and not refusal:
                 self._on_session(value)
             elif isinstance(command, c.IncrementCounter) and command.delta and not refusal:

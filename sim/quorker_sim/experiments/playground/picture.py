@@ -76,7 +76,10 @@ def picture_of(cluster: AnyPhases, narration: Narration, can: Can) -> Data:
             _message(event, now_ns, network.knobs.median_ns, narration.board.names) for event in flights
         ],
         "jobs": [_job(row, cluster, narration, views) for row in narration.board.rows[-ROWS:]],
-        "events": [sentence._asdict() for sentence in narration.sentences[-ROWS:]],
+        "events": [
+            {"at_ns": sentence.at_ns, "text": sentence.text, "tone": sentence.tone}
+            for sentence in narration.sentences[-ROWS:]
+        ],
     }
 
 

@@ -14,6 +14,7 @@ from quorker_core.jobs.schedules.commands import SLOT_HEADER
 from quorker_core.jobs.store import JobStore
 from quorker_core.member.job_counts import JobCounts
 from quorker_core.packing import Decoded
+from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 from quorker_sim.cases.case import DRAW_MAX, Case
 from quorker_sim.cases.sizes import resized
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
@@ -33,6 +34,7 @@ from quorker_sim.selftest.store.health import check_findings
 from quorker_sim.selftest.store.mistakes import check_spoiled_entries, check_spoiled_snapshot
 from quorker_sim.selftest.store.reads import check_drawn_queries
 from quorker_sim.selftest.store.traffic import LogItem, Raise, Traffic
+from quorker_sim.stories.facts import CommittedEntry
 from quorker_sim.stories.story import LOG, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import record_words, result_words
@@ -75,6 +77,7 @@ class StoreRun:
         self._answered: set[tuple[int, int]] = set()
         if self.trace.story is not None:
             self.trace.story.now = lambda: self.traffic.lt * MS
+            self.trace.story.facts.begin_alone(case.store.level, keeps_history=not case.store.model)
         self._on_level()
 
     def _note(self, situation: str) -> None:
@@ -82,6 +85,7 @@ class StoreRun:
 
     def _apply_all(self, items: Iterable[LogItem]) -> None:
         for item in items:
+            self._tell_commit(item)
             if isinstance(item, Raise):
                 self._general.raise_level(self.store.applied_index + 1, *item)
                 self._on_level()
@@ -173,6 +177,17 @@ class StoreRun:
     def _tell(self, lane: str, kind: EventKind, text: str) -> None:
         if self.trace.story is not None:
             self.trace.story.begin(lane, kind, text)
+
+    def _tell_commit(self, item: LogItem) -> None:
+        if (story := self.trace.story) is not None:
+            kind, data = (
+                (LEVEL, bytes([item.level]) + item.founding) if isinstance(item, Raise) else (NORMAL, item)
+            )
+            index = self.store.applied_index + 1
+            story.facts.committed.append(
+                CommittedEntry(story.now(), Entry(index=index, term=1, kind=kind, data=data))
+            )
+            story.add(LOG, EventKind.COMMIT, f"gets entry {index}", first=index, last=index)
 
     def _tell_entry(self, batch: CommandBatch, outcome: ApplyResult) -> None:
         entry, replies = f"entry {self.store.applied_index}", {each[:2]: each[2] for each in outcome.replies}

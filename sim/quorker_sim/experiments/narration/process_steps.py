@@ -1,0 +1,128 @@
+"""Tells the steps of members and clients that only the story of a failure needs: their messages,
+writes and calls, and when they start and stop their work."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from quorker_sim.experiments.narration.sentences import Sentence
+from quorker_sim.experiments.narration.store_steps import FailureNarration
+from quorker_sim.stories.calls import FAILED, UNKNOWN
+from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
+from quorker_sim.world.phrases import clipped
+from quorker_sim.world.violation import Subject, call_of, subjects_of
+
+K = EventKind
+_CONTENTS: Final = re.compile(r" \(\d+: .*?\)(?=,| after|;|$)|; it holds back .*|, commit \d+")
+_RANGE: Final = re.compile(r"\bentries (\d+)(?:\.\.(\d+))?")
+_REQUEST: Final = re.compile(r"\b([A-Z]\w+) (\d+)([^,]*)")
+_REPLY: Final = re.compile(r"reply: (.*) to (\d+) of session (\d+)")
+_SESSION: Final = re.compile(r"request: session (\d+)")
+
+
+def step_of(story: Story, event: StoryEvent, about: frozenset[Subject] = frozenset()) -> Sentence:
+    """Return a sentence for any event of a process, with the ids of the trace."""
+    words = _RANGE.sub(
+        lambda found: f"entries {found[1]} to {found[2]}" if found[2] else f"entry {found[1]}",
+        _words(story, event),
+    )
+    return Sentence(event.at_ns, f"{clipped(words, 180)}.", "", event=event.number, about=about)
+
+
+def _words(story: Story, event: StoryEvent) -> str:
+    who = "the store" if event.lane == LOG else re.sub(r"^d(?=\d)", "n", event.lane)
+    text = _CONTENTS.sub("", event.text)
+    match event.kind:
+        case K.SEND | K.DELIVER:
+            return f"{who} {_message_words(event, text)}"
+        case K.PERSIST if "seq" in event.details:
+            return f"{who} begins to write: {text.partition(': ')[2]}"
+        case K.DURABLE if event.causes and story[event.causes[0]].kind is K.PERSIST:
+            return _words(story, story[event.causes[0]]).replace(
+                "begins to write", "is told by its storage that this is durable"
+            )
+        case K.HOLD | K.LET_GO:
+            what = re.sub("^lock ", "the lock on ", str(event.details["what"]))
+            verb = f"{'starts' if event.kind is K.HOLD else 'stops'}{' using' * what.startswith('the ')}"
+            return f"{who} {verb} {what} with token {event.details['token']}"
+        case K.COMMIT:
+            return f"{who} commits its log up to entry {event.details['last']}"
+        case _:
+            return f"{who} {text}"
+
+
+def _message_words(event: StoryEvent, text: str) -> str:
+    _, peer, said = text.split(" ", 2)
+    said, details = said.partition("  (")[0], event.details
+    if event.kind is K.DELIVER:
+        return f"hears from {peer}: “{said.removeprefix('notice: ')}”"
+    lost = ", but the message is lost" * ("lost" in details)
+    if "votes_for" in details:
+        return f"votes for {peer} in term {details['term']}{lost}"
+    if "holds" in details:
+        return f"tells {peer} that it has the log up to entry {details['holds']}{lost}"
+    return f"tells {peer}: “{said}”{lost}"
+
+
+def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
+    """Yield what clients do and hear about jobs, leases and calls."""
+    for event in story.events:
+        is_notice = event.kind is K.DELIVER and event.details.get("message") == "notice"
+        is_act = event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or event.text.startswith("logs:")
+        if (is_notice or is_act) and (things := narration.things_in(event.text)):
+            leases = (narration.ledger.leases[int(value)] for kind, value in things if kind == "token")
+            is_minor = "is yours" in event.text or event.text.startswith("starts ")  # A `HOLD` follows.
+            yield step_of(story, event, things.union(*(each.about for each in leases)))._replace(
+                is_minor=is_minor
+            )
+    for call, events in _messages_by_call(story, narration).items():
+        yield from _steps_of_call(story, call, events, *narration.calls[call])
+
+
+def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, list[StoryEvent]]:
+    """Return what clients send and hear for each command, and add those that were never committed
+    to the narration's `calls`."""
+    found, sessions = defaultdict[str, list[StoryEvent]](list), dict[str, int]()
+    for event in story.events:
+        calls: list[str] = []
+        if event.kind is K.SEND and (request := _SESSION.search(event.text)):
+            sessions[event.lane] = int(request[1])
+            for name, seq, rest in _REQUEST.findall(event.text):
+                found[call := call_of(int(request[1]), int(seq))].append(event)
+                narration.calls.setdefault(call, (name, narration.things_in(rest)))
+        elif event.kind is K.DELIVER and (reply := _REPLY.search(event.text)):
+            calls = [call_of(int(reply[3]), int(reply[2]))]
+        elif event.kind is K.DELIVER and event.details.get("message") == "refused":
+            calls = [
+                call_of(sessions.get(event.lane, 0), int(seq)) for seq in re.findall(r"\b\d+", event.text)
+            ]
+        for call in found.keys() & calls:
+            found[call].append(event)
+    return found
+
+
+def _steps_of_call(
+    story: Story, call: str, events: Sequence[StoryEvent], name: str, things: frozenset[Subject]
+) -> Iterator[Sentence]:
+    """Yield the messages of a call and its failure. Those of a call that is sent once and answered
+    are minor."""
+    first, about = events[0], things | subjects_of(call=call)
+    is_smooth = [each.details["message"] for each in events] == ["request", "reply"]
+    for event in events:
+        peer, reply = event.text.split()[1], _REPLY.search(event.text)
+        if event.kind is K.SEND:
+            words = f"sends {'' if event is first else 'the same '}`{name}` to {peer}"
+        else:
+            words = f"hears from {peer} that `{name}` is {reply[1] if reply else 'not taken this time'}"
+        yield Sentence(event.at_ns, f"{event.lane} {words}.", "", is_smooth, event.number, about=about)
+    for each in () if is_smooth else story.calls:
+        is_same = (each.lane, each.request) == (first.lane, name) and each.called_ns <= first.at_ns
+        if is_same and (at_ns := each.returned_ns or 0) >= first.at_ns and each.outcome in (FAILED, UNKNOWN):
+            how = "has failed without any effect" if each.outcome == FAILED else "has an unknown outcome"
+            text = f"{each.lane} tells its caller that `{name}` {how}: “{each.result}”."
+            number = max(event.number for event in story.events[:-1] if event.at_ns <= at_ns)
+            yield Sentence(at_ns, text, "", event=number, about=about)
+            return

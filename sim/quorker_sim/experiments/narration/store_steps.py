@@ -1,0 +1,158 @@
+"""Tells the steps of the job store that only the story of a failure needs: each command with its
+answer, each session, and until when each lease lasts."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+from quorker_core.jobs.commands import catalogue as c
+from quorker_core.session_terms import LEASE_SHARE
+from quorker_sim.cases.case import Case
+from quorker_sim.experiments.narration.sentences import Narration, Sentence
+from quorker_sim.stories.ledger import Answered, Changes, commands_in
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import JOB, keys_in
+from quorker_sim.stories.words import fields_words, record_words
+from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import clipped, instant_words, time_words
+from quorker_sim.world.violation import Subject, call_of, subjects_of
+
+_NUMBER: Final = re.compile(r"\b\d{5,}\b")
+
+
+class FailureNarration(Narration):
+    """Adds these steps to the usual sentences, with the ids of the trace. `calls` has the name of
+    each committed command, and what it is about."""
+
+    def __init__(self, case: Case, story: Story) -> None:
+        super().__init__(case, story)
+        self.board.tells_all = True
+        self.calls: dict[str, tuple[str, frozenset[Subject]]] = {}
+        self._ends_lt: dict[int, int] = {}  # of fetches and locks that have a time of their own
+        self._sessions: set[int] = set()  # the open ones
+        self._renewals: dict[int, Sentence] = {}  # the last one of each session
+
+    def who(self, session: int) -> str:
+        """Return the lane of the process that has a session."""
+        if number := self.ledger.worker(session):
+            return f"c{number}"
+        name = self.ledger.holder(session)
+        return name.replace("node-", "n") if name.startswith("node-") else "a client"
+
+    def things_in(self, text: str) -> frozenset[Subject]:
+        """Return the jobs and tokens that a text of the trace names."""
+        return subjects_of(
+            job=JOB.findall(text), token=self.ledger.leases.keys() & map(int, _NUMBER.findall(text))
+        )
+
+    def last_renewals(self) -> Iterator[Sentence]:
+        """Yield the last renewal of each session. It is minor if it is recent, or if the session
+        was closed."""
+        for session, sentence in self._renewals.items():
+            is_old = (
+                self._story.events[-1].at_ns - sentence.at_ns > self.ledger.sessions[session].ttl_ms * MS / 2
+            )
+            is_missed = session in self.ledger.expired or (is_old and session in self._sessions)
+            yield sentence._replace(is_minor=not is_missed)
+
+    def _follow_entry(self) -> None:
+        first, entry = len(self.sentences), self._story.facts.committed[self.ledger.position].entry
+        changes = None
+        with suppress(Exception):  # A store with a bug may raise.
+            changes = self.ledger.apply_next()
+        for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
+            if changes is None or not (session or seq):
+                self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
+        if changes is not None:
+            self._on_changes(changes)
+        of_entry = subjects_of(entry=entry.index)
+        self.sentences[first:] = [
+            each._replace(about=each.about | of_entry) for each in self.sentences[first:]
+        ]
+
+    def _on_changes(self, changes: Changes) -> None:
+        told = subjects_of(
+            job=(job.id for job in changes.jobs if job.id not in self.board.by_id),
+            token=(each.token for each in (*changes.granted, *(lease for lease, _ in changes.reports))),
+        )
+        for each in changes.commands:
+            is_told = (
+                not each.refusal and each.value is not False and not told.isdisjoint(self._things_of(each))
+            )
+            self._on_command(each, "refuses" if each.refusal else "applies", is_minor=is_told)
+        for each in changes.repeats:
+            self._on_command(each, "recognizes a repeat of", is_minor=True)
+        self._follow_sessions(changes)
+        first = len(self.sentences)
+        self.board.follow(changes)
+        self.clients.follow(changes)
+        self._add_ends(first)
+
+    def _things_of(self, answered: Answered) -> frozenset[Subject]:
+        command = answered.command
+        tokens = (
+            [command.base + each for each in command.tokens] if isinstance(command, c.CompleteJobs) else []
+        )
+        named = subjects_of(
+            job=getattr(command, "job_id", ""), lock=getattr(command, "resource", ""), token=tokens
+        )
+        return named | subjects_of(key=keys_in(command)) | self.things_in(f"{command} {answered.value}")
+
+    def _on_command(self, answered: Answered, verb: str, *, is_minor: bool) -> None:
+        """Tell a command. It is minor if another sentence tells what it has done."""
+        session, command, value, refusal, seq = answered
+        name, call, things = type(command).__name__, call_of(session, seq), self._things_of(answered)
+        self.calls.setdefault(call, (name, things))
+        whose = self.who(session) if session or seq else "the leader"
+        if isinstance(command, c.OpenSession) and value:
+            lease = time_words(command.ttl_ms * MS)
+            text = f"{self.who(value)} opens a session, which ends {lease} after its last renewal."
+            self._say(text, about=subjects_of(session=value, call=call))
+            return
+        given = "" if isinstance(command, c.CompleteJobs) else f" ({clipped(fields_words(command))})"
+        answer = "" if value is None else f", and answers {clipped(record_words(value))}"
+        text = f"The store {verb} `{name}`{given.removesuffix(' (no options)')} of {whose}"
+        of_session = isinstance(command, c.Subscribe | c.CloseSession | c.ReplaceSessions)
+        sessions = getattr(command, "session_ids", session * of_session)
+        about = things | subjects_of(call=call, session=sessions)
+        self._say(f"{text}{f' as `{refusal}`' if refusal else answer}.", is_minor=is_minor, about=about)
+
+    def _follow_sessions(self, changes: Changes) -> None:
+        store, before = self.ledger.store, self._sessions
+        self._sessions = self.ledger.sessions.keys() & store.sessions
+        for session in sorted(before - self._sessions):
+            how = " as expired" * (session in self.ledger.expired)
+            self._say(f"The store ends session {session}{how}.", about=subjects_of(session=session))
+        for session in sorted(
+            self._sessions & {each.session for each in (*changes.commands, *changes.repeats)}
+        ):
+            lasts = self._lasts(store.sessions[session].expires_lt)
+            text = f"{self.who(session)} renews its session for the last time. {lasts}"
+            self._renewals[session] = Sentence(
+                self._at_ns, text, "", event=self._number, about=subjects_of(session=session)
+            )
+
+    def _add_ends(self, first: int) -> None:
+        """Add the end of a timed lease to the sentences about it, from position `first` on."""
+        store, before = self.ledger.store, self._ends_lt
+        self._ends_lt = {each.token: each.expires_lt for each in store.locks.values() if each.expires_lt}
+        for token in store.leases.fetched:
+            self._ends_lt[token] = store.leases[token].since_lt + store.limits.invisibility_ms
+        for position, each in enumerate(self.sentences[first:], first):
+            for token, end_lt in self._ends_lt.items():
+                if ("token", token) in each.about:
+                    end = (
+                        "The store leaves its end unchanged."
+                        if before.get(token) == end_lt
+                        else self._lasts(end_lt)
+                    )
+                    self.sentences[position] = each._replace(text=f"{each.text} {end}")
+
+    def _lasts(self, end_lt: int) -> str:
+        """Tell the end of a lease in true time, from which the clocks of a run differ a little."""
+        left_ns = (end_lt - self.ledger.store.lt) * MS
+        end, stop = (instant_words(self._at_ns + int(left_ns * share)) for share in (1, LEASE_SHARE))
+        return f"It lasts until about {end}{'' if self._case.store else f', and work must stop by {stop}'}."

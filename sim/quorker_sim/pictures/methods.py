@@ -55,7 +55,8 @@ class Pictures(Questions):
 
         Args:
             job_id: The job's id, its name in the story, such as "A", or the resource of a lock. The
-                default is that of the violation, or else the first with a refused report or a lost lease.
+                default is that of the violation, or else the first with a refused report or a
+                lost lease.
         """
         picture = Picture(f"leases of {self.title}")
         draw_lease(picture.figure, self.story, self.title, job_id)

@@ -10,6 +10,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.blame import breach_label, verdict_lines
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import consequences_of
 from quorker_sim.cases.simulation_files import import_variable
@@ -79,10 +80,20 @@ def end_story(story: Story, violation: Violation, case: Case | None = None) -> N
     # code has raised.
     is_acting = oracle == "exception" or (violation.__cause__ is not None and story.is_member_acting())
     blames = violation.blames or subject_of(detail) or ("" if is_acting else RUN)
-    consequences = consequences_in(case, violation) if case else []
-    is_own = case is not None and not case.simulation
-    story.subjects = violation.subjects if is_own else None
-    story.violation(oracle, detail, lanes_named(detail), blames, consequences="\n".join(consequences))
+    if case is None or case.simulation:
+        consequences = "\n".join(consequences_in(case, violation) if case else ())
+        story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
+    else:
+        story.subjects, (verdict, *more) = violation.subjects, verdict_lines(oracle, detail)
+        story.violation(
+            oracle,
+            detail,
+            lanes_named(detail),
+            blames,
+            breach_label(oracle),
+            verdict=verdict,
+            consequences="\n".join(more),
+        )
 
 
 def report_of(cluster: AnyPhases) -> RunReport:

@@ -342,7 +342,13 @@ class Story:
         self.begin(NEMESIS, EventKind.FAULT_END, end_words(self[fault].details), (fault,), began=fault)
 
     def violation(
-        self, oracle: str, detail: str, lanes: Iterable[str], blames: str = "", **details: Detail
+        self,
+        oracle: str,
+        detail: str,
+        lanes: Iterable[str],
+        blames: str = "",
+        label: str = "",
+        **details: Detail,
     ) -> int:
         """Record a violation of the lane `blames`, by default of the process that is acting. Its
         causes are the current event and the last event of each of `lanes`."""
@@ -350,7 +356,7 @@ class Story:
         lane = blames or (self[self.cause].lane if self.cause else RUN)
         if lane[0] == "d" and lane[1:].isdigit():
             lane = f"n{lane[1:]}"  # the member acts on the finished write
-        text = f"breaks {plain_name(oracle)}: {detail}"
+        text = f"{label or f'breaks {plain_name(oracle)}'}: {detail}"
         return self.begin(lane, EventKind.VIOLATION, text, last, oracle=plain_name(oracle), **details)
 
     def is_member_acting(self) -> bool:

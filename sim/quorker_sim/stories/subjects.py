@@ -104,10 +104,11 @@ def _reads(event: StoryEvent) -> bool:
 
 def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
     """Return a member's last writes, and what has happened to its files and its process."""
-    own = [each for each in events if each.lane in (member, f"d{member[1:]}") and each.at_ns]
+    own = [each for each in events if each.lane in (member, f"d{member[1:]}")]
     writes = [each for each in own if each.kind in (EventKind.PERSIST, EventKind.DURABLE)]
     kinds = (EventKind.NOTE, EventKind.DISK_FAILED, EventKind.SNAPSHOT, EventKind.CRASH, EventKind.START)
     rare = [each for each in own if each.kind in kinds and not each.text.startswith("commits")]
+    rare = [each for each in rare if each.at_ns or each.kind is not EventKind.START]
     return [each.number for each in (*writes[-4:], *rare[-8:])]
 
 

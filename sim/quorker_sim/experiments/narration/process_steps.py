@@ -68,8 +68,8 @@ def _message_words(event: StoryEvent, text: str) -> str:
 
 
 def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
-    """Yield what clients do and hear about jobs, leases and calls."""
-    for event in story.events:
+    """Yield what clients do and hear about jobs, leases and calls. A store alone has none."""
+    for event in story.events if story.facts.log_changes else ():
         is_notice = event.kind is K.DELIVER and event.details.get("message") == "notice"
         is_act = event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or event.text.startswith("logs:")
         if (is_notice or is_act) and (things := narration.things_in(event.text)):

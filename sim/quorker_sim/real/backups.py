@@ -28,6 +28,8 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.deployment import DATA_DIR, Deployment, address_of
 from quorker_sim.real.devices import Process
 from quorker_sim.real.workload import BackupContents, TakenBackup
+from quorker_sim.stories.words import record_words
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.history.backup import new_database, read_history_file
@@ -62,7 +64,8 @@ def restore_history(source: Backup, path: Path) -> BackupContents:
     with new_database(path) as database:
         source.restore_history(archive := Archive(database))
         if lost := [each.number for each in source.replayed if not contains(archive.covered, each.number)]:
-            raise Violation(LOST, f"a restored history lacks the records {lost}, which its log has made")
+            problem = f"a restored history lacks the records {listed(lost)}, which its log has made"
+            raise Violation(LOST, problem)
         records = [record for part in parts_of(archive) for record in part.records if record.job_id]
         return BackupContents(source.store, records, source.count_missing(archive.covered))
 
@@ -72,7 +75,7 @@ def _check_damage_is_noticed(content: bytes, draw: Stream) -> None:
     damaged = content[:at] + draw.choice((b"", bytes([content[at] ^ 4]) + content[at + 1 :]))
     with suppress(QuorkerError):
         read_backup(lambda size, offset: damaged[offset : offset + size], "backup")
-        raise Violation(LOST, f"a backup of {len(content)} bytes is accepted with damage at {at}")
+        raise Violation(LOST, f"a restore accepts a backup that is damaged at byte {at} of {len(content)}")
 
 
 def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> None:
@@ -97,7 +100,7 @@ def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> N
         ("takes over the pauses of", taken_over),
     ):
         if found:
-            raise Violation(LOST, f"a restored store {problem} {found}")
+            raise Violation(LOST, f"a restored store {problem} {record_words(found)}", job=lost)
 
 
 def _check_later_restores(backup: JobStore) -> None:
@@ -107,7 +110,8 @@ def _check_later_restores(backup: JobStore) -> None:
     for epoch in (None, backup.epoch + 1):
         second = restore.first_position(backup, CLOCK_ORIGIN_WT, CLOCK_ORIGIN_WT + 61_000, epoch)
         if second <= first:
-            raise Violation("tokens grow [C6]", f"two restores of one backup begin at {first} and {second}")
+            problem = "the later of two restores of one backup does not issue higher tokens than the earlier"
+            raise Violation("tokens grow [C6]", problem)
 
 
 async def _store(archive: Archive, part: Copy) -> None:
@@ -134,9 +138,11 @@ async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
     backup = TakenBackup(bytes(content), saved.log_index, acknowledged, file)
     contents = restore_history(_open(backup), site.scratch / "backup")
     if contents.store.applied_index != backup.index or (contents.missing and not saved.missing):
-        raise Violation(
-            LOST, f"{saved} describes a backup as of {backup.index} that lacks {contents.missing}"
+        problem = (
+            f"a backup claims to reach entry {backup.index} and to lack {saved.missing} history records, "
+            f"but reaches entry {contents.store.applied_index} and lacks {contents.missing}"
         )
+        raise Violation(LOST, problem, entry=backup.index)
     deployment.workload.on_backup(backup, contents)
     founder = open_bytes(backup.content)
     restore.pause_all(founder.store)

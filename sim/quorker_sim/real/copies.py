@@ -25,6 +25,7 @@ from quorker_sim.real.backups import LOST, open_bytes, restore_history
 from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Directory
 from quorker_sim.real.workload import BackupContents
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.history.sqlite import FILE
@@ -76,7 +77,8 @@ async def check_stale_backup(deployment: Deployment, name: str, client: Client) 
     own_after = deployment.processes[f"n{before.node_id}"].history.made_after
     index = _check_contents(deployment, open_bytes(bytes(content)), own_after).store.applied_index
     if index < least and not process.is_dead:
-        raise Violation(LOST, f"a stale backup ends at {index}, but its member had the entry {least}")
+        problem = f"a stale backup ends at entry {index}, although {name} had committed entry {least}"
+        raise Violation(LOST, problem, blames=name, entry=least)
 
 
 def check_copied_files(deployment: Deployment, name: str) -> None:
@@ -97,9 +99,9 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
         if (history := (deployment.site.scratch / name / FILE).parent).exists():
             shutil.copytree(history, (stopped / FILE).parent, ignore=shutil.ignore_patterns(*lost))
         if not [*describe_storage(Directory(process.files.image()), entries=True)]:
-            raise Violation(LOST, f"`quorker wal` shows nothing of the files of {name}")
+            raise Violation(LOST, f"`quorker wal` shows nothing of the files of {name}", file=name)
         try:
-            jobs = _back_up_and_restore(stopped, restored, node.replica.store.applied_index)
+            jobs = _back_up_and_restore(name, stopped, restored, node.replica.store.applied_index)
         except InvalidInput:
             if node.replica.store.jobs:
                 raise
@@ -108,22 +110,22 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
             _check_contents(deployment, source, math.inf if "*" in lost else process.history.made_after)
         with open_stopped_member(restored, "default") as source:
             if missing := jobs.difference(source.store.jobs, _jobs_on_disk(source)):
-                raise Violation(LOST, f"the restored files of {name} lack {sorted(missing)}")
+                problem = f"the restored files of {name} lack {listed(sorted(missing))}"
+                raise Violation(LOST, problem, file=name, job=missing)
 
 
-def _back_up_and_restore(stopped: Path, restored: Path, applied_index: int) -> set[str]:
+def _back_up_and_restore(name: str, stopped: Path, restored: Path, applied_index: int) -> set[str]:
     """Return the jobs that the stopped member has in memory."""
     with open_stopped_member(stopped, "default") as source:
         if source.store.applied_index < applied_index:
-            raise Violation(
-                LOST, f"files end at {source.store.applied_index}, after applying {applied_index}"
-            )
+            problem = f"{name} has applied entry {applied_index}, but its files end at entry {source.store.applied_index}"
+            raise Violation(LOST, problem, file=name, entry=applied_index)
         jobs, encoder = {*source.store.jobs}, BackupEncoder(source.origin)
         with new_file(file := stopped.with_name("backup")) as write:
             write(b"".join([encoder.header, *map(encoder.chunk, source.store.snapshot().chunks())]))
             write(encoder.footer())
         if open_bytes(file.read_bytes()).store.digest() != source.store.digest():
-            raise Violation(LOST, "the backup of a stopped member differs from its store")
+            raise Violation(LOST, f"the backup of the files of {name} differs from its store", file=name)
         source.begin_anew(first_position(source.store, 0, 0, source.store.epoch + 1))
 
         def fill(archive: Archive) -> None:

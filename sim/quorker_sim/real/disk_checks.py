@@ -25,6 +25,7 @@ from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.real.small_limits import CLAIM_ENTRIES
 from quorker_sim.stories.words import message_words
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.violation import About
 from quorker_transport.directory import snapshot_sender
 from quorker_transport.member.identity import announced
 from quorker_transport.member.node import Node
@@ -79,26 +80,32 @@ class DiskChecks:
     def _check_start(self, process: MemberProcess, node: Node, applied: int) -> None:
         name, harm, raft = process.name, process.computer.harm, node.replica.raft
         if raft.rejoining is None and raft.last_index < applied and not harm.is_replaced:
+            problem = f"{name} restarts as a voter without entry {applied}, which it had already applied"
             raise Violation(
-                SERVED if harm.damage else "acknowledged writes survive",
-                f"{name} had applied entry {applied}, and starts with a vote and a log to {raft.last_index}",
+                SERVED if harm.damage else "acknowledged writes survive", problem, file=name, entry=applied
             )
         if raft.rejoining is not None and applied > 1 and not (harm.damage or harm.is_replaced):
-            raise Violation("intact disks are read", f"{name} gives up its vote, although its disk is intact")
+            problem = f"{name} gives up its vote, although its disk is intact"
+            raise Violation("intact disks are read", problem, file=name)
         if node.config.rejoin:
             harm.must_rejoin = False
             if raft.rejoining is None:
-                raise Violation("no say", f"{name} starts with --rejoin, and keeps its vote")
+                problem = f"{name} starts with --rejoin, but does not give up its vote"
+                raise Violation("no say", problem, file=name)
             members, processes = self.deployment.members, self.deployment.processes
             met = [each for each in members if each != name and processes[each].ended_at > process.began_at]
             if 2 * len(met) <= len(members):
-                raise Violation(TENDED, f"{name} gives up its vote while the others are no majority")
+                problem = f"{name} gives up its vote while the others are no majority"
+                raise Violation(TENDED, problem, file=name)
 
     def on_entry(self, entry: Entry) -> None:
         new = {*self.deployment.log.store.jobs} - self._jobs
         self._jobs |= new
         if new and (entry.index, entry.term) in self.made_when_full:
-            raise Violation(NO_NEW_JOBS, f"a leader with a full disk makes {min(new)} in entry {entry.index}")
+            problem = (
+                f"a leader with a full disk accepts {min(new)} in entry {entry.index} instead of refusing it"
+            )
+            raise Violation(NO_NEW_JOBS, problem, job=min(new), entry=entry.index)
 
 
 class MemberWatch:
@@ -146,7 +153,8 @@ class MemberWatch:
     def _check_promise(self, message: Message) -> None:
         disk, harm = self.node.disk, self.process.computer.harm
         if harm.must_rejoin or (disk.hard_state.forgotten and has_a_say(message)):
-            raise Violation("no say", f"{self._name} has lost data, and sends {message_words(message)}")
+            detail = f"{self._name} has lost data, but sends {message_words(message)} before it has caught up"
+            raise Violation("no say", detail, file=self._name, term=message.term)
         match message:
             case AppendResponse(rejected=False):
                 is_durable = (message.term, message.index) <= (disk.hard_state.term, disk.last_index)
@@ -156,8 +164,14 @@ class MemberWatch:
             case _:
                 return
         if not is_durable:
-            problem = f"{self._name} sends {message_words(message)}, which its disk lacks"
-            raise Violation("durable before sent", problem)
+            problem = f"{self._name} sends {message_words(message)} before that is durable on its disk"
+            about = (
+                About(entry=message.index)
+                if isinstance(message, AppendResponse)
+                else About(term=message.term)
+            )
+            about["file"] = self._name
+            raise Violation("durable before sent", problem, **about)
 
     def _checked_send_now(self, to: int, record: PeerMessage) -> bool:
         if not self.process.is_dead:
@@ -172,7 +186,7 @@ class MemberWatch:
                 confirmed[self.node.node_id, record.transfer] = 0
             case SnapshotChunk() if record.offset > confirmed[self.node.node_id, record.transfer] + window:
                 problem = f"{self._name} sends over {window} bytes of a snapshot that n{to} has not confirmed"
-                raise Violation("bounded memory [L6]", problem)
+                raise Violation("bounded memory [L6]", problem, who=(self._name, f"n{to}"))
             case SnapshotResult(ok=False):
                 self._site.note("snapshot refused")
             case SnapshotResult():
@@ -193,12 +207,13 @@ class MemberWatch:
             waited = {duty: waited.get(duty, 0) + POLL_SECONDS for duty in self._duties()}
             for duty, seconds in waited.items():
                 if seconds > duty.seconds:
-                    raise Violation(duty.oracle, f"{self._name} does not {duty.work} in {duty.seconds:g} s")
+                    problem = f"{self._name} does not {duty.work} within {duty.seconds:g} s"
+                    raise Violation(duty.oracle, problem, file=self._name)
 
     def _check_agreement(self) -> None:
         alarm = self.node.contradiction or self.node.driver.replay_watch.alarm
         if alarm and f"fault {FaultKind.DIVERGE}" not in self._site.sometimes:
-            raise Violation(AGREED, f"{self._name} reports that {alarm}")
+            raise Violation(AGREED, f"{self._name} reports that {alarm}", who=self._name)
 
     @property
     def _has_room(self) -> bool:
@@ -224,9 +239,15 @@ class MemberWatch:
             yield Duty(TENDED, AT_ONCE, "move the writes of its slow disk to a thread")
         if node.is_leader and len(node.replica.raft.conf_state.voters) > 1:
             if not node.replica.has_space:
-                yield Duty("full leader hands over [D5]", HAND_OVER, "hand over with a full disk")
+                yield Duty(
+                    "full leader hands over [D5]", HAND_OVER, "hand over its leadership, despite a full disk,"
+                )
             if is_slow and process.slow_syncs >= SLOW_SYNCS:
-                yield Duty("stalled leader hands over [A1]", HAND_OVER, "hand over with a slow disk")
+                yield Duty(
+                    "stalled leader hands over [A1]",
+                    HAND_OVER,
+                    "hand over its leadership, despite a slow disk,",
+                )
         store = node.replica.store
         if self.has_diverged and store.applied_index > computer.harm.diverged_at + 4 * CLAIM_ENTRIES:
             yield Duty(AGREED, AT_ONCE, "stop with a state that differs from the majority's")

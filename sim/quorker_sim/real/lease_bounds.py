@@ -20,6 +20,10 @@ from quorker_sim.cases.case import FaultKind
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.lease_times import ROUNDING_MS, fastest_ppm
 from quorker_sim.real.devices import Site
+from quorker_sim.real.phrase import Phrase
+from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.phrases import instant_words
 from quorker_sim.world.randomness import MILLION
 from quorker_transport.member.driver import BUSY_PUMPS
 from quorker_transport.member.node import Node
@@ -36,16 +40,21 @@ TIMER_MS_MAX: Final = 1_000
 late by a share of that."""
 
 
-def fetch_ends(store: JobStore) -> Generator[tuple[str, int]]:
+def fetch_ends(store: JobStore) -> Generator[tuple[Phrase, int]]:
     for lease in map(store.leases.__getitem__, store.leases.fetched):
-        yield f"the fetch {lease.token} of {lease.job_id}", lease.since_lt + store.limits.invisibility_ms
+        what = Phrase(f"{fetch_of(lease.job_id)} with token {lease.token}", token=lease.token)
+        yield what, lease.since_lt + store.limits.invisibility_ms
 
 
-def lease_ends(store: JobStore) -> Generator[tuple[str, int]]:
+def lease_ends(store: JobStore) -> Generator[tuple[Phrase, int]]:
     """Yield each lease that the leader must end by itself, with the log time of its end."""
     yield from fetch_ends(store)
-    yield from ((f"session {each.id}", each.expires_lt) for each in store.sessions.values())
-    yield from ((f"lock {each.token}", each.expires_lt) for each in store.locks.values() if each.expires_lt)
+    for session in store.sessions.values():
+        yield Phrase(f"session {session.id}", session=session.id), session.expires_lt
+    for lock in store.locks.values():
+        if lock.expires_lt:
+            what = Phrase(f"the lock on {lock.resource} with token {lock.token}", token=lock.token)
+            yield what, lock.expires_lt
 
 
 def _longest_millisecond(rates_ppm: Iterable[int]) -> float:
@@ -84,15 +93,15 @@ class LocalDeadlines:
         deadline = self._site.seconds() + (LOCAL_SHARE * length_ms + ROUNDING_MS) * self._ms
         self._deadlines[lease] = max(deadline, self._deadlines.get(lease, 0))
 
-    def late_holder(self, until: float) -> str:
-        """Return which running process would be past its deadline at the time `until`, or ""."""
+    def late_holder(self, until: float) -> Phrase | None:
+        """Return which running process would be past its deadline at the time `until`, if any."""
         for holder in self._holders.values():
             for token, what in holder.tokens.items():
                 deadline = self._deadline_of(token)
                 if deadline < until and not holder.paused and not holder.process.is_dead:
-                    held = f"{what} with token {token}"
-                    return f"c{holder.id} holds {held} beyond its local deadline at {deadline:.3f} s"
-        return ""
+                    late = f"beyond its local deadline of {instant_words(round(deadline * SECOND))}"
+                    return Phrase(f"{holder.lane} keeps using {what} {late}, when it must stop", token=token)
+        return None
 
     def _deadline_of(self, token: int) -> float:
         return min(self._deadlines.get(lease, math.inf) for lease in (token, self._sessions.get(token, 0)))
@@ -111,7 +120,7 @@ class LeaderDelays:
         timer_error_ms = TIMER_MS_MAX * fastest_ppm(site.case) / MILLION
         self._patience = (MAINTENANCE_MS + ROUNDING_MS + timer_error_ms) * self._ms
         self._newest, self._made_at = (0, 0), 0.0  # the term and index of the newest entry, and its time
-        self._first: tuple[str, int] | None = None  # the lease that ends first, once that entry is applied
+        self._first: tuple[Phrase, int] | None = None  # the lease that ends first, once that entry is applied
         self._waiting_for: object = None
         self._waited = self._excused = 0.0
 
@@ -123,7 +132,7 @@ class LeaderDelays:
         if not _is_free(leader.replica):
             return
         if self._first is None:
-            self._first = min(lease_ends(store), key=lambda each: each[1], default=("", 0))
+            self._first = min(lease_ends(store), key=lambda each: each[1], default=(Phrase(""), 0))
             overdue = sum(end_lt <= self._first[1] for _, end_lt in lease_ends(store))
             if self._waiting_for != (waiting_for := (raft.term, self._first, overdue)):
                 self._waiting_for, self._waited, self._excused = waiting_for, 0.0, 0.0
@@ -133,8 +142,9 @@ class LeaderDelays:
         if self._waited and leader.driver._pumps >= BUSY_PUMPS:  # pyright: ignore[reportPrivateUsage]
             self._excused = BURST_MS * self._ms
         if self._waited > self._patience + self._excused:
-            problem = f"{what} is over, but the leader n{leader.node_id} waits for {self._waited:.3f} s"
-            raise Violation("leases end in time [T5]", problem)
+            late = f"{self._waited * 1000:.0f} ms after it runs out, instead of at most {MAINTENANCE_MS} ms"
+            problem = f"n{leader.node_id}, the leader, waits to end {what} until {late}"
+            raise Violation("leases end in time [T5]", problem, **what.about)
 
 
 def _is_free(leader: Replica) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial
-from typing import Final
+from typing import Final, Unpack
 
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant
 from quorker_core.jobs.records.sessions import Session
@@ -25,9 +25,12 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.lease_bounds import LeaderDelays, LocalDeadlines, fetch_ends, lease_ends
 from quorker_sim.real.leftovers import Leftovers, OpenCalls
+from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.situations import Situations
+from quorker_sim.stories.story import LOG
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_sim.world.randomness import MILLION
+from quorker_sim.world.violation import About
 from quorker_transport.connection import Connection
 from quorker_transport.member.node import Node
 
@@ -51,7 +54,7 @@ class LeaseChecks:
         self._site, self._processes = site, processes
         self._held: dict[int, tuple[int, int]] = {}  # the session and the own deadline of each token
         self._asked_ms: dict[int, int] = {}  # the `ttl` for which each ticket has asked
-        self._overdue = Counter[str]()  # for how many entries each lease has been overdue
+        self._overdue = Counter[Phrase]()  # for how many entries each lease has been overdue
         self._leftovers = Leftovers(site, self.situations)
         self._local_deadlines, self._leader_delays = LocalDeadlines(site, self.holders), LeaderDelays(site)
 
@@ -75,8 +78,10 @@ class LeaseChecks:
             if lock is None or not lock.session or (ttl_ms := self._asked_ms.get(lock.ticket)) is None:
                 continue
             if lock.expires_lt != (ttl_ms and store.lt + ttl_ms):
-                problem = f"gets {lock.resource} at log time {store.lt} until {lock.expires_lt}"
-                raise Violation("leases last [T2]", f"a waiter with a ttl of {ttl_ms} ms {problem}")
+                got = f"a ttl of {lock.expires_lt - store.lt} ms" if lock.expires_lt else "no ttl"
+                asked = f"a ttl of {ttl_ms} ms" if ttl_ms else "none"
+                problem = f"a waiter gets the lock on {lock.resource} with {got}, but asked for {asked}"
+                raise Violation("leases last [T2]", problem, blames=LOG, token=lock.token)
         self._asked_ms = {
             each.ticket: each.ttl_ms for lock in store.locks.values() for each in lock.waiters.values()
         }
@@ -108,7 +113,8 @@ class LeaseChecks:
         self._overdue = Counter({what: self._overdue[what] + 1 for what in late})
         for what, entries in self._overdue.items():
             if entries > OVERDUE_ENTRIES:
-                raise Violation("leases end in time [T5]", f"{what} has been overdue for {entries} entries")
+                problem = f"the leader has not ended {what}, which ran out over {OVERDUE_MS} ms ago"
+                raise Violation("leases end in time [T5]", problem, blames=LOG, **what.about)
 
     def _check_replaced(self, store: JobStore, holder: Holder) -> None:
         """Check that a restarted process does not leave its former session to expire."""
@@ -121,9 +127,8 @@ class LeaseChecks:
         )
         is_late = not self._site.is_calm and store.wt - own.opened_wt > REPLACE_MS
         if is_late and only_crashes and _answers_promptly(case, 2 * REPLACE_MS):
-            raise Violation(
-                "leases end in time [T5]", f"c{holder.id} has restarted, but its former session lives on"
-            )
+            problem = f"{holder.lane} has restarted, but leaves its former session open instead of ending it"
+            raise Violation("leases end in time [T5]", problem, session=store.sessions.by_name[own.name])
 
     def check_bounds(self, leader: Node | None, until: float) -> None:
         """Check the holders and the leader before the clock jumps to the time `until`."""
@@ -131,7 +136,7 @@ class LeaseChecks:
         if self._local_deadlines.late_holder(until):
             self.catch_up()
             if problem := self._local_deadlines.late_holder(until):
-                raise Violation("no overlap [T3]", problem)
+                raise Violation("no overlap [T3]", str(problem), **problem.about)
         if leader is not None:
             process = self._processes[f"n{leader.node_id}"]
             if process.is_running and process not in self._site.frozen:
@@ -154,7 +159,9 @@ class LeaseChecks:
         """Return what a recovering cluster must still take back, or "". Raise a violation if a
         process keeps for too long what none of its calls uses."""
         soon = (
-            f"{what} does not end" for what, end_lt in fetch_ends(store) if end_lt < store.lt + OVERDUE_MS
+            Phrase(f"{what} does not end", **what.about)
+            for what, end_lt in fetch_ends(store)
+            if end_lt < store.lt + OVERDUE_MS
         )
         return self._leftovers.check(store, self.holders.values()) or next(soon, "")
 
@@ -196,6 +203,10 @@ class Holder:
         leases.holders[number] = self
         process.at_end.append(lambda: leases.beliefs.forget(self))
         process.on_trouble = partial(leases.situations.on_trouble, process=process)
+
+    @property
+    def lane(self) -> str:
+        return f"c{self.id}"
 
     @property
     def session_id(self) -> int:
@@ -242,22 +253,23 @@ class Holder:
         if (story := self._site.trace.story) is not None:
             story.facts.given_up.add(token)
         if self.session_id:  # A lock with a `ttl` outlasts a session that was closed as idle.
-            self._on_lost(f"{what} at its local deadline")
+            self._on_lost(f"{what} at its local deadline", token=token)
         if self.is_spared:
-            problem = f"c{self.id} is healthy and has a majority, but loses {what} with its lease"
-            self._site.fail(Violation("one failure costs no lease", problem))
+            problem = f"{self.lane} loses its lease and {what}, although it is healthy and reaches a majority"
+            self._site.fail(Violation("one failure costs no lease", problem, token=token))
 
     def let_go_of_timed(self, what: str, token: int) -> None:
         """Let go of a fetch or a lock, which may have ended by its own time."""
         self._leases.catch_up()
         self.let_go(what, token)
 
-    def on_fetch_lost(self, problem: str, lease_ms: int) -> None:
+    def on_fetch_lost(self, problem: str, lease_ms: int, token: int) -> None:
         """Check that a fault can explain why a renewed fetch of this length is lost."""
         case = self._site.case
         is_usual = case.jobs is not None and lease_ms >= case.jobs.ttl_ms
         if self.process.is_running and ((self.is_spared and is_usual) or self._is_undisturbed(lease_ms)):
-            self._site.fail(Violation("renewals keep a fetch", f"c{self.id} is healthy, but {problem}"))
+            detail = f"{self.lane} {problem}, although no fault keeps it from renewing the fetch in time"
+            self._site.fail(Violation("renewals keep a fetch", detail, token=token))
 
     def _is_undisturbed(self, lease_ms: int) -> bool:
         case = self._site.case
@@ -271,18 +283,20 @@ class Holder:
         used, session = self._used_session, store.sessions.get(self.session_id)
         if used and used.id not in store.sessions:
             self._used_session = None
-            self._on_lost(f"its session {used.id}, which is in use")
+            self._on_lost("its session while it holds or awaits a job or a lock", session=used.id)
         elif session := session or used:
             self._used_session = session if session.leases or session.locks or session.waits else None
 
     def check_closed(self, store: JobStore) -> None:
         """Check that a healthy client which has shut down does not leave its session to expire."""
         if self.session_id in store.sessions and self._is_undisturbed(2 * REPLACE_MS):
-            raise Violation("leases end in time [T5]", f"c{self.id} has shut down, but its session lives on")
+            problem = f"{self.lane} has shut down, but leaves its session open instead of closing it"
+            raise Violation("leases end in time [T5]", problem, session=self.session_id)
 
-    def _on_lost(self, what: str) -> None:
+    def _on_lost(self, what: str, **about: Unpack[About]) -> None:
         if self.process.is_running and self._is_undisturbed(self._ttl_ms):
-            self._site.fail(Violation("leases last [T2]", f"no fault explains why c{self.id} loses {what}"))
+            problem = f"{self.lane} loses {what}, although no fault keeps it from renewing its lease in time"
+            self._site.fail(Violation("leases last [T2]", problem, **about))
 
     def work_seconds(self, usual: float, *, is_endless: bool = False) -> float:
         """Return how long a task works. Some work until they are stopped or all faults end."""

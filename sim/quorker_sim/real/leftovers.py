@@ -23,6 +23,7 @@ from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.cases.real_stack import timing_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Site
+from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.situations import Situations
 from quorker_sim.world.kernel import SECOND
 from quorker_transport.client.route import NEXT_DIAL_SECONDS
@@ -74,37 +75,44 @@ class Leftovers:
 
     def __init__(self, site: Site, situations: Situations) -> None:
         self._site, self._unstarted = site, situations.unstarted
-        self._seen_at: dict[str, float] = {}  # when each leftover was first seen
+        self._seen_at: dict[Phrase, float] = {}  # when each leftover was first seen
 
     def check(self, store: JobStore, holders: Iterable[Holder]) -> str:
         """Return one leftover, or "". Raise a violation if one has stayed for too long."""
         now = self._site.seconds()
-        left = [f"c{each.id} keeps {what}" for each in holders for what in self._of_process(store, each)]
+        left = [
+            Phrase(f"c{each.id} keeps {what}", **what.about)
+            for each in holders
+            for what in self._of_process(store, each)
+        ]
         self._seen_at = {what: self._seen_at.get(what, now) for what in left}
         for what, since in self._seen_at.items():
             if now - since > give_back_seconds(self._site.case):
-                problem = f"{what} for {now - since:.1f} s without using it"
-                raise Violation("calls leave nothing behind", problem)
+                problem = f"{what} for {now - since:.1f} s without using it, instead of giving it up"
+                raise Violation("calls leave nothing behind", problem, **what.about)
         return left[0] if left else ""
 
-    def _of_process(self, store: JobStore, holder: Holder) -> Generator[str]:
+    def _of_process(self, store: JobStore, holder: Holder) -> Generator[Phrase]:
         if holder.process.is_dead or (session := store.sessions.get(holder.session_id)) is None:
             return
         locks = {each.token: each.resource for each in store.locks.values() if each.session == session.id}
         locks |= session.waits
         for number in holder.asking.unexplained(locks):
-            yield f"{'ticket' if number in session.waits else 'token'} {number} of the lock {locks[number]}"
+            if number in session.waits:
+                yield Phrase(f"token {number} in the line of the lock {locks[number]}", lock=locks[number])
+            else:
+                yield Phrase(f"token {number} of the lock {locks[number]}", token=number)
         queues = {each: store.leases[each].queue for each in session.leases if each in store.leases.fetched}
         for token in holder.fetching.unexplained(queues):
-            yield f"token {token} of the fetched job {store.leases[token].job_id}"
+            yield Phrase(f"token {token} of the fetched job {store.leases[token].job_id}", token=token)
         if holder.slots:
             yield from self._of_worker(store, holder, session)
 
-    def _of_worker(self, store: JobStore, holder: Holder, session: Session) -> Generator[str]:
+    def _of_worker(self, store: JobStore, holder: Holder, session: Session) -> Generator[Phrase]:
         """A busy worker may have jobs that wait for a slot, and may have lent slots."""
         for token in session.leases:
             is_used = token in holder.tokens or (holder.tokens and token in self._unstarted)
             if not is_used and token not in store.leases.fetched:
-                yield f"token {token} of the job {store.leases[token].job_id}"
+                yield Phrase(f"token {token} of job {store.leases[token].job_id}", token=token)
         if not holder.tokens and session.asked > holder.slots:
-            yield f"slot {session.asked} of {holder.slots}"
+            yield Phrase(f"slot {session.asked}, beyond its own {holder.slots},", session=session.id)

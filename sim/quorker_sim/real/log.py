@@ -16,7 +16,7 @@ from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.facts import IN_SNAPSHOT
-from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.story import LOG, EventKind
 from quorker_sim.stories.words import conf_words, entry_words, record_words
 
 RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
@@ -101,11 +101,13 @@ class CommittedLog:
         node, raft, store = replica.node_id, replica.raft, replica.store
         self.tell(raft)
         if replica.is_leader and (other := self._leaders.setdefault(raft.term, node)) != node:
-            raise Violation("election safety", f"n{node} and n{other} both lead term {raft.term}")
+            problem = f"n{node} and n{other} both lead term {raft.term}"
+            raise Violation("election safety", problem, term=raft.term, who=f"n{other}")
         if not has_diverged and self._chains.setdefault(store.applied_index, store.chain) != store.chain:
-            raise Violation(
-                "replicas are equal [C5]", f"the store of n{node} differs at {store.applied_index}"
+            problem = (
+                f"n{node} has a different store than the other members after entry {store.applied_index}"
             )
+            raise Violation("replicas are equal [C5]", problem, entry=store.applied_index)
         if self._site.case.thorough and self._checked.get(node) != store.applied_index:
             self._checked[node] = store.applied_index
             require_invariants(f"n{node}", store)
@@ -115,9 +117,8 @@ class CommittedLog:
             if entry.index == self.commit_index + 1:
                 self._on_committed(node, entry)
             elif entry != self.entries[entry.index - self._first - 1]:
-                raise Violation(
-                    "state-machine safety", f"n{node} commits another entry {entry.index} than the others"
-                )
+                problem = f"n{node} commits a different entry {entry.index} than the other members"
+                raise Violation("state-machine safety", problem, entry=entry.index)
 
     def _on_committed(self, node: int, entry: Entry) -> None:
         self.entries.append(entry)
@@ -129,7 +130,8 @@ class CommittedLog:
         elif batch := batch_in(entry):
             outcome = self.general.apply(entry.index, batch)
             if outcome.faults:
-                raise Violation("entries make sense", f"index {entry.index}: {record_words(outcome.faults)}")
+                problem = f"the store cannot apply entry {entry.index}: {record_words(outcome.faults)}"
+                raise Violation("entries make sense", problem, blames=LOG, entry=entry.index)
         if outcome is not None:
             self._chains.setdefault(entry.index, self.store.chain)
         self._on_entry(node, entry, outcome)

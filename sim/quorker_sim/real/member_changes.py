@@ -57,6 +57,10 @@ def is_made(deployment: Deployment, change: MemberChange) -> bool:
     )
 
 
+def change_words(change: MemberChange) -> str:
+    return f"the request to {change.action.name.lower()} n{change.node_id}"
+
+
 def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> None:
     """Check that the reason for refusing a membership change is true. An earlier try of the same
     change may have made it true."""
@@ -70,7 +74,7 @@ def check_refusal(deployment: Deployment, change: MemberChange, reason: str) -> 
         "last_voter": voters == [node] or leader is None or len(leader.replica.raft.conf_state.voters) == 1,
     }.get(reason, reason in DEPEND_ON_FAULTS)
     if not is_true:
-        raise Violation(
-            AS_ASKED,
-            f"{record_words(change)} is refused as {reason}, with the members {record_words(members)}",
+        problem = (
+            f"{change_words(change)} is refused as `{reason}`, but the members are {record_words(members)}"
         )
+        raise Violation(AS_ASKED, problem, who=f"n{node}")

@@ -20,6 +20,7 @@ from quorker_sim.faults.damage import FilesAtRest
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.devices import Computer, Directory, Harm, Process, Site
 from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.words import record_words
 from quorker_transport.history.sqlite import FILE
 
 RESTART_SECONDS: Final = 0.1
@@ -87,9 +88,8 @@ def restart_refused(process: Process, error: QuorkerError) -> None:
     harm.stops += 1
     if harm.stops > PLAIN_RESTARTS:
         if is_corrupt and IDENT not in harm.damage:
-            raise Violation(
-                REDUNDANT, f"{process.name} does not start after damage to {harm.damage}: {error}"
-            )
+            problem = f"{process.name} does not start after damage to {record_words(harm.damage)}: {error}"
+            raise Violation(REDUNDANT, problem, file=process.name)
         computer.rejoins = True
     process.site.note("recovery refused" if is_corrupt else "directory refused")
     process.restart_seconds = RESTART_SECONDS

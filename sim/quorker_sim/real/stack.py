@@ -23,11 +23,14 @@ from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
 from quorker_sim.real.operator import Operator
+from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.small_limits import small_limits
 from quorker_sim.recordings.replay import replay
 from quorker_sim.stories.story import RUN, EventKind
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import SECOND
+from quorker_sim.world.phrases import listed
+from quorker_sim.world.violation import About
 
 POLL_SECONDS: Final = 0.07
 Deploy: TypeAlias = Callable[[Site, JobsKnobs], Deployment]
@@ -111,7 +114,8 @@ class RealStack(ABC):
         self._set_wall_clocks()
         while missing := self._missing():
             if site.now_ns() > deadline_ns:
-                raise Violation("liveness", f"{text}, but {missing}")
+                about = missing.about if isinstance(missing, Phrase) else About()
+                raise Violation("liveness", f"{text}, but {missing}", **about)
             await trio.sleep(POLL_SECONDS)
             if deployment.workload.latest_wt() > self._wall_ms() + 1_000:
                 self._set_wall_clocks()
@@ -138,7 +142,7 @@ class RealStack(ABC):
         for name in self.deployment.members:
             raft = nodes[name].replica.raft if name in nodes else None
             if raft is None or raft.rejoining or raft.applied_index != leader.replica.raft.commit_index:
-                return f"{name} does not catch up"
+                return Phrase(f"{name} does not catch up", who=name)
         return ""
 
     def _common_store(self) -> JobStore:
@@ -146,7 +150,8 @@ class RealStack(ABC):
         members = self.deployment.members
         stores = [self.deployment.nodes[name].replica.store for name in members]
         if len({store.digest() for store in stores}) > 1:
-            raise Violation("replicas are equal [C5]", f"the stores of {', '.join(members)} differ")
+            problem = f"the stores of {listed(members)} differ after the same entries"
+            raise Violation("replicas are equal [C5]", problem, who=members)
         for name in members:
             self.deployment.processes[name].on_io()
         require_invariants(members[0], stores[0])

@@ -167,7 +167,7 @@ def test_lock_of_a_caller_that_is_cancelled_as_the_reply_arrives_is_noticed():
         ("real-late-lock-is-kept", "of the lock"),
         ("real-late-fetch-is-kept", "of the fetched job"),
         ("real-requeue-is-given-up", "of the fetched job"),
-        ("real-storage-lock-is-never-lost", "holds lock hatch"),
+        ("real-storage-lock-is-never-lost", "lock hatch"),
     ],
 )
 def test_mistake_of_a_holder_in_a_long_outage_is_noticed(name, words):
@@ -232,7 +232,7 @@ def test_wrong_deadline_or_renewal_of_a_fetch_is_noticed(name, lease_ms, plan, o
 def test_holder_that_is_late_for_its_deadline_is_noticed_before_its_lease_ends():
     found = verdict(replace(ALONE, ops=(JOB,), plan=(CUT_OFF,)), instead(sessions, "LEASE_SHARE", 0.82))
     assert "beyond its local deadline" in found.detail
-    assert " with token " in found.detail
+    assert [kind for kind, _ in found.subjects] == ["token"]
 
 
 def test_lender_whose_wait_has_timed_out_stops_at_its_deadline():
@@ -247,7 +247,7 @@ def test_lender_whose_wait_has_timed_out_stops_at_its_deadline():
     ("what", "case"),
     [
         ("session", ALONE),
-        ("lock", of_app(ALONE, "free-lock")),
+        ("the lock", of_app(ALONE, "free-lock")),
         ("the fetch", with_jobs(of_app(ALONE, "renewed-fetch", 1), invisibility_ms=500)),
     ],
 )
@@ -255,7 +255,7 @@ def test_leader_that_ends_a_lease_20_ms_late_is_noticed(what, case):
     late = around(JobStore, "due", lambda due, store, lt, wt, **how: due(store, lt - 20, wt, **how))
     found = verdict(replace(case, plan=(replace(CUT_OFF, at_ns=900 * MS),)), late)
     assert found.oracle == "leases end in time [T5]"
-    assert found.detail.startswith(what)
+    assert f"waits to end {what}" in found.detail
 
 
 def test_new_leader_that_prolongs_a_session_is_noticed():

@@ -237,7 +237,7 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
 
         def on_lost(reason: str) -> None:
             work.cancel()
-            holder.on_fetch_lost(f"loses {what}: {reason}", lease_ms)
+            holder.on_fetch_lost(f"loses {what}: {reason}", lease_ms, fetched.token)
 
         try:
             async with fetched.renewing(on_lost=on_lost) as lease:
@@ -300,7 +300,7 @@ async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lea
         answers = was_lost or lease.is_lost, await settle(), await settle()
         if answers != (False, True, False):
             problem = f"is_lost and two more calls return {answers} for {fetched.job_id}, which is {event}"
-            program.holder.on_fetch_lost(problem, lease_ms)
+            program.holder.on_fetch_lost(problem, lease_ms, fetched.token)
 
 
 _BLOCKS: Final[dict[str, Callable[[str, Program, LeasedJob, int], Awaitable[None]]]] = {
@@ -325,7 +325,7 @@ async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease
             if not work.cancel_called:
                 await _work_on(holder, fetched, work, holder.work_seconds(1.5 * seconds))
             if work.cancel_called:
-                holder.on_fetch_lost(f"loses {what}", lease_ms)
+                holder.on_fetch_lost(f"loses {what}", lease_ms, fetched.token)
                 await trio.sleep(seconds / 2)
                 require(lease.is_lost, AS_ASKED, f"{what} was lost, and counts as held again")
 

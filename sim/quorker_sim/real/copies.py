@@ -117,8 +117,8 @@ def check_copied_files(deployment: Deployment, name: str) -> None:
 def _back_up_and_restore(name: str, stopped: Path, restored: Path, applied_index: int) -> set[str]:
     """Return the jobs that the stopped member has in memory."""
     with open_stopped_member(stopped, "default") as source:
-        if source.store.applied_index < applied_index:
-            problem = f"{name} has applied entry {applied_index}, but its files end at entry {source.store.applied_index}"
+        if (last := source.store.applied_index) < applied_index:
+            problem = f"{name} has applied entry {applied_index}, but its files end at entry {last}"
             raise Violation(LOST, problem, file=name, entry=applied_index)
         jobs, encoder = {*source.store.jobs}, BackupEncoder(source.origin)
         with new_file(file := stopped.with_name("backup")) as write:

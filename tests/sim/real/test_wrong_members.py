@@ -10,4 +10,4 @@ from tests.sim.real.test_application import using
 @pytest.mark.slow
 def test_member_that_overlooks_another_restore_is_a_violation(monkeypatch):
     monkeypatch.setattr(handshake, "_compare_restores", lambda remote, local: None)
-    assert "and not Reason.WRONG_CLUSTER" in run_case(using("misconnect")).violation.detail
+    assert "instead of wrong_cluster" in run_case(using("misconnect")).violation.detail

@@ -90,7 +90,8 @@ class ApiUser:
             began = trio.current_time()
             await self._perform(use, is_sync=bool(self._draw.below(2)) if is_sync is None else is_sync)
         if before == (self._ledger.era, connection.session_id) and not _has_failed(use):
-            with self._program.process.judging():
+            process = self._program.process
+            with process.judging(who=process.name, job=use.target.id if owner == "JobHandle" else ""):
                 self._judge(use, answers, began)
         return use
 
@@ -146,7 +147,7 @@ class ApiUser:
             return page
         items, limit = list[object](), use["limit"]
         for number in range(1, 10 * PAGES_MAX):
-            require(len(page) <= limit, RIGHT, f"{use} returns a page of {len(page)}")
+            require(len(page) <= limit, RIGHT, f"{use} returns {len(page)} items, with a limit of {limit}")
             items += page
             if not page.after:
                 return items
@@ -184,7 +185,8 @@ class ApiUser:
         reason = (
             due if finished is None or use.operation.method == "results" else min(due, max(began, finished))
         )
-        require(not is_early and now <= reason + LATE_SECONDS, RIGHT, f"{use} ends after {now - began:.3f} s")
+        problem = f"{use} ends too {'early' if is_early else 'late'}, after {now - began:.3f} s"
+        require(not is_early and now <= reason + LATE_SECONDS, RIGHT, problem)
 
 
 def _has_failed(use: Use) -> bool:

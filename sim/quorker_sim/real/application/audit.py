@@ -26,6 +26,7 @@ from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS,
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import HEADER, IN_BOUNDS, KEPT, RIGHT, require
 from quorker_sim.real.application.workflows import RECORDED
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 
 TRIM_MS: Final = 1_500  # Members remove an expired job within this time.
@@ -58,7 +59,7 @@ async def _search(program: Program, search: Any, page_size: int) -> dict[str, st
             break
     counts = Counter(job_id for job_id, _ in found if not _may_show_earlier_run(program, job_id))
     twice = [job_id for job_id, count in counts.items() if count > 1]
-    require(not twice, RIGHT, f"the search {search} lists {twice} twice")
+    require(not twice, RIGHT, f"the search {search} lists {listed(twice)} twice", job=twice)
     return dict(found)
 
 
@@ -87,11 +88,11 @@ def _check_found(
     for job in jobs:
         if job.id in found and not _may_show_earlier_run(program, job.id):
             is_right = _matches(job, search) and found[job.id] == job.state
-            require(
-                is_right, RIGHT, f"the search {search} lists {job.id} as {found[job.id]}; it is {job.state}"
-            )
+            problem = f"the search {search} lists {job.id} as {found[job.id]}, but it is {job.state}"
+            require(is_right, RIGHT, problem, job=job.id)
         elif job.id not in found and _matches(job, search):
-            require(not program.timeline.must_exist(job.id), KEPT, f"the search {search} misses {job.id}")
+            problem = f"the search {search} misses {job.id}"
+            require(not program.timeline.must_exist(job.id), KEPT, problem, job=job.id)
 
 
 # ---------------------------------------------------------------------- after a recovery
@@ -106,7 +107,8 @@ async def check_searches(program: Program, draw: Stream, lt: int) -> None:
         found = await _search(program, search, draw.choice((7, 100)) + len(timeline.jobs) // 500 * 200)
         _check_found(program, search, found, timeline.jobs.values())
         ghosts = [job_id for job_id in found if job_id in gone or job_id not in timeline.jobs]
-        require(not ghosts, KEPT, f"the search {search} finds {ghosts}, which should be gone")
+        problem = f"the search {search} finds {listed(ghosts)}, which should be gone"
+        require(not ghosts, KEPT, problem, job=ghosts)
 
 
 async def check_results(program: Program, draw: Stream) -> None:
@@ -115,14 +117,16 @@ async def check_results(program: Program, draw: Stream) -> None:
     jobs = [job for job in timeline.jobs.values() if timeline.must_exist(job.id)]
     results = await program.app.aresults([job.id for job in jobs], 1, return_exceptions=True)
     for job, result in zip(jobs, results, strict=True):
-        require(not isinstance(result, JobNotFound), KEPT, f"{job.id} is not found")
+        problem = f"a client does not find {job.id}, which must still be kept"
+        require(not isinstance(result, JobNotFound), KEPT, problem, job=job.id)
         if job.id in timeline.on_disk:
             program.ledger.site.note("result read from the history")
         if job.state == SUCCEEDED:
             is_right = result == timeline.result_of(job)
         else:
             is_right = isinstance(result, JobCancelled if job.state == DELETED else JobFailed)
-        require(is_right, RIGHT, f"{job.id} is {job.state} with the result {result!r}")
+        problem = f"a client gets the wrong result {result!r} for {job.id}, which is {job.state}"
+        require(is_right, RIGHT, problem, job=job.id)
     durable = [job for job in jobs if job.id in timeline.workflows]
     for job in durable:
         await _check_large_steps(program, job.id)
@@ -138,7 +142,9 @@ async def _check_large_steps(program: Program, job_id: str) -> None:
         try:
             folders.load(record.value)
         except FileNotFoundError as error:
-            raise Violation(RECORDED, f"{job_id} has lost the result of {record.place}") from error
+            raise Violation(
+                RECORDED, f"{job_id} has lost the result of step {record.place}", job=job_id
+            ) from error
 
 
 async def _check_details(program: Program, job: Job) -> None:
@@ -146,20 +152,19 @@ async def _check_details(program: Program, job: Job) -> None:
     call, details = timeline.call_of(job), await program.app.monitoring.ajob(job.id)
     got = details.summary.tenant or None, [each.state for each in details.history]
     stored = call.tenant, [each.name for each in job.states]
-    require(
-        got[0] == stored[0] and sorted(got[1]) == sorted(stored[1]),
-        RIGHT,
-        f"{job.id} has {got}, not {stored}",
-    )
+    problem = f"{job.id} is shown with the tenant and the states {got} instead of {stored}"
+    require(got[0] == stored[0] and sorted(got[1]) == sorted(stored[1]), RIGHT, problem, job=job.id)
     if "debounce" not in call.options and "unique" not in call.options:
         labels = details.summary.priority, [*details.summary.tags]
         asked = call.options.get("priority", 0), call.options.get("tags", [])
-        require(labels == asked, RIGHT, f"{job.id} has {labels}, not {asked}")
+        problem = f"{job.id} is shown with the priority and the tags {labels} instead of {asked}"
+        require(labels == asked, RIGHT, problem, job=job.id)
     if job.state == SUCCEEDED and not call.is_durable and call.work_ms > 2:
         await _check_log(program, call, job)
     if job.state == SUCCEEDED and call.is_durable:
         steps = await program.app.job(job.id).asteps()
-        require(steps or not timeline.workflows[job.id].has_records, RIGHT, f"{job.id} has no step records")
+        problem = f"{job.id} has run steps, but is shown without any"
+        require(steps or not timeline.workflows[job.id].has_records, RIGHT, problem, job=job.id)
 
 
 async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
@@ -173,15 +178,17 @@ async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     lines, progress = [each.text for each in (await job.alog()).lines], await job.aprogress()
     got = lines[-3:], progress and (progress.done, progress.total, progress.message)
     wrote = [f"works for {call.name}", f"ends {call.name}", f"as {token}"], (2, 2, call.name)
-    require(got == wrote, RIGHT, f"{job.id} has the log and progress {got}, not {wrote}")
+    require(got == wrote, RIGHT, f"{job.id} has the log and progress {got}, not {wrote}", job=job.id)
 
 
 async def check_drained(program: Program, slots: int) -> None:
     """Check that nothing counts as waiting or running any more, and that each worker takes as many
     jobs as at its start."""
     app, workers = program.app, await program.app.workers.alist()
-    wrong = [(each.name, each.slots) for each in workers if each.slots != slots]
-    require(not wrong, IN_BOUNDS, f"idle workers with {slots} slots take these numbers of jobs: {wrong}")
+    wrong = {each.name: each.slots for each in workers if each.slots != slots}
+    asked = listed([f"{name} asks for {count} jobs" for name, count in wrong.items()])
+    problem = f"{asked} while idle, instead of one for each of its {slots} slots"
+    require(not wrong, IN_BOUNDS, problem, who=wrong)
     counts = [
         *((f"tenant {each.name}", each.waiting, each.running) for each in await app.tenants.alist()),
         *((f"limit {each.key}", each.waiting, each.running) for each in await app.monitoring.alimits()),
@@ -193,9 +200,8 @@ async def check_drained(program: Program, slots: int) -> None:
         *((f"worker {each.name}", 0, each.running) for each in workers),
     ]
     for what, waiting, running in counts:
-        require(
-            not waiting and not running, RIGHT, f"{what} has {waiting} waiting and {running} running jobs"
-        )
+        problem = f"{what} counts {waiting} waiting and {running} running jobs after all jobs have ended"
+        require(not waiting and not running, RIGHT, problem, key=what.partition(" ")[2])
 
 
 # ---------------------------------------------------------------------- coming slots of schedules
@@ -220,5 +226,6 @@ async def check_calendar(program: Program, name: str, draw: Stream) -> None:
     slots = await schedules.anext(name, 60)
     wrong = [each for each in slots if not EXPRESSIONS[expression](each.astimezone(ZoneInfo(zone)))]
     wrong += [later for first, later in pairwise(slots) if later.astimezone(UTC) <= first.astimezone(UTC)]
-    require(len(slots) == 60 and not wrong, AT_ITS_TIME, f"{expression} in {zone} has the slots {wrong}")
+    problem = f"`{expression}` in {zone} gives {len(slots)} of 60 times, with these wrong: {listed(wrong)}"
+    require(len(slots) == 60 and not wrong, AT_ITS_TIME, problem, key=name)
     await schedules.aremove(name)

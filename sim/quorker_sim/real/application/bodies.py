@@ -43,6 +43,7 @@ from quorker_sim.real.application.workflows import (
     LogMoment,
 )
 from quorker_sim.real.deployment import RESTART_SECONDS
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 
 SIGNALS: Final = ("left", "right")
@@ -123,9 +124,8 @@ async def _watch_for_cancel(path: str, *, cancels: bool) -> bool:
         is_held = program.ledger.intents.is_quiet and program.timeline.holds(attempt.job_id, attempt.token)
         turns_since_cancel += is_held and program.timeline.workflows[attempt.job_id].is_cancelled
         with program.process.judging():
-            require(
-                turns_since_cancel <= NOTICE_TURNS, CANCELLED, f"{attempt.job_id} misses a cancel at {path}"
-            )
+            problem = f"{attempt.job_id} does not notice its cancel in step {path}"
+            require(turns_since_cancel <= NOTICE_TURNS, CANCELLED, problem, job=attempt.job_id)
     return True
 
 
@@ -227,23 +227,26 @@ class DrawnBody:
         )
         is_slow, is_quiet = work_ms > 1000 * STEP_SECONDS, self._ledger.intents.is_quiet
         is_changed = not key and self._has_changed_code()
+        process, job_id = self._attempt.program.process, self._attempt.job_id
         try:
             result = await (step.using(key=key) if key else step)(
                 path, failures, work_ms, "new" if is_changed else detail
             )
         except StepFailed:
-            with self._attempt.program.process.judging():
+            with process.judging(job=job_id):
                 may_fail = failures > STEP_RETRY.max or (step is look_up and (is_slow or not is_quiet))
-                require(may_fail, RECORDED, f"{self._attempt.job_id} fails at {path} without a reason")
+                require(may_fail, RECORDED, f"{job_id} fails in step {path} without a reason")
             self._follow(lambda flow: flow.on_outcome(path, STEP_FAILED))
             if key or draw.below(2):
                 return STEP_FAILED
             self._attempt.record(lambda timeline: timeline.on_raised(self._attempt.job_id))
             raise
-        with self._attempt.program.process.judging():
-            require(not is_changed, MATCHED, f"{self._attempt.job_id} passes {path} with other arguments")
-            require(result.content.split()[0] == path.encode(), RECORDED, f"{path} returns {result}")
-            require(not (step is look_up and is_slow and is_quiet), RECORDED, f"{path} outlasts its timeout")
+        with process.judging(job=job_id):
+            require(not is_changed, MATCHED, f"{job_id} replays step {path} despite changed arguments")
+            problem = f"step {path} of {job_id} returns the result of another step: {result}"
+            require(result.content.split()[0] == path.encode(), RECORDED, problem)
+            problem = f"step {path} of {job_id} outlasts its timeout"
+            require(not (step is look_up and is_slow and is_quiet), RECORDED, problem)
         return str(result.content.decode())
 
     def _has_changed_code(self) -> bool:
@@ -278,7 +281,8 @@ class DrawnBody:
         intents = self._ledger.intents
         is_cancelled = current_job.id in intents.cancelled or current_job.batch_id in intents.deleted
         may_be_partial = is_cancelled or self._call.is_vetoed
-        self._require(is_done or may_be_partial, RECORDED, f"continues with the partial result of {path}")
+        problem = f"continues with the partial result of step {path}"
+        self._require(is_done or may_be_partial, RECORDED, problem)
         return "worked"
 
     async def time_and_id(self, _path: str, _: Stream) -> str:
@@ -301,15 +305,15 @@ class DrawnBody:
         self._follow(lambda flow: flow.on_waited(path, ms, now))
         records = self._ledger.store.steps.of(self._attempt.job_id).records.values()
         is_recorded = any(each.delay_ms is not None and abs(each.delay_ms - ms) <= 1 for each in records)
-        self._require(is_recorded, WOKEN, f"has no record that waits {ms} ms, for {path}")
+        self._require(is_recorded, WOKEN, f"has no record of its wait of {ms} ms at step {path}")
 
-    def _require(self, holds: object, oracle: str, problem: str) -> None:
+    def _require(self, holds: object, oracle: str, problem: str, child: str = "") -> None:
         """Raise a violation unless `holds` is true. Runs that have lost their lease are not
         checked."""
         attempt = self._attempt
         if attempt.program.timeline.holds(attempt.job_id, attempt.token):
             with attempt.program.process.judging():
-                require(holds, oracle, f"{attempt.job_id} {problem}")
+                require(holds, oracle, f"{attempt.job_id} {problem}", job=(attempt.job_id, child))
 
     async def sleep(self, path: str, draw: Stream) -> str:
         if draw.below(5):
@@ -345,7 +349,7 @@ class DrawnBody:
             or ready.id not in timeline.jobs
             or timeline.jobs[ready.id].state in ENDED
         )
-        self._require(has_ended, WOKEN, f"is told at {path} that {ready.id} has ended")
+        self._require(has_ended, WOKEN, f"is wrongly told at step {path} that {ready.id} has ended", ready.id)
         return str(ready.id)
 
     async def approval(self, _path: str, _: Stream) -> str:
@@ -408,14 +412,15 @@ class DrawnBody:
         if isinstance(result, JobFailed | JobCancelled) and job_id in timeline.jobs.keys() - timeline.revived:
             states = [each.name for each in timeline.jobs[job_id].states]
             is_true = (DELETED if isinstance(result, JobCancelled) else FAILED) in states
-            self._require(is_true, RECORDED, f"gets {result!r}, but {job_id} has been {states}")
+            problem = f"gets {result!r}, but {job_id} has been {listed(states)}"
+            self._require(is_true, RECORDED, problem, job_id)
         if isinstance(result, JobNotFound):
             is_lost = timeline.must_exist(job_id) and not self._ledger.may_have_gaps
-            self._require(not is_lost, KEPT, f"does not find its child {job_id}")
+            self._require(not is_lost, KEPT, f"does not find its child {job_id}", job_id)
         if isinstance(result, Exception):
             return type(result).__name__
         is_returned = any(each == job_id and value == result for (each, _), value in timeline.results.items())
-        self._require(is_returned, RECORDED, f"gets {result} from {job_id}")
+        self._require(is_returned, RECORDED, f"gets a result that {job_id} never returned: {result}", job_id)
         return str(result.price)
 
     # ------------------------------------------------------------------ the course of the job

@@ -32,7 +32,8 @@ async def _repeat(program: Program, what: str, hold: Work, draw: Stream) -> None
             await hold()
         if call.cancelled_caught:
             late = trio.current_time() - max(call.deadline, program.process.resumed_at)
-            require(late <= CANCEL_SECONDS, AS_ASKED, f"a call for {what} ends {late:.1f} s after its cancel")
+            problem = f"{program.holder.lane} cancels its call for {what}, which ends only {late:.1f} s later"
+            require(late <= CANCEL_SECONDS, AS_ASKED, problem, session=program.holder.session_id)
             program.tell(f"has cancelled its call for {what} after {patience} s")
 
 

@@ -17,6 +17,7 @@ from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import AS_SENT, RIGHT, require
 from quorker_sim.real.deployment import address_of
 from quorker_sim.real.devices import SECRET
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import open_client
 from quorker_transport.network.endpoint import parse_endpoint
@@ -52,8 +53,10 @@ async def broadcast(program: Program, name: str, draw: Stream) -> None:
             await sender.broadcast(f"{name}/{topic}", topic.encode())
         await trio.sleep(0.2)
     wanted = (f"{name}/wanted", b"wanted")
-    require({*heard} <= {wanted}, AS_SENT, f"the listener of {name} hears {heard}")
-    require(heard or not program.ledger.intents.is_quiet, AS_SENT, f"the listener of {name} hears nothing")
+    problem = f"the listener of {name} hears {heard}, but listens only to {wanted[0]}"
+    require({*heard} <= {wanted}, AS_SENT, problem)
+    problem = f"the listener of {name} does not hear the broadcast to its topic"
+    require(heard or not program.ledger.intents.is_quiet, AS_SENT, problem)
 
 
 async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
@@ -88,7 +91,8 @@ async def misconnect(program: Program, name: str, draw: Stream) -> None:
         async with opening as client:
             status = await client.status()
     is_right = (secret, cluster) == (SECRET, "default")
-    require(is_right or status is None, RIGHT, f"a client of {cluster} with the secret {secret!r} is served")
+    problem = f"a member serves a client with a wrong {'cluster name' if secret == SECRET else 'secret'}"
+    require(is_right or status is None, RIGHT, problem)
     require(status or not is_right or not program.ledger.intents.is_quiet, RIGHT, "a valid client is refused")
     with suppress(OSError, ConnectionLost, ConnectionRefused):
         await _dial_as_wrong_members(_address(program, draw), draw)
@@ -110,7 +114,10 @@ async def _dial_as_wrong_members(address: str, draw: Stream) -> None:
             reason = error.refusal.reason
         if reason is not expected:
             has_changed = await _dial(address, asking) != member
-            require(has_changed, RIGHT, f"{member} answers {reason}, and not {expected}, to {hello}")
+            problem = (
+                f"a member answers {record_words(reason)} instead of {record_words(expected)} to {hello}"
+            )
+            require(has_changed, RIGHT, problem)
             return
 
 

@@ -27,6 +27,7 @@ from quorker_sim.real.application.answers import Having, disagreement, stored_jo
 from quorker_sim.real.application.calls import ms_of, states_of, with_handles, wt_of
 from quorker_sim.real.application.timeline import AS_ASKED, KEPT, RIGHT, difference, require
 from quorker_sim.real.application.uses import Sent, Use
+from quorker_sim.world.phrases import listed
 
 NOT_FOUND: Final[Mapping[str, type]] = {
     "JobHandle": JobNotFound,
@@ -80,7 +81,7 @@ def _signal(use: Use) -> object:
 def _schedule(use: Use) -> object:
     job = use.sent[0].command.job
     why = difference(use.calls[0], job)
-    require(not why, AS_ASKED, f"{use} stores a job with the {why}")
+    require(not why, AS_ASKED, f"{use} stores a job with the {why}", key=use["recurring_id"])
     timing = use["cron"] or "", str(use["tz"] or "UTC"), ms_of(use["every"] or 0), use["misfire"] or "once"
     fields: Any = (use["recurring_id"], job, *timing, ms_of(use["grace"] or 60))
     start_wt, end_wt = wt_of(use["start_date"]) or 0, wt_of(use["end_date"]) or 0
@@ -128,7 +129,7 @@ def _check_command(use: Use) -> None:
     sent = _changes(use)
     commands = [each.command for each in sent]
     is_right = bool(sent) and commands == [COMMANDS[use.operation.name](use)]
-    require(is_right, AS_ASKED, f"{use} sends {commands}")
+    require(is_right, AS_ASKED, f"{use} sends the wrong commands: {commands}")
     command, reply = sent[0]
     if isinstance(command, schedules.TriggerRecurring):
         _require_reply(use, reply, Having({"id": reply}))
@@ -154,7 +155,7 @@ def _check_requeue(use: Use) -> None:
     job, states = use.before.get(use.target.id), states_of(use["expected"]) or ENDED
     if use.outcome is False and job and job.state in ENDED and job.state in states and not use["from_step"]:
         has_changed = use.program.timeline.jobs[job.id] is not job
-        require(has_changed, KEPT, f"{job.id} is {job.state}, and cannot be requeued")
+        require(has_changed, KEPT, f"{job.id} is {job.state}, but cannot be requeued", job=job.id)
 
 
 # ---------------------------------------------------------------------- several commands
@@ -175,14 +176,16 @@ def _check_enqueue(use: Use) -> None:
             handle.id in use.before or "unique" not in call.options
         )
         is_right = not is_known or handle.existed is (handle.id in use.before)
-        require(is_right, AS_ASKED, f"{use} returns {handle.id} with existed={handle.existed}")
+        problem = f"{use} wrongly says that {handle.id} {'already existed' if handle.existed else 'is new'}"
+        require(is_right, AS_ASKED, problem, job=handle.id)
 
 
 def _checked_continuations(use: Use) -> set[str]:
     """Return the continuations that the store has named, which a restore must also have tried."""
     tried = {each.command.job_id for each in _changes(use)}
     named = {job_id for _, reply in _changes(use) if _is_accepted(reply) for job_id in reply[1]}
-    require(named <= tried, AS_ASKED, f"{use} leaves the continuations {sorted(named - tried)} deleted")
+    problem = f"{use} does not restore the continuations {listed(sorted(named - tried))}"
+    require(named <= tried, AS_ASKED, problem, job=named - tried)
     return named
 
 
@@ -192,14 +195,16 @@ def _is_accepted(reply: object) -> bool:
 
 def _check_restore(use: Use) -> None:
     sent = _changes(use)
-    require(sent and sent[0].command == c.RestoreJob(use.target.id), AS_ASKED, f"{use} sends {sent}")
+    problem = f"{use} sends the wrong commands: {sent}"
+    require(sent and sent[0].command == c.RestoreJob(use.target.id), AS_ASKED, problem)
     _checked_continuations(use)
     _require_reply(use, sent[0].reply, expected=True)
 
 
 def _check_batch_cancel(use: Use) -> None:
     sent = _changes(use)
-    require({each.command.batch_id for each in sent} == {use.target.id}, AS_ASKED, f"{use} sends {sent}")
+    problem = f"{use} sends the wrong commands: {sent}"
+    require({each.command.batch_id for each in sent} == {use.target.id}, AS_ASKED, problem)
     deleted = sum(reply[0] for _, reply in sent if _is_accepted(reply))
     _require_reply(use, sent[-1].reply, deleted)
     members = (job for job in _unchanged(use) if job.spec.batch_id == use.target.id)
@@ -207,7 +212,7 @@ def _check_batch_cancel(use: Use) -> None:
     left = [
         job.id for job in members if job.state not in ENDED and job.id not in use.program.timeline.workflows
     ]
-    require(not left, AS_ASKED, f"{use} leaves {left[:4]}")
+    require(not left, AS_ASKED, f"{use} does not cancel {listed(left[:4])}", job=left[:4])
 
 
 def _unchanged(use: Use) -> Iterator[Job]:
@@ -231,16 +236,17 @@ def _check_purge(use: Use) -> None:
     states, sent = states_of(use["state"]), _changes(use)
     if not all(isinstance(each.command, c.DeleteJobs) for each in sent):
         refusals = [each for each in sent if isinstance(each.reply, Rejected)]
-        require(refusals, AS_ASKED, f"{use} sends {sent[:4]}")  # Only then does it delete one by one.
+        require(refusals, AS_ASKED, f"{use} deletes jobs one by one, although no command was refused")
         return
     for command, _ in sent:
         wrong = [job_id for job_id in command.job_ids if not _may_be_in_queue(use, job_id)]
         is_right = not wrong and command.expected_states and {*command.expected_states} <= {*states}
-        require(is_right, AS_ASKED, f"{use} deletes {wrong} and jobs that are {command.expected_states}")
+        problem = f"{use} also deletes {listed(wrong) if wrong else 'jobs in other states'}"
+        require(is_right, AS_ASKED, problem, job=wrong)
     deleted = sum(reply for _, reply in sent if _is_accepted(reply))
     _require_outcome(use, deleted, is_audited=deleted)
     left = [job.id for job in _unchanged(use) if job.state in states and _is_in_queue(use, job)]
-    require(not left, AS_ASKED, f"{use} leaves {left[:4]}")
+    require(not left, AS_ASKED, f"{use} does not delete {listed(left[:4])}", job=left[:4])
 
 
 def _check_restore_of_queue(use: Use) -> None:
@@ -252,12 +258,13 @@ def _check_restore_of_queue(use: Use) -> None:
     tried = {each.command.job_id for each in sent}
     for job in (jobs[job_id] for job_id in sorted(tried - _checked_continuations(use)) if job_id in jobs):
         is_right = _may_be_in_queue(use, job.id) and was_deleted(job)
-        require(is_right or not use.program.ledger.intents.is_quiet, AS_ASKED, f"{use} restores {job.id}")
+        problem = f"{use} restores {job.id}, which does not match"
+        require(is_right or not use.program.ledger.intents.is_quiet, AS_ASKED, problem, job=job.id)
     restored = sum(_is_accepted(reply) for _, reply in sent)
     _require_outcome(use, restored, is_audited=restored)
     for job in _unchanged(use) if use.program.ledger.is_history_whole else ():
         matches = job.state == DELETED and _is_in_queue(use, job) and was_deleted(job)
-        require(job.id in tried or not matches, AS_ASKED, f"{use} leaves {job.id}")
+        require(job.id in tried or not matches, AS_ASKED, f"{use} does not restore {job.id}", job=job.id)
 
 
 # ---------------------------------------------------------------------- searches
@@ -300,11 +307,12 @@ def _check_search(use: Use) -> None:
         matches = all(holds(use, job, value) for holds, value in criteria)
         if job.id in found:
             why = disagreement(found[job.id], summary_of(summary(job)))
-            require(matches and counts[job.id] == 1, RIGHT, f"{use} lists {job.id} {counts[job.id]} times")
-            require(not why, RIGHT, f"{use} lists {job.id} with the {why}")
+            problem = f"{use} lists {job.id} {'more than once' if matches else 'although it does not match'}"
+            require(matches and counts[job.id] == 1, RIGHT, problem, job=job.id)
+            require(not why, RIGHT, f"{use} lists {job.id} with the {why}", job=job.id)
         else:
             is_opaque = use["where"] and use.program.timeline.call_of(job).is_large
-            require(not matches or is_opaque, KEPT, f"{use} misses {job.id}")
+            require(not matches or is_opaque, KEPT, f"{use} misses {job.id}", job=job.id)
 
 
 CHECKS: Final[Mapping[str, Callable[[Use], None]]] = {

@@ -67,13 +67,16 @@ async def _hold(program: Program, client: Client, name: str, number: int) -> Non
             await (_close(client) if number & 2 else _replace(program, name))
             await trio.sleep(NOTICE_SECONDS)
             if program.ledger.intents.is_quiet and program.ledger.intents.is_fast:
-                require(len(losses) == 2, UNTOLD, f"{name} has lost its session, but on_lost got {losses}")
+                problem = f"a client loses its session, but calls `on_lost` {len(losses)} times for 2 leases"
+                require(len(losses) == 2, UNTOLD, problem, session=session_id)
             elif client.session_id == session_id:
                 return
             for held in (lock, outer, inner):
-                require(held.is_lost, UNTOLD, f"a {type(held).__name__} of {name} outlives its session")
+                problem = f"a client loses its session, but its `{type(held).__name__}` still counts as held"
+                require(held.is_lost, UNTOLD, problem, session=session_id)
             program.process.site.note("session ended before its local deadline")
-        require(not inner.is_lost, AS_ASKED, f"the block of a lost lease of {name} ends without an error")
+        problem = "a client leaves the block of a lost lease without an error"
+        require(not inner.is_lost, AS_ASKED, problem, session=session_id)
 
 
 async def _close(client: Client) -> None:

@@ -61,10 +61,12 @@ def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
     stored = {each.number: each for each in _records(node) if each.job_id}
     for number, record in stored.items():
         is_current = timeline.on_disk.get(record.job_id) == record and number not in timeline.purged
-        require(is_current, KEPT, f"n{node.node_id} has the outdated record {number} of {record.job_id}")
+        problem = f"n{node.node_id} has the outdated record {number} of {record.job_id}"
+        require(is_current, KEPT, problem, job=record.job_id)
     for job_id, record in timeline.on_disk.items():
         may_be_gone = job_id in timeline.excused or record.expires_lt <= store.lt
-        require(may_be_gone or record.number in stored, KEPT, f"n{node.node_id} lacks the record of {job_id}")
+        problem = f"n{node.node_id} lacks {job_id} in its history"
+        require(may_be_gone or record.number in stored, KEPT, problem, job=job_id)
     if any(each.expires_lt > store.lt for each in stored.values()):
         _compare_answers(store, archive, [*stored.values()], draw)
 
@@ -87,9 +89,8 @@ def _compare_answers(store: JobStore, archive: Archive, records: Sequence[Record
         most = len(records) * draw.between(60, 300) if name in PAGED and draw.below(2) else 1 << 30
         with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
             answer, expected = ask(from_both), ask(from_memory)
-        require(
-            answer == expected, SAME_ANSWERS, f"{name} {args} gets {answer!r:.600}, not {expected!r:.600}"
-        )
+        problem = f"the history answers the query {name} {args} with {answer!r:.600}, not {expected!r:.600}"
+        require(answer == expected, SAME_ANSWERS, problem)
 
 
 def _one_page(ask: Ask, name: str, args: dict[str, object]) -> object:
@@ -183,7 +184,7 @@ async def recall_many(program: Program, draw: Stream) -> None:
         if error.reason == "precondition_failed" and program.ledger.is_history_whole:
             job = jobs[int(error.detail.partition(":")[0])]
             is_kept = timeline.jobs[job.id] is job and timeline.must_exist(job.id)
-            require(not is_kept, KEPT, f"a transaction does not find {job.id} as {job.state}")
+            require(not is_kept, KEPT, f"a transaction does not find {job.id} as {job.state}", job=job.id)
 
 
 async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream) -> None:
@@ -218,9 +219,7 @@ async def check_size_limit(program: Program, nodes: Sequence[Node], draw: Stream
             excess -= size_of(oldest)
         left = [each.number for each in _records(node)]
         expected = [each.number for each in records if each.number not in removed]
-        require(
-            left == expected,
-            KEPT,
-            f"a limit of {most} {scope} leaves {left} at n{node.node_id}, not {expected}",
-        )
-        require(not node.job_history.gaps, KEPT, f"a size limit makes a gap at n{node.node_id}")
+        problem = f"n{node.node_id} keeps the records {left} under a limit of {most} bytes, not {expected}"
+        require(left == expected, KEPT, problem, file=f"n{node.node_id}")
+        problem = f"n{node.node_id} reports a gap in its history for records that a size limit has removed"
+        require(not node.job_history.gaps, KEPT, problem, file=f"n{node.node_id}")

@@ -30,6 +30,7 @@ from quorker_sim.real.application.timeline import (
     require,
 )
 from quorker_sim.real.devices import Process, Site
+from quorker_sim.world.phrases import listed
 
 FAST_NS: Final = 1_000_000
 HELD_SECONDS: Final = 0.3  # twice as long as a worker holds a prefetched job
@@ -173,9 +174,11 @@ class Ledger:
         now = self.site.seconds()
         if not self.timeline.has_started(old.token):
             held = now - self.changed_at[job.id]
-            require(held <= HELD_SECONDS, IN_BOUNDS, f"{job.id} is held for {held:.3f} s without a start")
+            problem = f"a worker keeps {job.id} for {held:.3f} s, instead of starting or returning it"
+            require(held <= HELD_SECONDS, IN_BOUNDS, problem, token=old.token)
         late = now - self.returned_at.get(old.token, now)
-        require(late <= HELD_SECONDS, IN_BOUNDS, f"{job.id} is reported {late:.3f} s after its end")
+        problem = f"a worker reports {job.id} only {late:.3f} s after its task has ended"
+        require(late <= HELD_SECONDS, IN_BOUNDS, problem, token=old.token)
 
     def _check_tries(self, store: JobStore, job: Job) -> None:
         for record in store.steps.of(job.id).records.values():
@@ -183,9 +186,8 @@ class Ledger:
                 is_right = (
                     record.tries == STEP_TRIES if record.state == "failed" else record.tries <= STEP_TRIES
                 )
-                require(
-                    is_right, AS_DECLARED, f"{job.id} has {record.place} {record.state} in try {record.tries}"
-                )
+                problem = f"is {record.state} in try {record.tries} of {STEP_TRIES}"
+                require(is_right, AS_DECLARED, f"step {record.place} of {job.id} {problem}", job=job.id)
 
     def facts_until(self, index: int) -> Facts:
         return [each for each in self._facts if each[0] <= index]
@@ -250,7 +252,8 @@ class Prefetches:
                 for job_id, each in self._returned.items()
                 if each.together == own.together and each.token < own.token
             ]
-            require(not ahead, IN_BOUNDS, f"{job.id} passes {ahead}, which were prefetched before it")
+            problem = f"{job.id} overtakes {listed(ahead)}, which the worker had prefetched before it"
+            require(not ahead, IN_BOUNDS, problem, job=(job.id, *ahead))
         worker = dict(job.current.data).get("worker") if job.current else None
         if grant.is_prefetched and worker not in self._closing:
             self._held[job.id] = HeldJob(grant.token, (worker, job.spec.queue, job.spec.priority))

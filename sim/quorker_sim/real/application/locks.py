@@ -37,14 +37,14 @@ async def hold_eventful_lock(program: Program, name: str) -> None:
     """Use one lock object for two blocks. The first raises, and the second loses its lock by a
     command, which only the release can notice."""
     lock, intents = program.app.lock(name, timeout=1), program.ledger.intents
-    with must_raise(Planned, f"the failing block of the lock {name}"):
+    with must_raise(Planned, f"the failing block of the lock {name}", lock=name):
         async with lock:
-            with must_raise(InvalidInput, f"a second block of the lock {name}"):
+            with must_raise(InvalidInput, f"a second block of the lock {name}", lock=name):
                 await _pass_through(lock)
-            with must_raise(LockTimeout, f"a rival for the lock {name}", when=intents.is_quiet):
+            with must_raise(LockTimeout, f"a rival for the lock {name}", when=intents.is_quiet, lock=name):
                 await _pass_through(program.app.lock(name, timeout=0))
             raise Planned(name)
-    with must_raise(LockLost, f"the block of the lost lock {name}", when=intents.is_quiet):
+    with must_raise(LockLost, f"the block of the lost lock {name}", when=intents.is_quiet, lock=name):
         async with lock as held:
             await program.connection.submit(ReleaseLock(name, held.fence))
 
@@ -91,17 +91,17 @@ class LockUser:
         except LockTimeout:
             is_due = timeout_ms is not None and -10 <= self._elapsed_ms() - timeout_ms <= WAKE_MS
             self._require_without_faults(
-                is_due and self._granted_ms, f"times out after {self._elapsed_ms()} ms"
+                is_due and self._granted_ms, f"wrongly gets LockTimeout after {self._elapsed_ms()} ms"
             )
         except LockLost:
             self._check_loss()
         except OperationError as error:
-            self._require_without_faults(self._program.process.stopping.is_set(), f"fails with {error!r}")
+            self._require_without_faults(self._program.process.stopping.is_set(), f"gets {error!r}")
             raise
         else:
-            require(not is_lost, AS_ASKED, f"the block of the lost lock {self._name} ends without an error")
+            self._require(not is_lost, "loses it, but its block does not raise LockLost")
             row = self._row()
-            self._require_without_faults(not row or row["token"] != self._token, "is held after its block")
+            self._require_without_faults(not row or row["token"] != self._token, "keeps it after its block")
 
     async def _enter(self, lock: Lock) -> bool:
         async with lock as held:
@@ -118,7 +118,7 @@ class LockUser:
     async def _work(self, held: HeldLock) -> bool:
         """Check the lock from time to time, and return whether it is lost."""
         late_ms = self._elapsed_ms() - self._granted_ms.get(held.fence, self._elapsed_ms())
-        self._require_without_faults(late_ms <= WAKE_MS, f"is entered {late_ms} ms after its grant")
+        self._require_without_faults(late_ms <= WAKE_MS, f"enters only {late_ms} ms after the grant")
         if not held.is_lost:
             self._token = held.fence
             self._holder.hold(f"lock {self._name}", held.fence)
@@ -134,11 +134,13 @@ class LockUser:
             if not held.is_lost:
                 held.check()
                 self._check_options(held)
-        require(held.is_lost or not self._losses, AS_ASKED, f"{held} was lost, and counts as held again")
+        self._require(held.is_lost or not self._losses, "loses it, but then counts it as held again")
         if held.is_lost:
             await trio.sleep(NOTICE_SECONDS)
-            self._require_without_faults(len(self._losses) == 1, f"is lost, and on_lost got {self._losses}")
-            with must_raise(LockLost, f"the check of {held}"):
+            self._require_without_faults(
+                len(self._losses) == 1, f"loses it, but calls `on_lost` {len(self._losses)} times, not once"
+            )
+            with must_raise(LockLost, f"`check()` of the lost lock {self._name}", token=held.fence):
                 held.check()
         return held.is_lost
 
@@ -146,11 +148,13 @@ class LockUser:
         if (row := self._row()) and row["token"] == held.fence:
             left_ms, ttl_ms = row["expires_in_ms"], self._ttl_ms
             is_right = bool(ttl_ms) != (left_ms is None) and (left_ms or 0) <= ttl_ms
-            require(is_right, AS_ASKED, f"{held} is {row}")
+            got = "without a ttl" if left_ms is None else f"for {left_ms} ms"
+            asked = f"for {ttl_ms} ms" if ttl_ms else "without a ttl"
+            self._require(is_right, f"gets it {got} instead of {asked}")
 
     def _check_loss(self) -> None:
         has_expired = self._ttl_ms and self._elapsed_ms() >= self._ttl_ms / 2
-        self._require_without_faults(has_expired, f"is lost after {self._elapsed_ms()} ms")
+        self._require_without_faults(has_expired, f"loses it after {self._elapsed_ms()} ms, without a fault")
 
     def _look(self) -> None:
         if lock := self._ledger.store.locks.get(self._name):
@@ -166,6 +170,8 @@ class LockUser:
 
     def _require_without_faults(self, holds: object, problem: str) -> None:
         intents = self._ledger.intents
-        require(
-            holds or not (intents.is_quiet and intents.is_fast), AS_ASKED, f"the lock {self._name} {problem}"
-        )
+        self._require(holds or not (intents.is_quiet and intents.is_fast), problem)
+
+    def _require(self, holds: object, problem: str) -> None:
+        problem = f"{self._holder.lane} asks for the lock on {self._name} and {problem}"
+        require(holds, AS_ASKED, problem, lock=self._name, token=self._token)

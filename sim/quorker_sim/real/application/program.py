@@ -15,12 +15,14 @@ from quorker.jobs import AnyHandle
 from quorker.tasks import RegisteredTask
 from quorker_core.jobs.commands.new_job import BATCH_REFERENCE
 from quorker_sim.cases.case import JobsKnobs
+from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import Parcel, TaskCall, with_handles
 from quorker_sim.real.application.ledger import HELD_SECONDS, Fact, Ledger
 from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, JobTimeline, require
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
+from quorker_sim.world.phrases import listed
 from quorker_transport.connection import Connection
 
 WITHIN_LIMIT: Final = "within its limit [J21]"
@@ -129,6 +131,10 @@ class Attempt:
         self.program.ledger.returned_at[self.token] = trio.current_time()
         self.record(lambda timeline: timeline.on_returned(self.job_id, self.token, result))
 
+    def _require(self, holds: object, oracle: str, problem: str) -> None:
+        if not holds:
+            raise Violation(oracle, f"{self.program.holder.lane} {problem}", token=self.token)
+
     def check_arguments(self, key: str, parcel: Parcel) -> None:
         call, headers = self.call, dict(current_job.headers)
         got = key, parcel, current_job.task, current_job.queue, current_job.tenant, headers
@@ -141,18 +147,20 @@ class Attempt:
             call.tenant,
             own_headers,
         )
-        require(got == sent, AS_SENT, f"{self.job_id} gets {got}, but {call.name} has sent {sent}")
+        self._require(got == sent, AS_SENT, f"starts {self.job_id} with {got}, but its caller sent {sent}")
 
     def check_context(self) -> None:
         """Check what the task reads about its job, and that the hooks of the App surround it."""
         program, job = self.program, self.program.timeline.jobs.get(self.job_id)
         is_wrapped = self.token in program.inside_hook or not program.app.job_hooks
-        require(program.is_working and is_wrapped, IN_BOUNDS, f"{self.job_id} starts outside of its hooks")
+        problem = f"starts {self.job_id} outside of the App's hooks"
+        self._require(program.is_working and is_wrapped, IN_BOUNDS, problem)
         if job is not None and job.token == self.token:
             parent = current_job.parent_id or current_job.parent_batch_id or ""
             got = current_job.attempt, current_job.batch_id or "", parent
             stored = job.failures + 1, job.spec.batch_id, job.spec.parent_id.removeprefix(BATCH_REFERENCE)
-            require(got == stored, AS_SENT, f"{self.job_id} reads {got} about itself, not {stored}")
+            problem = f"tells {self.job_id} the attempt, batch and parent {got} instead of {stored}"
+            self._require(got == stored, AS_SENT, problem)
 
     def check_slots(self) -> None:
         slots = self.program.slots
@@ -160,7 +168,7 @@ class Attempt:
             self.program.timeline.holds(job_id, token) for token, job_id in self.program.running.items()
         )
         is_within = busy <= slots or self.program.has_lent_slots
-        require(is_within, IN_BOUNDS, f"{self.job_id} is job {busy} of a worker with {slots} slots")
+        self._require(is_within, IN_BOUNDS, f"starts {self.job_id}, and so runs {busy} jobs in {slots} slots")
 
     def check_still_allowed(self) -> None:
         """Check that this task is not running past its timeout, or the deletion of its job."""
@@ -168,12 +176,12 @@ class Attempt:
         if program.process.resumed_at + NOTICE_SECONDS > self._began:
             return
         late = now - self._began - self.call.options.get("timeout", now)
-        require(late <= NOTICE_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after its timeout")
+        problem = f"still runs {self.job_id} {late:.3f} s after its timeout"
+        self._require(late <= NOTICE_SECONDS, IN_BOUNDS, problem)
         if program.ledger.intents.is_quiet and not program.timeline.holds(self.job_id, self.token):
             late = now - program.ledger.changed_at[self.job_id]
-            require(
-                late <= STOP_SECONDS, IN_BOUNDS, f"{self.job_id} runs {late:.3f} s after it was taken away"
-            )
+            problem = f"still runs {self.job_id} {late:.3f} s after it was taken away"
+            self._require(late <= STOP_SECONDS, IN_BOUNDS, problem)
 
     def check_start(self) -> None:
         """Check that the worker starts this job soon after the grant, and not long after it has
@@ -181,8 +189,10 @@ class Attempt:
         ledger = self.program.ledger
         if ledger.intents.is_quiet and ledger.intents.is_fast:
             late = self.began_seconds - ledger.changed_at[self.job_id]
-            most = HELD_SECONDS if self.program.timeline.holds(self.job_id, self.token) else HELD_SECONDS / 4
-            require(late <= most, IN_BOUNDS, f"{self.job_id} starts {late:.3f} s after its last change")
+            is_held = self.program.timeline.holds(self.job_id, self.token)
+            most, since = (HELD_SECONDS, "getting it") if is_held else (HELD_SECONDS / 4, "losing it")
+            problem = f"starts {self.job_id} {late:.3f} s after {since}, but may take only {most:g} s"
+            self._require(late <= most, IN_BOUNDS, problem)
 
     def check_cancellation(self) -> None:
         """Check that the worker has a reason to stop this task."""
@@ -190,9 +200,8 @@ class Attempt:
         has_timed_out = now - self._began >= self.call.options.get("timeout", math.inf) - NOTICE_SECONDS
         is_grace_over = now - program.process.stopped_at >= program.grace_seconds - 0.001
         has_reason = has_timed_out or is_grace_over or not program.timeline.holds(self.job_id, self.token)
-        require(
-            has_reason or not program.ledger.intents.is_quiet, IN_BOUNDS, f"{self.job_id} is stopped early"
-        )
+        problem = f"stops {self.job_id} while it holds the lease, before any timeout or grace period ends"
+        self._require(has_reason or not program.ledger.intents.is_quiet, IN_BOUNDS, problem)
 
     def check_limit(self) -> None:
         """Check that no more jobs work than their limit allows. A job that waits does not work."""
@@ -203,7 +212,8 @@ class Attempt:
             if (era, its_limit) == (ledger.era, limit) and timeline.holds(job_id, token)
         }
         is_within = limit is None or len(working) <= limit[1]
-        require(is_within, WITHIN_LIMIT, f"{sorted(working)} work at once under the limit {limit}")
+        problem = f"{listed(sorted(working))} work at once, beyond their limit of {limit and limit[1]}"
+        require(is_within, WITHIN_LIMIT, problem, job=working)
 
     async def work(self, ms: int) -> None:
         at_work, piece = self.program.ledger.at_work, (self._era, self.token, self.job_id, self._limit)

@@ -296,11 +296,9 @@ class RecipeJobs:
                 state = await (job := program.app.job(job_id)).astate()
                 end = state, await job.aresult() if state == SUCCEEDED else None
                 is_right = end == (recipe.state, recipe.result)
-                require(
-                    is_right,
-                    AS_DECLARED,
-                    f"{job_id} ({recipe.body.__name__}{recipe.arguments}) ends as {end}",
-                )
+                call = f"{recipe.body.__name__}{recipe.arguments}"
+                problem = f"{job_id} ({call}) ends as {end} instead of {recipe.state, recipe.result}"
+                require(is_right, AS_DECLARED, problem, job=job_id)
 
 
 async def _check_code(program: Program) -> None:
@@ -308,10 +306,14 @@ async def _check_code(program: Program) -> None:
     for job in unpack_jobs(pack_jobs(await run_async(program.app, read_unfinished(program.app)))):
         if job.grant.task == "sync_reminder":
             problem = (await run_in_thread(partial(check_job, program.app, job))).problem
-            require(not problem, MATCHED, f"unchanged code cannot continue {job.grant.job_id}: {problem}")
+            detail = f"unchanged code cannot continue {job.grant.job_id}: {problem}"
+            require(not problem, MATCHED, detail, job=job.grant.job_id)
         if job.grant.task == "sync_reminder" and [each.state for each in job.records][3:] == ["waiting"]:
             for body in (*HARMFUL_CHANGES, *HARMLESS_CHANGES):
                 changed = add_recipes(App("default"), {"sync_reminder": body})
                 problem = (await run_in_thread(partial(check_job, changed, job))).problem
                 is_right = bool(problem) == (body in HARMFUL_CHANGES)
-                require(is_right, MATCHED, f"{body.__name__} gets {problem!r} for {job.grant.job_id}")
+                detail = (
+                    f"`job check` misjudges {body.__name__} for {job.grant.job_id}: {problem or 'no harm'}"
+                )
+                require(is_right, MATCHED, detail, job=job.grant.job_id)

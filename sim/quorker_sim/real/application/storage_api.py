@@ -22,6 +22,7 @@ from quorker_sim.real.application.program import Planned, Program
 from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, must_raise, require
 from quorker_sim.real.leases import Holder
 from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.connection import Connection
 from quorker_transport.hangfire_api.records import (
@@ -175,7 +176,8 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
         ledger.ended_by_restore.append(calls)
         answers = await _answers(connection, name, Stream(number, "storage API"))
         if before == (ledger.era, connection.session_id):
-            require(answers == expected, RIGHT, f"{name} gets {answers} instead of {expected}")
+            problem = f"{program.holder.lane} gets {answers} from the storage API instead of {expected}"
+            require(answers == expected, RIGHT, problem, key=name, lock=name)
 
 
 async def hold_storage_lock(program: Program, draw: Stream) -> None:
@@ -237,7 +239,7 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
 
         def on_lost(reason: str) -> None:
             work.cancel()
-            holder.on_fetch_lost(f"loses {what}: {reason}", lease_ms, fetched.token)
+            holder.on_fetch_lost(f"loses {what} ({reason})", lease_ms, fetched.token)
 
         try:
             async with fetched.renewing(on_lost=on_lost) as lease:
@@ -247,7 +249,8 @@ async def hold_renewed_fetch(program: Program, draw: Stream) -> None:
         except LeaseLost as lost:
             on_lost(lost.reason)
         else:
-            require(is_settled or not lease.is_lost, AS_ASKED, f"{what} is lost without an error")
+            problem = f"{holder.lane} loses {what}, but its block does not raise LeaseLost"
+            require(is_settled or not lease.is_lost, AS_ASKED, problem, token=fetched.token)
 
 
 async def hold_eventful_fetch(program: Program, number: int, draw: Stream) -> None:
@@ -267,7 +270,7 @@ async def _hold_through(event: str, program: Program, draw: Stream) -> None:
 
 
 async def _fail(event: str, _program: Program, fetched: LeasedJob, _lease_ms: int) -> None:
-    with must_raise(Planned, f"the failing block of {fetch_of(fetched.job_id)}"):
+    with must_raise(Planned, f"the failing block of {fetch_of(fetched.job_id)}", token=fetched.token):
         async with fetched.renewing():
             raise Planned(event)
 
@@ -275,14 +278,16 @@ async def _fail(event: str, _program: Program, fetched: LeasedJob, _lease_ms: in
 async def _lose(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
     """Take the job back. Its holder notices that by its next renewal or acknowledgement, and
     despite faults by its local deadline."""
-    what, intents = fetch_of(fetched.job_id), program.ledger.intents
-    with must_raise(LeaseLost, f"the block of {what}, which is lost,"):
+    what, intents, lane = fetch_of(fetched.job_id), program.ledger.intents, program.holder.lane
+    with must_raise(LeaseLost, f"the block of {what}, which is lost,", token=fetched.token):
         async with fetched.renewing() as lease:
             await program.connection.submit(RequeueFetched(fetched.token))
             if event == "taken back" and lease_ms <= LONGEST_FETCH_MS:
                 await trio.sleep(lease_ms / 1000 * (0.6 if intents.is_quiet and intents.is_fast else 1))
-                require(lease.is_lost, AS_ASKED, f"{what} is lost unnoticed")
-            require(not await fetched.remove_from_queue(), AS_ASKED, f"{what} is lost and acknowledged")
+                problem = f"{lane} has lost {what}, but does not notice that by its next renewal"
+                require(lease.is_lost, AS_ASKED, problem, token=fetched.token)
+            problem = f"{lane} has lost {what}, but is told that its acknowledgement has succeeded"
+            require(not await fetched.remove_from_queue(), AS_ASKED, problem, token=fetched.token)
 
 
 async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lease_ms: int) -> None:
@@ -292,14 +297,16 @@ async def _settle_in_doubt(event: str, program: Program, fetched: LeasedJob, lea
     async with fetched.renewing() as lease:
         with trio.move_on_after(0):
             await settle()
-        was_lost = lease.is_lost
-        with must_raise(LeaseLost, f"a new block of {fetched.job_id}", when=program.ledger.intents.is_quiet):
+        was_lost, again = lease.is_lost, f"a new `renewing()` block of the settled job {fetched.job_id}"
+        with must_raise(LeaseLost, again, when=program.ledger.intents.is_quiet, token=fetched.token):
             async with fetched.renewing():
                 pass
         await trio.sleep(min(lease_ms, LONGEST_FETCH_MS) / 1000)
         answers = was_lost or lease.is_lost, await settle(), await settle()
         if answers != (False, True, False):
-            problem = f"is_lost and two more calls return {answers} for {fetched.job_id}, which is {event}"
+            what = f"{fetch_of(fetched.job_id)}, which is {event}"
+            repeats = f"gets {listed(answers[1:])} instead of True and False from two calls that settle"
+            problem = f"{'reports the loss of' if answers[0] else repeats} {what}"
             program.holder.on_fetch_lost(problem, lease_ms, fetched.token)
 
 
@@ -327,7 +334,8 @@ async def _renew_through(event: str, program: Program, fetched: LeasedJob, lease
             if work.cancel_called:
                 holder.on_fetch_lost(f"loses {what}", lease_ms, fetched.token)
                 await trio.sleep(seconds / 2)
-                require(lease.is_lost, AS_ASKED, f"{what} was lost, and counts as held again")
+                problem = f"{holder.lane} has lost {what}, but counts it as held again"
+                require(lease.is_lost, AS_ASKED, problem, token=fetched.token)
 
 
 async def _work_on(holder: Holder, fetched: LeasedJob, work: trio.CancelScope, seconds: float) -> None:

@@ -42,7 +42,7 @@ from quorker_sim.real.application.program import (
     attempt_of,
     this_program,
 )
-from quorker_sim.real.application.timeline import AS_SENT, HEADER, name_of, require
+from quorker_sim.real.application.timeline import AS_SENT, HEADER, require
 from quorker_sim.real.application.uses import RecordingGateway
 from quorker_sim.real.devices import Process
 from quorker_transport.connection import Connection
@@ -83,7 +83,8 @@ async def _check_parent(attempt: Attempt, parent_id: str) -> None:
         if parent and parent_id not in timeline.revived and timeline.holds(attempt.job_id, attempt.token):
             with attempt.program.process.judging():
                 is_right = parent.state == SUCCEEDED and result == timeline.result_of(parent)
-                require(is_right, AS_SENT, f"{attempt.job_id} gets {result} from {name_of(parent)}")
+                problem = f"{attempt.job_id} gets {result}, which is not the result of its parent {parent_id}"
+                require(is_right, AS_SENT, problem, job=(attempt.job_id, parent_id))
 
 
 async def _wait_for_child(attempt: Attempt) -> None:

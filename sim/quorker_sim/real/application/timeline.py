@@ -11,7 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Generator, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, Unpack
 
 from quorker import Debounce
 from quorker_core.jobs.commands.bounds import UNTIL_START
@@ -30,6 +30,8 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.application.calls import SHARED, TaskCall, ms_of
 from quorker_sim.real.application.workflows import UNDONE, Workflow
 from quorker_sim.stories.words import record_words
+from quorker_sim.world.phrases import listed
+from quorker_sim.world.violation import About
 
 HEADER: Final = "call"
 ENDED: Final = (SUCCEEDED, FAILED, DELETED, QUARANTINED)
@@ -45,16 +47,18 @@ ROUNDING_MS: Final = 2
 
 
 @contextmanager
-def must_raise(kind: type[Exception], what: str, *, when: bool = True) -> Generator[None]:
+def must_raise(
+    kind: type[Exception], what: str, *, when: bool = True, **about: Unpack[About]
+) -> Generator[None]:
     """Catch this kind of error, and check that the block does not end without an error."""
     with suppress(kind):
         yield
-        require(not when, AS_ASKED, f"{what} does not raise {kind.__name__}")
+        require(not when, AS_ASKED, f"{what} does not raise {kind.__name__}", **about)
 
 
-def require(holds: object, oracle: str, problem: str) -> None:
+def require(holds: object, oracle: str, problem: str, **about: Unpack[About]) -> None:
     if not holds:
-        raise Violation(oracle, problem)
+        raise Violation(oracle, problem, **about)
 
 
 def name_of(job: Job) -> str:
@@ -119,7 +123,8 @@ class JobTimeline:
     def call_of(self, job: Job) -> TaskCall:
         call = self._intents.calls.get(name_of(job))
         if call is None:
-            raise Violation("no job from nowhere [J2]", f"{job.id} is {record_words(job.spec)}")
+            problem = f"the store has {job.id}, which no client has enqueued: {record_words(job.spec)}"
+            raise Violation("no job from nowhere [J2]", problem, job=job.id)
         return call
 
     def parents_of(self, job: Job) -> list[Job]:
@@ -154,13 +159,16 @@ class JobTimeline:
 
     def on_refused(self, name: str) -> None:
         self._refused.add(name)
-        require(not self._ids[name], "honest refusal [C3]", f"{name} became {sorted(self._ids[name])}")
+        problem = f"the call {name} is reported as refused, but has created {listed(sorted(self._ids[name]))}"
+        require(not self._ids[name], "honest refusal [C3]", problem, job=self._ids[name])
 
     def on_acknowledged(self, name: str, job_id: str) -> None:
-        require(job_id in self.jobs, LOST, f"{name} is told {job_id}, which the log lacks")
+        problem = f"the call {name} returns {job_id}, which the log lacks"
+        require(job_id in self.jobs, LOST, problem, job=job_id)
         call, found = self._intents.calls[name], self.call_of(self.jobs[job_id])
         is_shared = "unique" in call.options and (call.task, call.key) == (found.task, found.key)
-        require(found is call or is_shared, LOST, f"{name} is told {job_id}, the job of {found.name}")
+        problem = f"the call {name} returns {job_id}, which belongs to the call {found.name}"
+        require(found is call or is_shared, LOST, problem, job=job_id)
         self.acknowledged[name] = job_id, self.index
 
     def _is_before(self, one: str, other: str) -> bool:
@@ -174,7 +182,8 @@ class JobTimeline:
     # ------------------------------------------------------------------ tasks
 
     def on_started(self, job_id: str, token: int, name: str) -> None:
-        require(token not in self._tokens, "started once", f"{job_id} starts twice as {token}")
+        problem = f"{job_id} starts twice with token {token}"
+        require(token not in self._tokens, "started once", problem, token=token)
         self._tokens.add(token)
         call = self._intents.calls[name]
         if (
@@ -186,7 +195,9 @@ class JobTimeline:
         earlier = self._first_runs[call.key]
         if name not in earlier:
             overtaking = [each for each in earlier if self._is_before(name, each)]
-            require(not overtaking, IN_ORDER, f"{job_id} starts {name} after the later calls {overtaking}")
+            later = (other for each in overtaking for other in self._ids[each])
+            problem = f"{job_id} of the call {name} starts after the later calls {listed(overtaking)}"
+            require(not overtaking, IN_ORDER, problem, job=(job_id, *later))
             earlier.append(name)
 
     def on_raised(self, job_id: str) -> None:
@@ -199,9 +210,8 @@ class JobTimeline:
         """Return what the task returned in the run with which this job succeeded."""
         assert job.current is not None
         token: Any = dict(job.current.data)["token"]
-        require(
-            (job.id, token) in self.results, "reports are true", f"{job.id} succeeds, but has not returned"
-        )
+        problem = f"{job.id} succeeds, but its task has not returned"
+        require((job.id, token) in self.results, "reports are true", problem, job=job.id)
         return self.results[job.id, token]
 
     # ------------------------------------------------------------------ the log
@@ -217,11 +227,16 @@ class JobTimeline:
         self.on_disk |= {record.job_id: record for record in applied.records if record.job_id}
         if replaced:
             outdated = replaced.difference(each.number for each in (*before_on_disk, *applied.records))
-            require(not outdated, KEPT, f"the outdated records {sorted(outdated)} return to memory")
+            problem = f"the outdated history records {listed(sorted(outdated))} return to memory"
+            require(not outdated, KEPT, problem, job=before)
             self.on_disk = {key: each for key, each in self.on_disk.items() if each.number not in replaced}
         self.excused.update(job_id for job_id in applied.evicted if job_id not in self.on_disk)
         for job in applied.changed:
-            self._check_change(before[job.id], job, self.call_of(job))
+            try:
+                self._check_change(before[job.id], job, self.call_of(job))
+            except Violation as violation:
+                violation.about(job=job.id)
+                raise
 
     def on_delays_derived(self, log_index: int, due_lts: Mapping[str, int]) -> None:
         """Add a missing `due_lt` to the current state of these jobs, and change nothing else."""
@@ -253,7 +268,8 @@ class JobTimeline:
             )
 
     def _check_change(self, old: Job | None, job: Job, call: TaskCall) -> None:
-        require(call.name not in self._refused, "honest refusal [C3]", f"{call.name} became {job.id}")
+        problem = f"the call {call.name} was reported as refused, but creates {job.id}"
+        require(call.name not in self._refused, "honest refusal [C3]", problem)
         if old is None and not call.name.startswith("schedule"):
             self._check_options(job, call)
         if old is None and "debounce" in call.options and not (job.spec.start and job.spec.start.limit):
@@ -268,17 +284,11 @@ class JobTimeline:
                 self._check_first_start(job, call)
         if "timeout" not in call.options and "deadline" not in call.of_body and not call.is_vetoed:
             raised = self._raised[job.id]
-            require(
-                job.failures <= raised,
-                AS_DECLARED,
-                f"{job.id} has {job.failures} failures, but raised {raised}",
-            )
+            problem = f"{job.id} counts {job.failures} failures, but its task has raised {raised} times"
+            require(job.failures <= raised, AS_DECLARED, problem)
         is_final = not call.is_retried and "timeout" not in call.options and not call.is_durable
-        require(
-            job.failures <= (1 if is_final else call.retry.max + 1),
-            AS_DECLARED,
-            f"{job.id} is tried too often",
-        )
+        problem = f"{job.id} has failed {job.failures} times, more often than its retry policy allows"
+        require(job.failures <= (1 if is_final else call.retry.max + 1), AS_DECLARED, problem)
         require(
             not (job.lost and self._intents.is_quiet),
             AS_DECLARED,
@@ -297,7 +307,8 @@ class JobTimeline:
             require(is_merged, AS_SENT, f"{job.id} of {call.name} has the {problem}")
         if behind := call.options.get("behind"):
             is_linked = job.spec.parent_id in self._ids[behind]
-            require(is_linked, AS_SENT, f"{job.id} waits for {job.spec.parent_id!r} instead of {behind}")
+            detail = f"{job.id} waits for {job.spec.parent_id or 'nothing'} instead of the call {behind}"
+            require(is_linked, AS_SENT, detail)
 
     def has_started(self, token: int) -> bool:
         return token in self._tokens
@@ -308,7 +319,8 @@ class JobTimeline:
         is_repeated = call.name.startswith("schedule") or not self.revived.isdisjoint(self._ids[parent])
         is_repeated = is_repeated or len(self._ids[parent]) > 1
         oracle = "commands of a body apply once [W2]" if parent else "applied once [C2]"
-        require(is_repeated, oracle, f"{call.name} became {sorted(self._ids[call.name])}")
+        problem = f"the call {call.name} creates {listed(sorted(self._ids[call.name]))} instead of one job"
+        require(is_repeated, oracle, problem, job=self._ids[call.name])
 
     def _others(self, job: Job) -> Iterator[tuple[Job, TaskCall]]:
         return ((self.jobs[job_id], call) for job_id, call in self._unfinished.items() if job_id != job.id)
@@ -324,7 +336,8 @@ class JobTimeline:
                 for other, its in self._others(job)
                 if other.state == PROCESSING and its.limit == call.limit and not its.waits_for_child
             ]
-            require(len(running) < limit[1], "within its limit [J21]", f"{job.id} starts beside {running}")
+            problem = f"{job.id} starts beside {listed(running)}, beyond their limit of {limit[1]}"
+            require(len(running) < limit[1], "within its limit [J21]", problem, job=running)
 
     def _keeps_its_place(self, job_id: str) -> bool:
         job = self.jobs[job_id]
@@ -338,11 +351,13 @@ class JobTimeline:
             for other, its in self._others(job):
                 is_in_line = its.limit == call.limit and (other.state not in ENDED or _holds_its_key(its))
                 is_ahead = is_in_line and other.created < job.created and self._keeps_its_place(other.id)
-                require(not is_ahead, IN_ORDER, f"{job.id} starts while {other.id} is {other.state}")
+                problem = f"{job.id} starts while {other.id}, which is ahead of it, is {other.state}"
+                require(not is_ahead, IN_ORDER, problem, job=other.id)
         if call.name in self._asked and "delay" in call.options:
             waited_ms = self.clock_ms - self._asked[call.name][1] + ROUNDING_MS
             is_due = waited_ms >= call.options["delay"] * 1000
-            require(is_due, "not before it is due [T6]", f"{job.id} starts after {waited_ms} ms")
+            problem = f"{job.id} starts after {waited_ms} ms, despite a delay of {call.options['delay']} s"
+            require(is_due, "not before it is due [T6]", problem)
         parents = self.parents_of(job)
         if parents and self.revived.isdisjoint(each.id for each in parents):
             ends = [
@@ -350,9 +365,9 @@ class JobTimeline:
             ]
             on, has_failed = call.options.get("on", "success"), {*ends} != {SUCCEEDED}
             is_released = all(ends) and (on == "any" or has_failed == (on != "success"))
-            require(
-                is_released, AS_DECLARED, f"{job.id} starts on {on}, but its parents have ended as {ends}"
-            )
+            states = listed([end or "unfinished" for end in ends])
+            problem = f"{job.id} starts despite `on={on}`, while its parents are {states}"
+            require(is_released, AS_DECLARED, problem, job=(each.id for each in parents))
 
     def _check_end(self, job: Job, call: TaskCall) -> None:
         intents = self._intents
@@ -372,16 +387,19 @@ class JobTimeline:
             gives_up = gives_up or bool(call.retry.on and "timeout" in call.options)
             kind, message = last_error(job) or ("", "")
             is_own = call.is_durable or "Planned" not in kind or message == call.name
-            require(is_own, AS_SENT, f"{job.id} of {call.name} fails with the message {message!r}")
-            require(gives_up, AS_DECLARED, f"{job.id} fails after {job.failures} attempts of {call.retry}")
+            require(is_own, AS_SENT, f"{job.id} fails with the message {message!r} instead of {call.name!r}")
+            problem = f"{job.id} fails after {job.failures} of {call.retry.max + 1} allowed attempts"
+            require(gives_up, AS_DECLARED, problem)
         elif job.state == DELETED:
             has_cause = is_deleted or job.id in intents.cancelled or _may_be_deleted(job, call)
-            require(has_cause, AS_DECLARED, f"nobody has deleted {job.id}: {job.current}")
+            problem = f"{job.id} is deleted without a request: {job.current and job.current.reason}"
+            require(has_cause, AS_DECLARED, problem)
         else:
+            problem = f"{job.id} is {job.state} without a cause: {job.current and job.current.reason}"
             require(
                 job.id in intents.may_quarantine or job.lost > 3 or "timeout" in call.options,
                 AS_DECLARED,
-                f"{job.id} is {job.current}",
+                problem,
             )
         if call.is_durable and not (is_deleted and job.state == DELETED):
             self.workflows[job.id].on_ended(job.state, self.running_children(job.id))
@@ -394,10 +412,12 @@ class JobTimeline:
         if "its deadline" in str(dict(job.current.data).get("message")) and "unique" not in call.options:
             waited_ms = self.clock_ms - self._asked.get(call.name, (0, 0))[1] + ROUNDING_MS
             is_due = waited_ms >= call.of_body.get("deadline", math.inf) * 1000
-            require(is_due, UNDONE, f"{job.id} is past its deadline after {waited_ms} ms")
+            problem = f"{job.id} is told too early, after {waited_ms} ms, that its deadline has passed"
+            require(is_due, UNDONE, problem)
         if parent := self.jobs.get(job.current.reason.removeprefix("cancelled with job ")):
             policy = self.call_of(parent).of_body.get("children", "cancel")
-            require(policy == "cancel", UNDONE, f"{parent.id} cancels {job.id} despite children={policy}")
+            problem = f"{parent.id} cancels {job.id} despite children={policy}"
+            require(policy == "cancel", UNDONE, problem, job=parent.id)
 
     def running_children(self, job_id: str) -> list[str]:
         """Return the unfinished children of a durable job that must end before its undos."""
@@ -415,7 +435,8 @@ class JobTimeline:
             last = name_of(self.jobs[job_id])
             if "debounce" in self._intents.calls[name].options and not self._holds_key_otherwise(last):
                 is_dropped = self._is_before(last, name)
-                require(not is_dropped, "newest arguments run [F4]", f"{job_id} has {last} instead of {name}")
+                problem = f"{job_id} has the arguments of the call {last} instead of the later {name}"
+                require(not is_dropped, "newest arguments run [F4]", problem, job=job_id)
 
     def _holds_key_otherwise(self, name: str) -> bool:
         options = self._intents.calls[name].options
@@ -427,7 +448,8 @@ def _check_fence(old: Job, job: Job) -> None:
     known = max(each.log_index for each in old.states)
     for state in (each for each in job.states if each.name != PROCESSING and each.log_index > known):
         token = int(dict(state.data).get("token") or old.token)
-        require(token == old.token, "fenced [T4]", f"{job.id} becomes {state.name} by the old token {token}")
+        problem = f"{job.id} becomes {state.name} by the old token {token}"
+        require(token == old.token, "fenced [T4]", problem, token=token)
 
 
 def _holds_its_key(failed: TaskCall) -> bool:

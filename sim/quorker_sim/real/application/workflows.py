@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from quorker_core.jobs.records.lifecycle import DELETED, FAILED, PROCESSING, QUARANTINED, SUCCEEDED
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.phrases import listed
 
 RECORDED: Final = "recorded steps stay [W1]"
 WOKEN: Final = "no wake-up is lost [W3]"
@@ -69,7 +70,7 @@ class Workflow:
 
     def _require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:
-            raise Violation(oracle, f"{self.job_id} {problem}")
+            raise Violation(oracle, f"{self.job_id} {problem}", job=self.job_id)
 
     def after_requeue(self, state: str) -> Workflow:
         """Return what is still known after the job has left this final state."""
@@ -105,18 +106,21 @@ class Workflow:
 
     def on_outcome(self, path: str, outcome: str) -> None:
         known = self.outcomes.setdefault(path, outcome)
-        self._require(known == outcome, RECORDED, f"sees {outcome!r} at {path}, and saw {known!r} before")
+        problem = f"gets {outcome!r} at step {path}, but got {known!r} before"
+        self._require(known == outcome, RECORDED, problem)
 
     def on_recorded(self) -> None:
         self.has_records = True
 
     def on_waited(self, path: str, ms: int, now: LogMoment) -> None:
         waited_ms = now.clock_ms - self._reached[path].clock_ms + ROUNDING_MS
-        self._require(waited_ms >= ms or not self.is_first, WOKEN, f"waits {waited_ms} of {ms} ms at {path}")
+        problem = f"waits only {waited_ms} of {ms} ms at step {path}"
+        self._require(waited_ms >= ms or not self.is_first, WOKEN, problem)
 
     def on_received(self, path: str, name: str, value: str) -> None:
         others = [each for each in self._receives if each != path and self.outcomes.get(each) == value]
-        self._require(value == TIMED_OUT or not others, RECEIVED, f"receives {value} at {others} and {path}")
+        problem = f"receives the same signal {value} at the steps {listed([*others, path])}"
+        self._require(value == TIMED_OUT or not others, RECEIVED, problem)
         self._receives[path] = name
 
     def on_run(self, restarts: int, seconds: float) -> None:
@@ -126,7 +130,8 @@ class Workflow:
         """Check that a run does not get past the position `path` in the task's code after the job's
         deadline. The deadline has passed if the job began before `began_after`."""
         began = self._began.get(int(path.partition(".")[0]), began_after)
-        self._require(began >= began_after or not self.is_first, UNDONE, f"passes {path} after its deadline")
+        problem = f"passes step {path} after its deadline"
+        self._require(began >= began_after or not self.is_first, UNDONE, problem)
 
     def on_child(self, path: str, job_id: str) -> None:
         self._children[path] = job_id
@@ -148,7 +153,8 @@ class Workflow:
         """Check a published value that a reader got. The first `outdated` values had been replaced
         before the read began, so it must be a later one."""
         allowed = self.published[outdated:]
-        self._require(value in allowed or not self.is_first, RECORDED, f"shows {value}, not one of {allowed}")
+        problem = f"shows the published value {value} instead of one of {listed(allowed)}"
+        self._require(value in allowed or not self.is_first, RECORDED, problem)
 
     def on_committing(self, path: str) -> None:
         """Note that the body is about to commit or restart. Once that succeeds, the steps so far
@@ -163,20 +169,22 @@ class Workflow:
     # ------------------------------------------------------------------ steps
 
     def on_step(self, path: str, step_id: str, *, has_undo: bool) -> None:
-        self._require(path not in self.outcomes, RECORDED, f"runs the step at {path} again")
+        problem = f"runs step {path} again despite its recorded result"
+        self._require(path not in self.outcomes, RECORDED, problem)
         self._require(not self._has_undone, UNDONE, f"runs the step at {path} after an undo")
-        self._require(step_id not in self._used_ids, RECORDED, f"runs {path} anew with its former id")
+        self._require(step_id not in self._used_ids, RECORDED, f"runs step {path} anew with its former id")
         self._check_id(path, step_id)
         if has_undo and path not in self._to_undo:
             self._to_undo.append(path)
         if self._after_cancel is not None:
-            self._require(_branch_of(path) not in self._after_cancel, CANCELLED, f"still starts {path}")
+            problem = f"starts step {path} after its cancel"
+            self._require(_branch_of(path) not in self._after_cancel, CANCELLED, problem)
             self._after_cancel.add(_branch_of(path))
 
     def _check_id(self, path: str, step_id: str) -> None:
         self._require(self._step_ids.setdefault(path, step_id) == step_id, RECORDED, f"has two ids at {path}")
         paths = [each for each, its in self._step_ids.items() if its == step_id]
-        self._require(len(paths) == 1, RECORDED, f"has the same step id at {paths}")
+        self._require(len(paths) == 1, RECORDED, f"has the same id for the steps {listed(paths)}")
 
     @property
     def is_cancelled(self) -> bool:
@@ -184,20 +192,22 @@ class Workflow:
 
     def on_undoing(self, path: str, step_id: str, result: str, running_children: Sequence[str]) -> None:
         """Check the start of an undo. `result` is the step's result that the undo has received."""
-        self._require(not running_children, UNDONE, f"undoes {path} before the end of {running_children}")
+        problem = f"undoes step {path} before the end of {listed(running_children)}"
+        self._require(not running_children, UNDONE, problem)
         known = self.outcomes.get(path, STEP_FAILED)
         self._require(result == known, UNDONE, f"undoes {path} with {result!r}, but it returned {known!r}")
         has_same_id = result == STEP_FAILED or step_id in result.split()
-        self._require(has_same_id, RECORDED, f"undoes {result!r:.80} as {step_id}")
+        problem = f"undoes step {path} with the id {step_id}, which the step did not have"
+        self._require(has_same_id, RECORDED, problem)
 
     def on_undone(self, path: str, step_id: str) -> None:
-        self._require(path not in self._committed, UNDONE, f"undoes {path} after its commit")
+        self._require(path not in self._committed, UNDONE, f"undoes step {path} after its commit")
         self._check_id(path, step_id)
         self._has_undone = self.is_first
         if path in self._to_undo:
             later = self._to_undo[self._to_undo.index(path) + 1 :]
             skipped = [each for each in later if _branch_of(each) == _branch_of(path)]
-            self._require(not skipped, UNDONE, f"undoes {path} before {skipped}")
+            self._require(not skipped, UNDONE, f"undoes step {path} before the later steps {listed(skipped)}")
             self._to_undo.remove(path)
 
     # ------------------------------------------------------------------ the end
@@ -206,9 +216,10 @@ class Workflow:
         """Check a job that has ended, unless it was deleted without a cancel."""
         if state in (FAILED, DELETED):
             left = [path for path in self._to_undo if path not in self._perhaps_committed]
-            self._require(not left, UNDONE, f"is {state} without undoing {left}")
+            self._require(not left, UNDONE, f"is {state} without undoing the steps {listed(left)}")
         if state == DELETED and self._after_cancel is not None:
-            self._require(not running_children, UNDONE, f"ends before its children {running_children}")
+            problem = f"ends before its children {listed(running_children)}"
+            self._require(not running_children, UNDONE, problem)
         if state == SUCCEEDED:
             self._require(self._after_cancel is None, CANCELLED, "succeeds after a cancel")
             self._require(not self._has_undone, UNDONE, "succeeds after an undo")
@@ -225,6 +236,5 @@ class Workflow:
                     is_passed = unread.answered < self._reached[path].log_index
                 else:
                     is_passed = taken is not None and unread.answered < taken.asked
-                self._require(
-                    not is_passed, RECEIVED, f"gets {self.outcomes[path]} at {path}, not {unread.value}"
-                )
+                problem = f"gets {self.outcomes[path]} at step {path}, and skips the signal {unread.value}"
+                self._require(not is_passed, RECEIVED, problem)

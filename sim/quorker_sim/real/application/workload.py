@@ -51,8 +51,11 @@ from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_sim.real.operator import Operator
+from quorker_sim.real.phrase import Phrase
 from quorker_sim.real.worker import RESTART_SECONDS
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
+from quorker_sim.stories.ledger import fetch_of
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 from quorker_transport.client.client import Client
 from quorker_transport.member.node import Node
@@ -100,7 +103,7 @@ class _Served:
             nursery.start_soon(self._perform, work)
 
     async def _perform(self, work: Work) -> None:
-        with self.program.process.judging():
+        with self.program.process.judging(who=self.program.process.name):
             try:
                 await cancellable(self.program.process, work)()
             except QuorkerError as error:
@@ -244,7 +247,7 @@ class AppWorkload(RealWorkload):
             is_found = (await ask()).value or (await ask()).value
             is_alone = ledger.intents.is_quiet and self._damages == 1 < len(self._deployment.members)
             may_be_gone = not is_alone or not ledger.timeline.must_exist(job_id)
-            require(is_found or may_be_gone, KEPT, f"the damaged member does not find {job_id}")
+            require(is_found or may_be_gone, KEPT, f"the damaged member does not find {job_id}", job=job_id)
 
     # ------------------------------------------------------------------ the log and backups
 
@@ -273,16 +276,19 @@ class AppWorkload(RealWorkload):
 
     def on_backup(self, backup: TakenBackup, contents: BackupContents) -> None:
         """Check that a backup has each job once, as it was at the backup's index."""
-        ledger, store, name = self._ledger, contents.store, f"the backup as of {backup.index}"
+        ledger, store, name = self._ledger, contents.store, f"the backup as of entry {backup.index}"
         facts = ledger.facts_until(position_of(store))
         timeline = ledger.timeline_of(facts)
         for job_id in backup.acknowledged:
-            require(job_id in timeline.jobs, LOST, f"{name} is older than {job_id}")
+            problem = f"{name} lacks {job_id}, which was acknowledged before the backup began"
+            require(job_id in timeline.jobs, LOST, problem, job=job_id)
         for job in filter(name_of, store.jobs.values()):
             known = timeline.jobs.get(job.id)
-            require(known and known.states == job.states, LOST, f"{name} has {job}, not {known}")
+            problem = f"{name} has other states of {job.id} than the log"
+            require(known and known.states == job.states, LOST, problem, job=job.id)
         outdated = [each.job_id for each in contents.records if timeline.on_disk.get(each.job_id) != each]
-        require(contents.missing or not outdated, LOST, f"{name} has outdated records of {outdated}")
+        problem = f"{name} has outdated records of {listed(outdated)}"
+        require(contents.missing or not outdated, LOST, problem, job=outdated)
         on_disk = {record.job_id for record in contents.records}
         lacking = [job_id for job_id in timeline.jobs if job_id not in store.jobs and job_id not in on_disk]
         # A size limit may have removed these jobs from the history since the backup's index.
@@ -290,13 +296,14 @@ class AppWorkload(RealWorkload):
         lost = [job_id for job_id in lacking if timeline.must_exist(job_id) and job_id not in trimmed]
         may_lack_jobs = ledger.may_have_gaps or ledger.timeline.purged or not ledger.intents.is_quiet
         reported = contents.missing if may_lack_jobs or not backup.content else 0
-        require(len(lost) <= reported, LOST, f"{name} lacks {lost}")
+        require(len(lost) <= reported, LOST, f"{name} lacks {listed(lost)}", job=lost)
         own = [
             each
             for each in lost
             if each in timeline.on_disk and timeline.on_disk[each].number > contents.own_after
         ]
-        require(not own or ledger.may_have_gaps, LOST, f"{name} lacks {own}, which are in its log")
+        problem = f"{name} lacks {listed(own)}, which its log has"
+        require(not own or ledger.may_have_gaps, LOST, problem, job=own)
         facts.append(
             (position_of(store), lambda timeline: timeline.excuse(lacking if contents.missing else trimmed))
         )
@@ -332,7 +339,7 @@ class AppWorkload(RealWorkload):
         for number in range(1, self._deployment.knobs.clients + 1):
             client = self._clients.get(number)
             if client is None or not client.is_running:
-                return f"c{number} does not start"
+                return Phrase(f"c{number} does not start", who=f"c{number}")
             if client not in self._probed and not client.open_calls:
                 client.start(partial(self._probe, client))
         helper = self._clients[1]
@@ -342,21 +349,24 @@ class AppWorkload(RealWorkload):
             helper.start(partial(self._help, chores))
         for number, client in self._clients.items():
             if client.open_calls or client not in self._probed:
-                return f"a call of c{number} does not end, or fails"
+                return Phrase(f"a call of c{number} does not end, or fails", who=f"c{number}")
         if self._deployment.log.general.calls.has_deferred():  # Its caller may have given up.
             return "a command waits for a job from the history"
-        if unfinished := self._unfinished():
-            return f"the jobs {[f'{job.id} {job.state} {job.current and job.current.data}' for job in unfinished[:3]]} do not end"
+        if unfinished := self._unfinished()[:3]:
+            states = listed([f"{job.id} is still {job.state}" for job in unfinished])
+            return Phrase(states, job=[job.id for job in unfinished])
         if chores:
             return f"{chores[0]} has no effect"
         if held := [name for name in LOCKS if name in store.locks]:
-            return f"the locks {held} are not released"
-        if any(store.leases[token].queue == FETCH_QUEUE for token in store.leases.fetched):
-            return "a fetched job stays with a call that has ended"
-        if any(client.program.running for client in self._clients.values()):
-            return "a task is not stopped"
-        if any(client.driver.session.unanswered for client in self._clients.values()):
-            return "a command of a worker gets no answer"
+            return Phrase(f"the lock on {held[0]} is not released", lock=held[0])
+        if kept := [token for token in store.leases.fetched if store.leases[token].queue == FETCH_QUEUE]:
+            what = fetch_of(store.leases[kept[0]].job_id)
+            return Phrase(f"{what} stays with a call that has ended", token=kept[0])
+        for number, client in self._clients.items():
+            for token, job_id in client.program.running.items():
+                return Phrase(f"c{number} does not stop the task of {job_id}", token=token)
+            if client.driver.session.unanswered:
+                return Phrase(f"a command of c{number} gets no answer", who=f"c{number}")
         return self._missing_copies()
 
     async def _probe(self, client: _Served) -> None:
@@ -507,7 +517,7 @@ class AppWorkload(RealWorkload):
         with trio.move_on_after(self._site.case.calm_ns / 1e9):
             while self._missing_copies():  # noqa: ASYNC110  # there is no event to wait for
                 await trio.sleep(0.1)
-        require(not self._missing_copies(), "liveness", self._missing_copies())
+        require(not self._missing_copies(), "liveness", self._missing_copies(), file=self._deployment.members)
 
     async def _read_history(self, name: str) -> None:
         async with self._connect_for_audit(name) as client:
@@ -522,7 +532,8 @@ class AppWorkload(RealWorkload):
         """Stop expecting the jobs in the reported gaps of the history, which no member has any
         more."""
         ledger, gaps = self._ledger, self._gaps()[0]
-        require(ledger.may_have_gaps or not gaps, KEPT, f"crashes alone have caused the gaps {gaps}")
+        problem = f"the history has the gaps {gaps}, although members have only crashed"
+        require(ledger.may_have_gaps or not gaps, KEPT, problem, file=self._deployment.members)
         lost = [job_id for job_id, each in ledger.timeline.on_disk.items() if contains(gaps, each.number)]
         ledger.record(lambda timeline: timeline.excuse(lost))
 

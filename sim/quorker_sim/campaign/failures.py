@@ -9,6 +9,7 @@ from typing import Protocol, Self, TypeVar
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.campaign.shrink import Interrupted, ShrinkStep, shrink
+from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.course import found_in
 from quorker_sim.cases.scenario import Expect, ExpectedOutcome, Scenario, save
@@ -87,8 +88,8 @@ class CaseFailure:
         report, expect = self.report, self.expect
         if self.mutant and report.violation and expect.outcome is ExpectedOutcome.PASS:
             expect = Expect(oracle=plain_name(report.violation.oracle), mutant=self.mutant)
-        broke = f"This case broke {report.violation}" if report.violation else ""
-        return Scenario(name, report.case, broke, expect=expect, found=found_in(report, self.profile))
+        origin = f"Saved from a run that {breach_words(report)}"
+        return Scenario(name, report.case, origin, expect=expect, found=found_in(report, self.profile))
 
     def save_scenario(self, path: Path) -> None:
         """Raises `OSError`."""

@@ -11,6 +11,7 @@ import warnings
 from collections.abc import Sequence
 
 from quorker_core.version import VERSION
+from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import RunReport
 from quorker_sim.cases.replay import code_hash
 from quorker_sim.cases.scenario import DESCRIPTION_OF_0_4, Found, Scenario
@@ -56,7 +57,8 @@ def change_of_course(scenario: Scenario, report: RunReport) -> str:
             f"with {here[0]} (sources {here[1]})"
         )
     if violation is not None and plain_name(violation.oracle) == found.oracle:
-        return f"{scenario.name} {change}, but it still breaks {found.oracle}"
+        breaks = f"breaks {found.oracle}" if report.case.simulation else breach_label(found.oracle)
+        return f"{scenario.name} {change}, but it still {breaks}"
     return (
         f"{scenario.name} {change}. It may no longer reach its bug. To check, undo the fix and replay it. "
         f"If it fails then, renew the file with `quorker sim shrink FILE --to FILE`. If it passes, find the "

@@ -87,14 +87,15 @@ def replay_line(case: Case, mutant: str = "") -> str:
     return f"quorker sim replay '{token_of(case)}'{_options(simulation=case.simulation, mutant=mutant)}"
 
 
-def file_line(file: str | Path, mutant: str = "") -> str:
-    """Return the command that repeats a saved file."""
-    return f"quorker sim replay {shlex.quote(Path(file).as_posix())}{_options(mutant=mutant)}"
+def file_line(file: str | Path, mutant: str = "", seed: int | None = None) -> str:
+    """Return the command that repeats a saved file, or one of its seeds."""
+    path, options = Path(file).as_posix(), _options(seed="" if seed is None else str(seed), mutant=mutant)
+    return f"quorker sim replay {shlex.quote(f'./{path}' if path.startswith('-') else path)}{options}"
 
 
 def seed_line(seed: int, profile: str, mutant: str = "") -> str:
-    """Return the command that repeats a seed and prints its events."""
-    return f"quorker sim replay --seed {seed}{_options(profile=profile, mutant=mutant)} --trace"
+    """Return the command that repeats a seed of a profile."""
+    return f"quorker sim replay --seed {seed}{_options(profile=profile, mutant=mutant)}"
 
 
 def _options(**values: str) -> str:

@@ -10,6 +10,7 @@ from typing import Any, Final, TypeAlias
 
 from quorker_core.errors import InvalidInput
 from quorker_core.timing import TIMINGS, election_range_ms
+from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import HOUR_NS, Case, FaultKind, FieldValues, Target, with_jobs
 from quorker_sim.cases.fault_table import OF_CLIENTS
 from quorker_sim.cases.limits import check_case
@@ -66,7 +67,9 @@ def explore(original: Run, plot: Callable[[Run], Picture] = Run.plot_members, **
 
     def show(result: Run) -> None:
         picture.value = plot(result).png()
-        verdict.value = str(result.violation or "All guarantees hold.")
+        verdict.value = (
+            f"This run {breach_words(result.report)}" if result.violation else "All guarantees hold."
+        )
 
     for name, value in start.items():
         _set(controls, name, value)

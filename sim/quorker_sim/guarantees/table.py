@@ -6,18 +6,16 @@ this table.
 
 from __future__ import annotations
 
-import tomllib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.blame import table_entries
 from quorker_sim.cases.case import RunReport
 from quorker_sim.mutants.mutant import Mutant
 from quorker_sim.world.violation import plain_name
 
-TABLE: Final = Path(__file__).with_name("table.toml")
 BEYOND_TWINS: Final = (
     "quorker.",
     "quorker_transport.",
@@ -36,6 +34,7 @@ class Guarantee:
     sentence: str  # as the manual states it
     groups: Sequence[str] = ()  # the words that select it on the command line
     oracles: Sequence[str] = ()  # A violation of one of these oracles breaks the guarantee.
+    checks: Sequence[str] = ()  # These oracles also test its code, but can fail while it holds.
     bugs: Sequence[str] = ()  # the names or areas of its planted bugs that other oracles report
     code: Sequence[str] = ()  # the production packages and modules that keep it
     mutant: str = ""  # a planted bug in that code, beyond the twins if possible; its case runs first
@@ -59,7 +58,7 @@ class Guarantee:
         return f"{self.stake}, on the real stack" if self.real_code else self.stake
 
     def has_oracle(self, oracle: str) -> bool:
-        return plain_name(oracle) in self.oracles
+        return plain_name(oracle) in (*self.oracles, *self.checks)
 
     def has_bug(self, bug: Mutant) -> bool:
         """Return whether this planted bug breaks the guarantee. The first oracle of a bug is the
@@ -73,9 +72,7 @@ class Guarantee:
         return has_code and any(situation in report.sometimes for situation in self.situations)
 
 
-GUARANTEES: Final = {
-    name: Guarantee(name, **entry) for name, entry in tomllib.loads(TABLE.read_text(encoding="utf-8")).items()
-}
+GUARANTEES: Final = {name: Guarantee(name, **entry) for name, entry in table_entries().items()}
 GROUPS: Final = sorted({group for each in GUARANTEES.values() for group in each.groups})
 
 

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
+from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.guarantees.fuzz import Totals
 from quorker_sim.guarantees.table import GUARANTEES, Guarantee
 
@@ -40,7 +41,7 @@ def _row(guarantee: Guarantee, totals: Totals) -> Row:
     name, sentence, runs = guarantee.name, guarantee.sentence, totals.at_stake[guarantee.name]
     if guarantee.command:
         return Row(name, sentence, 0, Verdict.NOT_TESTED, f"it needs {guarantee.needs}", guarantee.command)
-    if any(guarantee.has_oracle(failure.oracle) for failure in totals.failures):
+    if any(guarantee_of(failure.oracle) == name for failure in totals.failures):
         return Row(name, sentence, max(runs, 1), Verdict.BROKEN)
     if not runs:
         reason = f"it needs a run in which {guarantee.condition}"

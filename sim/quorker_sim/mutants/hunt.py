@@ -97,7 +97,7 @@ def overlooked(scenario: Scenario, mutant: Mutant, reports: Sequence[RunReport])
     if any(oracle in wanted for oracle in seen):
         return ""
     names, broken = (dict.fromkeys(map(plain_name, oracles)) for oracles in (wanted, seen))
-    return f"{mutant.name} must break {' or '.join(names)}; broken: {', '.join(broken) or 'nothing'}"
+    return f"{mutant.name} was not found (its oracles: {', '.join(names)}; failed: {', '.join(broken) or 'none'})"
 
 
 # ---------------------------------------------------------------------- replaying

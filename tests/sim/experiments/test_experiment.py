@@ -161,23 +161,34 @@ def test_violation_is_raised_with_its_replay_command(
         with pytest.raises(Violation, match=r"durable before sent") as raised:
             r.check()
         assert len(raised.value.__notes__) == 1
-    found = re.fullmatch(r"repeat it: quorker sim replay '(rs1:.+)'", f"repeat it: {r.replay}")
+    found = re.fullmatch(r"quorker sim replay '(rs1:.+)'", r.replay)
     assert r.violation
-    assert r.violation.__notes__ == [f"repeat it: {r.replay}"]
+    assert r.violation.__notes__ == [f"\n{r.tell()}\n\nReplay it: {r.replay}"]
     assert found
     assert case_of(found[1])[0] == r.case
     end = r.at("10s")
     assert end.is_over
     assert isinstance(end.ended_by, Violation)
-    assert "breaks durable before sent" in repr(r)
+    assert "breaks D1: " in repr(r)
     expected = Scenario("s", CASE, expect=Expect(ExpectedOutcome.VIOLATION, "durable before sent"))
     run(expected).check()
+
+
+def test_check_names_a_file_only_if_it_replays_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(RaftState, "hold", RaftState.send)
+    r = run("partition-leader", seed=2)
+    with pytest.raises(Violation, match=r"(?s)\nD1 is broken: .*sim replay partition-leader --seed 2$"):
+        r.check()
+    with pytest.raises(Violation, match="rs1:"):
+        run(replace(r.scenario, case=CASE)).check()
+    monkeypatch.undo()
+    assert r.tell().endswith("it ended differently when it was repeated.")
 
 
 def test_check_raises_if_an_expected_violation_does_not_happen() -> None:
     scenario = Scenario("s", replace(CASE, plan=()), expect=Expect(ExpectedOutcome.VIOLATION, "liveness"))
     with pytest.raises(
-        AssertionError, match=r"s, seed 5, breaks nothing, but was expected to break liveness"
+        AssertionError, match=r"s, seed 5, breaks nothing, but a violation was expected .oracle: liveness"
     ):
         run(scenario).check()
 

@@ -219,7 +219,7 @@ def test_failure_of_a_scenario_shrinks_and_explains_itself():
     small = names["loss"].shrink(runs=80)
     assert len(small.case.ops) < len(names["loss"].case.ops)
     assert 'breaks the rule "leader completeness"' in small.explain()
-    assert small.tell().splitlines()[-1].startswith("This run breaks leader completeness")
+    assert small.tell().startswith("D1 is broken: ")
 
 
 def test_both_kinds_of_runs_have_the_same_methods():

@@ -19,10 +19,11 @@ from itertools import count, cycle, takewhile
 
 import tomli_w
 
+from quorker_sim.cases.blame import TABLE
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.guarantees.schedule import COSTS
 from quorker_sim.guarantees.sources import SourceKind, all_sources, source_named
-from quorker_sim.guarantees.table import GUARANTEES, TABLE, selected
+from quorker_sim.guarantees.table import GUARANTEES, selected
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
 from quorker_sim.runs.cluster import run_case

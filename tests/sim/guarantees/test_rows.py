@@ -48,7 +48,11 @@ def failures_of(guarantee):
 def test_verify_finds_the_planted_bug_of_the_row(guarantee):
     """The command ends at any failure. This test goes on to one of an expected oracle, because a
     bug that only raises an exception would show nothing."""
-    expected = {*guarantee.oracles, *map(plain_name, MUTANTS[guarantee.mutant].oracles)} - {"exception"}
+    expected = {
+        *guarantee.oracles,
+        *guarantee.checks,
+        *map(plain_name, MUTANTS[guarantee.mutant].oracles),
+    } - {"exception"}
     failure = next((each for each in failures_of(guarantee) if plain_name(each.oracle) in expected), None)
     assert failure
     assert run_case(failure.case).violation is None

@@ -13,14 +13,17 @@ from pathlib import Path
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.cases.blame import headline
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.coverage import NOTED
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.oracle_names import ORACLES
+from quorker_sim.guarantees.fuzz import FailedSeed, Totals
 from quorker_sim.guarantees.schedule import COSTS, Schedule
 from quorker_sim.guarantees.sources import SourceKind, all_sources, first_source, source_named
 from quorker_sim.guarantees.table import GROUPS, GUARANTEES, selected
+from quorker_sim.guarantees.verdicts import Verdict, rows_of
 from quorker_sim.mutants.catalogue import AREAS, MUTANTS
 from quorker_sim.world.violation import plain_name
 
@@ -59,7 +62,7 @@ def test_entry_names_only_what_exists_and_has_a_planted_bug(name):
     entry = GUARANTEES[name]
     assert set() < {*entry.situations} <= NOTED
     assert set() < {*entry.mainly} <= {*entry.profiles} <= {*PROFILES}
-    assert {*entry.oracles} <= {*map(plain_name, ORACLES)}
+    assert {*entry.oracles, *entry.checks} <= {*map(plain_name, ORACLES)}
     assert {*entry.bugs} <= {*MUTANTS, *AREAS}
     assert entry.has_bug(MUTANTS[entry.mutant])
 
@@ -74,6 +77,23 @@ def test_oracle_with_the_code_of_a_guarantee_belongs_to_it():
 
 def test_disk_that_is_unreadable_after_a_mere_crash_breaks_d1():
     assert [name for name, each in GUARANTEES.items() if each.has_oracle("intact disks are read")] == ["D1"]
+
+
+def broken_by(oracle):
+    rows = rows_of(selected([]), Totals(failures=[FailedSeed("short", 0, oracle, "")]))
+    return [row.name for row in rows if row.verdict is Verdict.BROKEN]
+
+
+def test_oracle_blames_its_only_guarantee():
+    assert max(Counter(oracle for each in GUARANTEES.values() for oracle in each.oracles).values()) == 1
+    assert broken_by("no overlap [T3]") == ["T3"]
+    assert headline("no overlap [T3]", "worker 1 is late") == "T3 is broken: worker 1 is late."
+
+
+@pytest.mark.parametrize("oracle", ["witness [C1]", "store invariant", "exception", "clients retry on time"])
+def test_internal_check_blames_no_guarantee(oracle):
+    assert broken_by(oracle) == []
+    assert headline(oracle, "it differs").startswith("An internal check failed")
 
 
 def test_every_source_tests_a_guarantee_and_no_cost_is_of_an_unknown_source():

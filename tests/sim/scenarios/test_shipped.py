@@ -88,7 +88,7 @@ def test_run_that_keeps_going_shows_the_harm_and_reports_its_first_violation(nam
         harmed = run(case)
         assert harmed.calls("read-linear")[0]["story_result"] == unsafe
         assert scenario.expect.names(harmed.violation.oracle)
-        assert str(run(scenario).violation) in harmed.tell()
+        assert run(scenario).tell().splitlines()[0] == harmed.tell().splitlines()[0]
 
 
 def test_at_least_five_scenarios_name_a_planted_bug() -> None:
@@ -98,11 +98,13 @@ def test_at_least_five_scenarios_name_a_planted_bug() -> None:
 def test_scenario_that_does_not_reveal_its_planted_bug_is_reported() -> None:
     scenario = load("partition-leader")
     mutant = MUTANTS["read-without-a-round"]
-    assert "must break linearizable read; broken: nothing" in overlooked(
+    assert "(its oracles: linearizable read; failed: none)" in overlooked(
         scenario, mutant, [run_case(scenario.case)]
     )
     named = replace(scenario, expect=Expect(ExpectedOutcome.PASS, "one vote", mutant.name))
-    assert overlooked(named, mutant, []).startswith("read-without-a-round must break one vote;")
+    assert overlooked(named, mutant, []).startswith(
+        "read-without-a-round was not found (its oracles: one vote;"
+    )
     with pytest.raises(InvalidInput, match="here: there is no planted bug 'moth'"):
         mutant_named("moth", "here")
 

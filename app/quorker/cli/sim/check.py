@@ -300,9 +300,9 @@ def check(
     if output != "table":
         print_json(asdict(result), output)
     elif result.violation:
+        print(f"These steps end in an unsafe state: {result.violation.partition(': ')[2]}.\n")
         for number, step in enumerate(result.steps, start=1):
             print(f"{number:3}. {step}")
-        print(f"Violation of {result.violation}.")
     elif result.is_complete:
         print(f"All {result.states:,} states are safe.")
     else:

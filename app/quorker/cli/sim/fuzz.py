@@ -8,21 +8,26 @@ from collections.abc import Generator, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Final, TypeAlias
 
 from cyclopts import Parameter
 
 from quorker.cli.output import print_fields, print_json, print_note
-from quorker.cli.sim.failures import failure_lines
+from quorker.cli.sim.failures import print_failure
 from quorker.cli.sim.runs import Jobs, Output, Time, check_budget, process_count, writing
-from quorker.cli.values import option
+from quorker.cli.values import DurationOption, option
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, InvalidInput
+from quorker_sim.campaign.failures import shrink_and_save
+from quorker_sim.campaign.shrink import RUNS_MAX, describe
+from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.lease_situations import OF_LEASES
 from quorker_sim.cases.limits import checked_seed
-from quorker_sim.cases.replay import replay_line, seed_line
+from quorker_sim.cases.replay import file_line, replay_line, seed_line
 from quorker_sim.cases.units import duration_text
+from quorker_sim.experiments.failure_story import retold
+from quorker_sim.framework.seed_runs import stop_after
 from quorker_sim.guarantees.fuzz import (
     DEFAULT_PERCENT,
     Chunk,
@@ -30,18 +35,24 @@ from quorker_sim.guarantees.fuzz import (
     FuzzCampaign,
     FuzzPlan,
     Totals,
+    failure_path,
     load_state,
     save_state,
     try_folder,
     write_failure,
 )
 from quorker_sim.guarantees.table import GUARANTEES
+from quorker_sim.mutants.catalogue import with_bug
 from quorker_sim.selftest.score.functions import FLOOR_PERCENT, function_probe
-from quorker_sim.world.violation import plain_name
+from quorker_sim.world.phrases import counted
 
 SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --time is given.
 LINE_EVERY_S: Final = 10.0
 REDRAW_EVERY_S: Final = 0.2
+SHRINK_SECONDS: Final = 30
+ShrinkTime: TypeAlias = Annotated[
+    DurationOption, option(f"Stop shrinking after this time. Default: {SHRINK_SECONDS}s.")
+]
 
 
 @Parameter(name="*")
@@ -105,8 +116,12 @@ class FuzzOptions:
         return totals
 
 
-def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> int:
+def fuzz(
+    *, options: FuzzOptions = FuzzOptions(), shrink_time: ShrinkTime = None, output: Output = "table"
+) -> int:
     """Run many seeds and look for broken guarantees. Ctrl-C stops after the current runs.
+
+    Each failure is saved. Unless the output is JSON, the first one is also shrunk and told.
 
     Exit code 1 means a broken guarantee, or, with --require-coverage, that a situation worth
     testing never came up, or, with --require-functions, that too few functions of the core ran.
@@ -122,9 +137,13 @@ def fuzz(*, options: FuzzOptions = FuzzOptions(), output: Output = "table") -> i
     if output != "table":
         print_json(_document(plan, totals, missing) | {"never_ran": unused}, output)
     else:
-        _print(plan, totals, missing, keeper.files)
-        if unused is not None:
-            _print_functions(totals, unused)
+        if not totals.failures or plan.keep_going:  # An early end says nothing about coverage.
+            _print_coverage(plan, totals, missing)
+            if unused is not None:
+                _print_functions(totals, unused)
+        if totals.failures:
+            shrink_and_tell(totals, keeper, shrink_time, output)
+            _print_further_failures(totals.failures[1:])
     keeper.warn_of_unwritten()
     if keeper.is_interrupted:
         return EXIT_INTERRUPTED
@@ -152,7 +171,6 @@ class ResultKeeper:
 
     options: FuzzOptions
     progress: ProgressLine
-    files: list[Path] = field(default_factory=list[Path])
     unwritten: dict[Path, OSError] = field(default_factory=dict[Path, OSError])
     is_interrupted: bool = False
 
@@ -160,7 +178,7 @@ class ResultKeeper:
         folder, state = self.options.failures, self.options.state
         for failure in chunk.failures:
             with self._noting(folder):
-                self.files.append(write_failure(folder, failure))
+                write_failure(folder, failure)
         if state is not None:
             self.unwritten.pop(state, None)  # A newer state replaces the unwritten one.
             with self._noting(state):
@@ -209,12 +227,39 @@ def failure_document(failure: FailedSeed) -> dict[str, object]:
     return {**asdict(failure), "replay": replay_line(failure.case, failure.mutant)}
 
 
-def print_failure(failure: FailedSeed) -> None:
-    heading = f"{failure.profile} seed {failure.seed} breaks {plain_name(failure.oracle)}: {failure.detail}"
-    found = failure.as_failure()
-    commands = [seed_line(failure.seed, found.profile, found.mutant)] if found.profile else []
-    commands.append(replay_line(found.report.case, found.mutant))
-    print("", *failure_lines(heading, found.report, raised=failure.raised, commands=commands), sep="\n")
+def shrink_and_tell(
+    totals: Totals, keeper: ResultKeeper, seconds: float | None, output: Output
+) -> dict[str, object] | None:
+    """Save a shrunk run beside the file of the first failure, print it, and return its JSON. A run
+    that has not ended is printed as it is."""
+    failure = totals.failures[0]
+    found, file = failure.as_failure(), failure_path(keeper.options.failures, failure)
+    where, is_saved = f"{failure.title}, within {counted(totals.runs, 'run')}", file.exists()
+    seconds = 0 if keeper.is_interrupted else SHRINK_SECONDS if seconds is None else seconds
+    with with_bug(failure.mutant):
+        if failure.has_ended:
+            if seconds and sys.stderr.isatty():
+                print_note(
+                    f"{failure.title} fails; shrinking it for up to {seconds:g} seconds, or until Ctrl-C"
+                )
+            file = file.with_stem(f"{file.stem}-shrunk")
+            found, error = shrink_and_save(found, file, RUNS_MAX, stop_after(seconds))
+            is_saved = error is None
+            if error is not None:
+                print_note(f"cannot write {file}: {error.strerror}")
+        case = found.report.case
+        replay = file_line(file, failure.mutant) if is_saved else replay_line(case, failure.mutant)
+        if output == "table":
+            size = [] if case == failure.case else [f"Shrunk to {describe(case)}."]
+            print_failure(retold(found.report), where, *size, f"Replay it: {replay}", raised=failure.raised)
+    return {"file": str(file) if is_saved else "", "replay": replay} if failure.has_ended else None
+
+
+def _print_further_failures(failures: Sequence[FailedSeed]) -> None:
+    if failures:
+        print(f"\n{counted(len(failures), 'other run')} failed too. The first of each kind:")
+    for each in {each.oracle: each for each in reversed(failures)}.values():
+        print(f"  {seed_line(each.seed, each.profile)}  # {breach_label(each.oracle)}")
 
 
 def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[str, object]:
@@ -231,7 +276,7 @@ def _document(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> dict[s
     }
 
 
-def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Sequence[Path]) -> None:
+def _print_coverage(plan: FuzzPlan, totals: Totals, missing: dict[str, str]) -> None:
     spent = max(totals.cpu_s, 1e-9)
     print(
         f"{totals.runs} runs, {totals.events} events, {duration_text(totals.true_ns // 10**9 * 10**9)} simulated: "
@@ -247,10 +292,6 @@ def _print(plan: FuzzPlan, totals: Totals, missing: dict[str, str], files: Seque
     for name, guarantee in GUARANTEES.items():
         if {*guarantee.profiles} & {*plan.profiles}:
             print(f"guarantee {name} was at stake in {totals.at_stake[name]} runs: {guarantee.condition}")
-    for failure in totals.failures:
-        print_failure(failure)
-    for path in files:
-        print(f"written: {path}")
 
 
 def _print_functions(totals: Totals, unused: Sequence[str]) -> None:

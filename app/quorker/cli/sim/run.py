@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from pathlib import Path
 from typing import Annotated, Final
 
 from quorker.cli.output import Format, print_json, print_note, print_result, print_table
+from quorker.cli.sim.failures import print_failure
 from quorker.cli.sim.runs import (
     Bug,
     Counts,
@@ -23,6 +25,7 @@ from quorker.cli.sim.runs import (
     WhichRun,
     document_of,
     exit_code_of,
+    is_own_failure,
     note_course,
     print_counts,
     print_documents,
@@ -30,12 +33,14 @@ from quorker.cli.sim.runs import (
     print_sometimes,
     print_story,
     run_traced,
+    title_of,
     warn_unused,
 )
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
 from quorker_sim.campaign.determinism import check, everywhere
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
+from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
 from quorker_sim.cases.doubts import doubts_of_forecast
 from quorker_sim.cases.expansion import PROFILES
@@ -44,10 +49,21 @@ from quorker_sim.cases.limits import check_case, checked_seed
 from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.real_processes import obstacles
 from quorker_sim.cases.real_stack import converted, unused_settings
-from quorker_sim.cases.scenario import Expect, Found, Scenario, judge, load, shipped, unreached
+from quorker_sim.cases.replay import file_line
+from quorker_sim.cases.scenario import (
+    Expect,
+    ExpectedOutcome,
+    Found,
+    Scenario,
+    judge,
+    load,
+    shipped,
+    unreached,
+)
 from quorker_sim.experiments.experiment import warn_of_idle_faults
+from quorker_sim.experiments.failure_story import retold, without_story
 from quorker_sim.mutants import matrix
-from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named
+from quorker_sim.mutants.catalogue import MUTANTS, fast, mutant_named, with_bug
 from quorker_sim.mutants.hunt import overlooked, replay, run_with
 from quorker_sim.mutants.matrix import Row
 from quorker_sim.mutants.mutant import Mutant
@@ -100,7 +116,9 @@ def run(
         mutant_named(scenario.expect.mutant, f"{file}.expect.mutant")
     cases = scenario.cases() if seed is None else [replace(scenario.case, seed=checked_seed(seed, "--seed"))]
     if mutant:
-        return _run_with(mutant_named(mutant, "--mutant"), scenario, cases, trace=trace, output=output)
+        return _run_with(
+            mutant_named(mutant, "--mutant"), scenario, cases, real=real, trace=trace, output=output
+        )
     reports = [run_traced(case, trace=trace, output=output) for case in cases]
     runs = [Judged(report, judge(scenario, report)) for report in reports]
     missed = unreached(scenario, reports) if seed is None else []
@@ -109,7 +127,7 @@ def run(
     if output != "table":
         print_documents(runs, {"scenario": scenario.name, "unreached": missed, "course": change}, output)
     else:
-        _print_runs(scenario, runs, missed, counts=counts or trace)
+        _print_runs(scenario, runs, missed, real=real, counts=counts or trace)
     return EXIT_REFUSED if missed else exit_code_of(runs)
 
 
@@ -126,20 +144,40 @@ def _run_on_processes(file: str, **options: object) -> int:
         signal.signal(signal.SIGTERM, before)
 
 
-def _print_runs(scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str], *, counts: bool) -> None:
+def _print_runs(
+    scenario: Scenario, runs: Sequence[Judged], missed: Sequence[str], *, real: bool, counts: bool
+) -> None:
     """Tell the first wrong run, or else the one that reaches most of what the scenario is about."""
+    told = min(runs, key=lambda each: -1 if each.wrong else len(unreached(scenario, [each.report])))
+    report, case = told.report, told.report.case
     if counts:
         print(f"{scenario.name}\n{scenario.description.strip()}".strip(), end="\n\n")
         print_counts(runs)
         print_sometimes(runs)
+        if told.wrong and is_own_failure(report):
+            print_failure(without_story(report), title_of(scenario, case))
     else:
-        told = min(runs, key=lambda each: -1 if each.wrong else len(unreached(scenario, [each.report])))
-        remedy = f"use `quorker sim replay` with --seed {told.report.case.seed} --full"
-        print_story(scenario, told.report.case, remedy)
+        if is_own_failure(report):
+            print_failure(retold(report), title_of(scenario, case))
+        else:
+            print_story(scenario, case, f"use `quorker sim replay` with --seed {case.seed} --full")
         print(f"{sum(not each.wrong for each in runs)} of {counted(len(runs), 'seed')} ended as expected.")
-    print_problems(runs)
+    if case.simulation:
+        print_problems(runs)
+    elif told.wrong:
+        if scenario.expect.outcome is ExpectedOutcome.VIOLATION:
+            print(f"This run lacks the expected violation (oracle: {plain_name(scenario.expect.oracle)}).")
+        print(_replay_hint(scenario, case.seed, real=real))
+        return  # A run that ends early cannot reach all situations.
     for what in missed:
         print(f"never came up, though the scenario is for it: {what}")
+
+
+def _replay_hint(scenario: Scenario, seed: int, mutant: str = "", *, real: bool) -> str:
+    if not real:
+        return f"Replay it: {file_line(scenario.source, mutant, seed)}"
+    planting = f" --mutant {mutant}" if mutant else ""
+    return f"Replay it: quorker sim run {shlex.quote(scenario.source)} --real --seed {seed}{planting}"
 
 
 def _for_real_stack(scenario: Scenario) -> Scenario:
@@ -162,7 +200,7 @@ def _for_real_stack(scenario: Scenario) -> Scenario:
 
 
 def _run_with(
-    mutant: Mutant, scenario: Scenario, cases: Sequence[Case], *, trace: bool, output: Output
+    mutant: Mutant, scenario: Scenario, cases: Sequence[Case], *, real: bool, trace: bool, output: Output
 ) -> int:
     reports = run_with(mutant, cases, lambda case: run_traced(case, trace=trace, output=output))
     missed = overlooked(scenario, mutant, reports)
@@ -170,12 +208,17 @@ def _run_with(
     if output != "table":
         about = {"scenario": scenario.name, "mutant": mutant.name, "overlooked": missed}
         print_documents([Judged(report, "") for report in reports], about, output)
+    elif failed := [*filter(is_own_failure, reports)]:
+        report = min(failed, key=lambda each: bool(overlooked(scenario, mutant, [each])))
+        with with_bug(mutant.name):
+            print_failure(retold(report), title_of(scenario, report.case), f"The planted bug: {mutant.wrong}")
+        print(_replay_hint(scenario, report.case.seed, mutant.name, real=real))
     else:
         print(f"{scenario.name} with {mutant.name}: {mutant.wrong}")
         for report in reports:
             print(f"seed {report.case.seed}: {report.violation or 'breaks nothing'}")
-        if missed:
-            print(f"overlooked: {missed}")
+    if missed and output == "table":
+        print(f"overlooked: {missed}")
     return EXIT_REFUSED if missed else EXIT_OK
 
 
@@ -289,7 +332,7 @@ def _replay(names: list[str], seed: int, output: Format) -> int:
     stream = sys.stdout if output == "table" else sys.stderr
     report = replay(names[0], seed, partial(print, file=stream))
     if output == "table":
-        print(f"{report.violation or 'no guarantee is broken'}; digest {report.digest}")
+        print(f"This run {breach_words(report)}; digest {report.digest}")
     else:
         wrong = f"breaks {report.violation}" if report.violation else ""
         print_json(document_of(Judged(report, wrong, names[0])), output)

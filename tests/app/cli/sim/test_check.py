@@ -11,7 +11,7 @@ from quorker.cli import main
         ("--voters 2 --crashes 0", 0, "states are safe"),
         ("--voters 1 -o json", 0, '"is_complete": true'),
         ("--max-states 10", 1, "Gave up after 10 safe states"),
-        ("--mutant commit-quorum-too-small", 1, "Violation of durability"),
+        ("--mutant commit-quorum-too-small", 1, "unsafe state: the committed entry"),
         ("--elections 0", 2, "--elections is 0: give a number from 1 to 7"),
         ("tickets.py", 2, "run `quorker sim test tickets.py`"),
     ],

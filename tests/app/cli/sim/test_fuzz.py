@@ -27,6 +27,7 @@ from quorker_sim.guarantees.fuzz import (
     save_state,
 )
 from quorker_sim.guarantees.table import GUARANTEES
+from tests.support.failure_output import command_of_failure
 
 pytestmark = pytest.mark.slow
 
@@ -59,22 +60,26 @@ def test_fuzz_campaign_without_failures_prints_speed_and_coverage(capsys: Captur
     assert list(elsewhere.iterdir()) == []
 
 
-def test_failing_campaign_prints_commands_that_replay_the_failure(
+def test_failing_campaign_prints_one_command_that_replays_the_shrunk_failure(
     capsys: Capture, elsewhere: Path, hasty: None
 ) -> None:
     del hasty
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "50"]) == EXIT_REFUSED
     told = capsys.readouterr().out
-    assert re.search(r"^short seed \d+ breaks durable before sent: ", told, re.MULTILINE)
-    by_seed = re.search(r"^  quorker sim (replay --seed \d+ --profile short) --trace$", told, re.MULTILINE)
-    by_token = re.search(r"^  quorker sim replay '(rs1:.+)'$", told, re.MULTILINE)
-    assert by_seed
-    assert by_token
-    (written,) = (elsewhere / "failures").iterdir()
-    assert f"written: failures/{written.name}\n" in told
-    for line in (["sim", *by_seed[1].split()], ["sim", "replay", by_token[1]], ["sim", "run", str(written)]):
+    command = command_of_failure(told, "D1 is broken")
+    assert command[-1].endswith("-shrunk.toml")
+    for line in (command, *(["sim", "run", str(each)] for each in (elsewhere / "failures").iterdir())):
         assert main(line) == EXIT_REFUSED
-        assert "breaks durable before sent: " in capsys.readouterr().out
+        assert capsys.readouterr().out.startswith("D1 is broken: ")
+
+
+def test_campaign_that_keeps_going_tells_only_its_first_failure(capsys: Capture, hasty: None) -> None:
+    line = "sim fuzz --jobs 1 --profile short --seeds 5 --keep-going --shrink-time 0"
+    assert main(line.split()) == EXIT_REFUSED
+    told = capsys.readouterr().out
+    assert told.count(" is broken: ") == 1
+    (further,) = re.findall(r"quorker (sim replay --seed .*)  # breaks D1", told)
+    assert main(further.split()) == EXIT_REFUSED
 
 
 def test_campaign_without_a_profile_also_runs_the_real_stack() -> None:
@@ -171,9 +176,8 @@ def test_failure_is_printed_when_the_disk_is_full(
     monkeypatch.setattr(fuzz, "write_failure", write_nothing)
     assert main(["sim", "fuzz", "--jobs", "1", "--seeds", "50", "--state", "night.json"]) == EXIT_REFUSED
     told = capsys.readouterr()
-    assert re.search(r"^short seed \d+ breaks durable before sent: ", told.out, re.MULTILINE)
-    assert re.search(r"^  quorker sim replay 'rs1:.+'$", told.out, re.MULTILINE)
-    assert "written: " not in told.out
+    assert told.out.startswith("D1 is broken: ")
+    assert re.search(r"^Replay it: quorker sim replay 'rs1:.+'$", told.out, re.MULTILINE)
     assert "quorker: cannot write failures: No space left on device\n" in told.err
     assert "quorker: cannot write night.json: No space left on device\n" in told.err
 

@@ -55,7 +55,7 @@ def test_replay_of_a_planted_bug_prints_every_event(capsys: Capture) -> None:
     assert mutants("--only", "commit-quorum-too-small", "--replay", "0") == EXIT_REFUSED
     told = capsys.readouterr().out
     assert "becomes leader in term" in told
-    assert "commit on durable majority: " in told.splitlines()[-1]
+    assert "This run breaks D1: " in told.splitlines()[-1]
 
 
 @pytest.mark.parametrize(

@@ -19,6 +19,7 @@ from quorker_sim.cases.oracle_names import ORACLES
 from quorker_sim.cases.replay import replay_line
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.world.violation import plain_name
+from tests.support.failure_output import command_of_failure
 
 pytestmark = pytest.mark.slow
 
@@ -55,11 +56,10 @@ def test_run_and_replay_tell_the_story_of_figure_8(capsys: Capture) -> None:
     assert not re.search("[0-9a-f]{32}", told)
 
 
-def test_replay_of_a_failure_ends_with_what_a_user_would_lose(capsys: Capture) -> None:
+def test_replay_of_a_failure_says_what_a_user_would_lose(capsys: Capture) -> None:
     assert main(["sim", "replay", "figure-8", "--mutant", "commit-old-terms-by-counting"]) == EXIT_REFUSED
     told = capsys.readouterr().out
-    assert "Member 1 wins the election, and leads term 4." in told
-    assert "n1 leads term 4 and commits entry 2, which is of the older term 2" in told
+    assert re.match(r"D1 is broken: member 1 .*entry 2", told)
     assert "in production, a write that was acknowledged" in told
     assert "guarantee held" not in told
 
@@ -75,11 +75,11 @@ def test_scenario_runs_over_its_seeds(capsys: Capture) -> None:
 def test_scenario_runs_with_a_planted_bug(capsys: Capture) -> None:
     assert main(["sim", "run", "stale-reads", "--mutant", "read-without-a-round"]) == EXIT_OK
     told = capsys.readouterr().out
-    assert told.startswith("stale-reads with read-without-a-round: A leader answers without asking ")
-    assert re.search(r"^seed 0: linearizable read: ", told, re.MULTILINE)
+    assert "The planted bug: A leader answers without asking " in told
+    assert main(command_of_failure(told, "C4 is broken")) == EXIT_REFUSED
     blind = ["sim", "run", "partition-leader", "--seed", "0", "--mutant", "learners-may-lead"]
     assert main(blind) == EXIT_REFUSED
-    missed = "overlooked: learners-may-lead must break leader is a voter or election safety; broken: nothing"
+    missed = "overlooked: learners-may-lead was not found (its oracles: leader is a voter, election safety;"
     assert missed in capsys.readouterr().out
     command = ["sim", "run", "stale-reads", "--seed", "0", "--mutant", "read-without-a-round", "-o", "json"]
     assert main(command) == EXIT_OK
@@ -136,15 +136,19 @@ def test_unknown_bug_is_refused(capsys: Capture) -> None:
     assert "--mutant: there is no planted bug 'moth'" in capsys.readouterr().err
 
 
-def test_violation_prints_the_command_that_repeats_it(capsys: Capture, small: str, hasty: None) -> None:
-    del hasty
-    assert main(["sim", "run", small, "--seed", "4"]) == EXIT_REFUSED
+@pytest.mark.parametrize("options", [[], ["--real"]])
+def test_violation_prints_the_command_that_repeats_it(capsys, small, monkeypatch, options):
+    monkeypatch.setattr(RaftState, "commit_to", None)
+    assert main(["sim", "run", small, "--seed", "4", *options]) == EXIT_REFUSED
     told = capsys.readouterr().out
-    assert re.search(r"^seed 4 breaks durable before sent: n\d sends ", told, re.MULTILINE)
-    found = re.search(r"^  quorker sim replay '(rs1:.+)'$", told, re.MULTILINE)
-    assert found
-    assert main(["sim", "replay", found[1]]) == EXIT_REFUSED
-    assert found[0] in capsys.readouterr().out
+    assert main(command_of_failure(told, "An internal check failed before any guarantee did")) == EXIT_REFUSED
+    assert capsys.readouterr().out.startswith(told.partition("Found in")[0])
+
+
+def test_missing_violation_is_reported(capsys: Capture, small: str) -> None:
+    Path(small).write_text(SMALL + '[expect]\noutcome = "violation"\noracle = "one vote"\n')
+    assert main(["sim", "run", small]) == EXIT_REFUSED
+    assert "lacks the expected violation (oracle: one vote).\nReplay it: " in capsys.readouterr().out
 
 
 def test_expected_violation_is_exit_code_0(capsys: Capture, small: str, hasty: None) -> None:
@@ -199,7 +203,8 @@ def test_exception_in_the_core_is_shown_with_its_traceback(
     monkeypatch.setattr(RaftState, "commit_to", burst)
     assert main(["sim", "run", small]) == EXIT_REFUSED
     told = capsys.readouterr().out
-    assert "breaks exception: AssertionError: burst" in told
+    assert re.match("An internal check failed .*AssertionError: burst", told)
+    assert told.count('  File "') == 3
     assert "Traceback" in told
 
 

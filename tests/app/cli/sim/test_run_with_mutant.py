@@ -21,10 +21,8 @@ WITH_BUG = ["--seed", "3", "--mutant", BUG]
 def test_replay_with_a_planted_bug_breaks_a_guarantee(capsys: Capture) -> None:
     assert main(["sim", "replay", *WITH_BUG]) == EXIT_REFUSED
     told = capsys.readouterr().out
-    found = re.search(rf"^  quorker (sim replay 'rs1:.+' --mutant {BUG})$", told, re.MULTILINE)
-    assert found
-    assert main(shlex.split(found[1])) == EXIT_REFUSED
-    assert capsys.readouterr().out == told
+    assert told.startswith("D1 is broken: ")
+    assert "rs1:" not in told
     assert main(["sim", "replay", "--seed", "3"]) == EXIT_OK
 
 

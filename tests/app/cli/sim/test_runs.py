@@ -87,7 +87,7 @@ def test_html_command_writes_a_page_for_a_failing_run_and_exits_with_1(
     del hasty
     file = tmp_path / "broken.html"
     assert main(["sim", "html", token_of(expand(3)), "--to", str(file)]) == EXIT_REFUSED
-    assert "; breaks durable before sent" in capsys.readouterr().out
+    assert "; breaks D1: " in capsys.readouterr().out
     assert "quorker sim replay" in file.read_text()
 
 

@@ -37,8 +37,8 @@ def test_failing_seed_is_shrunk_to_a_small_scenario(capsys: Capture, tmp_path: P
     told = capsys.readouterr().out
     assert "members, 0 operations" in told
     assert "the file expects a violation" in told
-    assert "breaks durable before sent" in told
-    assert "quorker sim replay 'rs1:" in told
+    assert "\nD1 is broken: " in told
+    assert "rs1:" not in told
     scenario = load(file)
     assert (scenario.expect.outcome, scenario.expect.oracle) == (
         ExpectedOutcome.VIOLATION,
@@ -52,7 +52,7 @@ def test_failing_seed_is_shrunk_to_a_small_scenario(capsys: Capture, tmp_path: P
 def test_saved_failure_stays_a_regression_test(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
 ) -> None:
-    main(["sim", "fuzz", "--profile", "short", "--jobs", "1", "--failures", str(tmp_path)])
+    main(["sim", "fuzz", "--profile", "short", "--jobs", "1", "--failures", str(tmp_path), "-o", "json"])
     (file,) = map(str, tmp_path.iterdir())
     before = load(file)
     main(["sim", "shrink", file, "--to", file, "--runs", "5"])
@@ -97,7 +97,7 @@ def test_interrupted_shrinking_writes_the_smallest_run(
     assert main(["sim", "shrink", "--seed", "3", "--to", str(file)]) == 130
     told = capsys.readouterr().out
     assert "\ninterrupted after 11 runs: " in told
-    assert "quorker sim replay 'rs1:" in told
+    assert "rs1:" not in told
     assert f"written: {file} " in told
     case = load(file).case
     assert len(case.ops) < len(expand(3).ops)

@@ -2,7 +2,6 @@
 
 import json
 import re
-import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -15,6 +14,7 @@ from quorker_core.raft.state import RaftState
 from quorker_sim.cases.scenario import load
 from quorker_sim.guarantees.fuzz import Chunk
 from quorker_sim.guarantees.schedule import Schedule
+from tests.support.failure_output import command_of_failure
 
 pytestmark = pytest.mark.slow
 
@@ -63,18 +63,14 @@ def test_command_fails_at_once_if_it_can_test_nothing(verify):
     assert (code, verdicts(document), document["runs"]) == (EXIT_REFUSED, {"S1": "not tested"}, 0)
 
 
-def test_failure_is_shrunk_and_told_and_its_commands_repeat_it(verify):
+def test_failure_is_shrunk_and_told_and_its_command_repeats_it(verify):
     code, text = verify(f"durability --mutant {BUG}")
-    commands = [shlex.split(each) for each in re.findall(r"quorker (sim replay .*)", text)]
-    assert {main(each) for each in commands} == {code} == {EXIT_REFUSED}
-    assert re.search(r"(?m)^D1 .* broken$", text)
-    assert not re.search(r"(?m)held$", text)
-    assert "A failure has ended the runs.\n" in text
-    assert re.findall(r"(..) was not tested", text) == ["D7"]
-    assert "shrunk to 0 operations" in text
-    assert commands[-1][2].endswith("-shrunk.toml")
+    command = command_of_failure(text, "D1 is broken")
+    assert main(command) == code == EXIT_REFUSED
+    assert "Shrunk to 0 operations" in text
+    assert command[2].endswith("-shrunk.toml")
     assert [load(path).expect.mutant for path in Path("failures").iterdir()] == [BUG, BUG]
-    assert {main([word for word in each if word not in ("--mutant", BUG)]) for each in commands} == {EXIT_OK}
+    assert main(command[:3]) == EXIT_OK
 
 
 def test_broken_guarantee_gets_a_row_although_it_was_not_asked_for(verify):
@@ -93,7 +89,7 @@ def test_nothing_has_held_after_a_failure_of_a_general_oracle(verify, monkeypatc
     assert (code, verdicts(document)) == (EXIT_REFUSED, {"D1": "undecided"})
     assert document["failures"][0]["oracle"] == "exception"
     _, text = verify("D1 --shrink-time 0", [Chunk("case short", 0, 1)])
-    assert "It may concern any guarantee." in text
+    command_of_failure(text, "An internal check failed before any guarantee did")
 
 
 WITH_BUG_IN_SEED_2 = """
@@ -129,7 +125,7 @@ def test_run_that_hangs_or_dies_is_saved_and_never_repeated(tmp_path, bug, jobs,
     command = [sys.executable, *f"buggy.py sim verify D1 --jobs {jobs}".split()]
     ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
     assert (ran.returncode, ran.stdout.count("reached the bug")) == (EXIT_REFUSED, 1)
-    assert re.search(f"(?s)VERDICT.*short seed 2 breaks .*{words}", ran.stdout), ran.stderr
+    assert re.search(f"(?s)internal check failed.*{words}.*seed 2 of profile short", ran.stdout), ran.stderr
     assert [load(path).case.seed for path in (tmp_path / "failures").iterdir()] == [2]
 
 

@@ -113,6 +113,11 @@ class DiskCopy:
     doubtful_snapshot: tuple[SnapshotMeta, bytes] | None = None
 
 
+def _stored_words(term: int, vote: int, last: int, snapshot: int) -> str:
+    voted = f"a vote for n{vote}" if vote else "no vote"
+    return f"{voted} in term {term}, a log up to entry {last} and a snapshot up to entry {snapshot}"
+
+
 class FileDisk(SimDisk):
     """Runs a member's real storage code on simulated files.
 
@@ -139,7 +144,7 @@ class FileDisk(SimDisk):
         # After each recovery without damage, this gets a copy of the disk as it was before.
         self.on_recovered: Callable[[FileDisk], None] = ignore
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
-        self.name = f"n{node_id}"
+        self.name = self.lane = f"n{node_id}"
         self._file_key = key(seed, "disk files", node_id)
         self._file_draws = 0
         self._empty = durable.state
@@ -317,13 +322,18 @@ class FileDisk(SimDisk):
         if storage.notes and not self.damaged:
             raise Violation(
                 "intact disks are read",
-                f"{self.name} reports {'; '.join(storage.notes)}{self._last_crash()}",
+                f"{self.name} finds damage that no fault has caused: {'; '.join(storage.notes)}{self._last_crash()}",
+                file=self.lane,
             )
         found, promised = held_by(storage), storage.hard_state
         ledger = next((ledger for ledger in self._candidates() if self._explains(ledger, found)), None)
         if ledger is None and self._begins_anew(found, promised.forgotten):
             if self._has_substitute():
-                raise Violation(REDUNDANT, f"{self.name} discards its data after {self.damaged}")
+                raise Violation(
+                    REDUNDANT,
+                    f"{self.name} discards its data after {self.damaged}, although its disk has an intact copy",
+                    file=self.lane,
+                )
             ledger = StorageLedger(promised)
             self.durable.put_back(DurableLog(promised, NO_SNAPSHOT, self._empty))
             self.happened.append("began anew")
@@ -363,14 +373,20 @@ class FileDisk(SimDisk):
         self._opened = (identity.dir_uuid, identity.incarnation)
         if identity.incarnation <= incarnation and (identity.dir_uuid == directory or not self.damaged):
             raise Violation(
-                "incarnations grow", f"{self.name} starts twice as incarnation {identity.incarnation}"
+                "incarnations grow",
+                f"{self.name} starts twice as incarnation {identity.incarnation}",
+                file=self.lane,
             )
         marks = [self._acknowledged.hard_state.forgotten]
         marks += [
             record.hard_state.forgotten for record, _ in self._doubtful if record.hard_state is not None
         ]
         if forgotten < min(marks):
-            raise Violation("the mark survives", f"{self.name} forgot that it may have forgotten promises")
+            raise Violation(
+                "the mark survives",
+                f"{self.name} restarts without the mark that says that it may have lost data",
+                file=self.lane,
+            )
 
     def _candidates(self) -> Iterator[StorageLedger]:
         """Yield the states that a recovery may find: what was acknowledged, and then that state
@@ -403,16 +419,25 @@ class FileDisk(SimDisk):
         known = list(self._candidates())
         for entry in found.entries:
             if all(ledger.entries.get(entry.index) != entry for ledger in known):
-                return Violation(SERVED, f"{self.name} reads an entry {entry.index} that was never written")
+                return Violation(
+                    SERVED,
+                    f"{self.name} reads an entry {entry.index} that was never written",
+                    file=self.lane,
+                    entry=entry.index,
+                )
         states = [ledger.snapshots.get(found.snapshot) for ledger in known]
         if found.snapshot != NO_SNAPSHOT and found.state not in states:
-            return Violation(SERVED, f"{self.name} reads a snapshot that was never written")
+            return Violation(SERVED, f"{self.name} reads a snapshot that was never written", file=self.lane)
         last, acknowledged = found.snapshot.index + len(found.entries), self._acknowledged
+        promised = acknowledged.hard_state
+        has = _stored_words(found.term, found.voted_for, last, found.snapshot.index)
+        had = _stored_words(
+            promised.term, promised.voted_for, acknowledged.last_index, acknowledged.newest.index
+        )
         return Violation(
             "acknowledged writes survive",
-            f"{self.name} comes back in term {found.term} with vote {found.voted_for} and a log to {last}, but had "
-            f"acknowledged {record_words(acknowledged.hard_state)}, a log to entry {acknowledged.last_index} "
-            f"and a snapshot to {acknowledged.newest.index}{self._last_crash()}",
+            f"{self.name} restarts with {has}, but had acknowledged {had}{self._last_crash()}",
+            file=self.lane,
         )
 
     def _last_crash(self) -> str:
@@ -428,13 +453,23 @@ class FileDisk(SimDisk):
         self.fs.kill()
         self.trouble.calls_left = None
         if not self.damaged:
-            raise Violation("intact disks are read", f"{self.name} does not start: {why}{self._last_crash()}")
+            raise Violation(
+                "intact disks are read",
+                f"{self.name} does not start: {why}{self._last_crash()}",
+                file=self.lane,
+            )
         is_nameless = IDENT in self.damaged_files or self.damaged_files.issuperset(SLOT_NAMES)
         can_rejoin = self.trust.others_help and self.damaged_files and not is_nameless
         if can_rejoin or self._has_substitute():
-            raise Violation(REDUNDANT, f"{self.name} does not start after {self.damaged}: {why}")
+            raise Violation(
+                REDUNDANT, f"{self.name} does not start after {self.damaged}: {why}", file=self.lane
+            )
         if self.fs.image() != before:
-            raise Violation("damage is left as it is", f"{self.name} changed files that it refused to read")
+            raise Violation(
+                "damage is left as it is",
+                f"{self.name} changed files that it refused to read",
+                file=self.lane,
+            )
         self.happened.append("recovery refused")
         self.trust = replace(self.trust, rejoin=True)
 
@@ -444,7 +479,11 @@ class FileDisk(SimDisk):
         for path, content in before.items():
             kept = [data for name, data in after.items() if name.startswith(path)]
             if path.endswith((".wal", ".snap")) and content not in kept:
-                raise Violation("damage is left as it is", f"{self.name} lost {path} as it started")
+                raise Violation(
+                    "damage is left as it is",
+                    f"{self.name} deletes or changes {path} as it starts, but should keep it for a repair",
+                    file=self.lane,
+                )
 
     def keep(self) -> DiskCopy:
         """Return a backup of the directory as it is now."""
@@ -559,11 +598,13 @@ class FileDisk(SimDisk):
             data = b"".join(storage.open_snapshot(meta))
         except CorruptionError as error:
             if not self.damaged:
-                raise Violation("intact disks are read", f"{self.name} sends no snapshot: {error}") from None
+                raise Violation(
+                    "intact disks are read", f"{self.name} sends no snapshot: {error}", file=self.lane
+                ) from None
             self.on_broken()
             return None
         if data != self._acknowledged.snapshots[meta]:
-            raise Violation(SERVED, f"{self.name} sends a snapshot that was never written")
+            raise Violation(SERVED, f"{self.name} sends a snapshot that was never written", file=self.lane)
         return self._decode(data)
 
     def compact(self, keep_from: int) -> None:
@@ -580,10 +621,16 @@ class FileDisk(SimDisk):
         """Check that the last two snapshots are kept, and that the storage leaks no open files."""
         missing = sorted({*map(snapshot_path, self._acknowledged.last_two)} - self.fs.image().keys())
         if missing and not self.damaged:
-            raise Violation(REDUNDANT, f"{self.name} has removed {record_words(missing)}")
+            raise Violation(
+                REDUNDANT,
+                f"{self.name} has removed {record_words(missing)}, but should keep its last two snapshots",
+                file=self.lane,
+            )
         if len(self.fs.open_paths) > OPEN_FILES_MAX and not self.damaged:
             raise Violation(
-                "bounded memory [L6]", f"{self.name} keeps {record_words(self.fs.open_paths)} open"
+                "bounded memory [L6]",
+                f"{self.name} keeps more than {OPEN_FILES_MAX} files open: {record_words(self.fs.open_paths)}",
+                file=self.lane,
             )
 
     def _attempt(self, act: Callable[[], object]) -> bool:
@@ -611,18 +658,32 @@ class FileDisk(SimDisk):
             self._check_failure(error)
             raise
         except StorageError as error:
-            raise Violation("disk lane", f"{self.name}: {error}") from error
+            raise Violation(
+                "disk lane", f"{self.name} asks its storage for an invalid operation: {error}", file=self.lane
+            ) from error
         finally:
             self.failing, self.trouble.failing_sync = self.trouble.failing_sync, False
         if self.trouble.syncs_from_failure:
-            raise Violation(FINAL_FSYNC, f"{self.name} continues after an fsync has failed")
+            raise Violation(
+                FINAL_FSYNC,
+                f"{self.name} continues after an fsync has failed, but should exit",
+                file=self.lane,
+            )
 
     def _check_failure(self, error: Exception) -> None:
         if self.trouble.syncs_from_failure > 1:
-            raise Violation(FINAL_FSYNC, f"{self.name} syncs again after an fsync has failed") from None
+            raise Violation(
+                FINAL_FSYNC,
+                f"{self.name} syncs again after an fsync has failed, but should exit",
+                file=self.lane,
+            ) from None
         # Damage can shorten a file, so that a write into its allocated space needs more.
         if isinstance(error, StorageFailed) and isinstance(error.__cause__, DiskFull) and not self.damaged:
-            raise Violation("a full disk is not fatal [D5]", f"{self.name} stops, because {error}") from None
+            raise Violation(
+                "a full disk is not fatal [D5]",
+                f"{self.name} stops, but should survive a full disk: {error}",
+                file=self.lane,
+            ) from None
 
     # ------------------------------------------------------------------ bytes and draws
 

@@ -30,6 +30,7 @@ from quorker_sim.members.host import MemberHost
 from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import FIRST, Violation, majorities_of
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.phrases import members_words
 from quorker_sim.world.randomness import Stream, mix
 
 LOG: Final = "wal/"
@@ -157,7 +158,11 @@ class FileFaults(Faults):
         last = oracles.committed[-1]
         whole = [node_id for node_id in self._nodes if node_id not in self.damaged]
         if not any(oracles.disks[node_id].holds(last.index, last.term) for node_id in whole):
-            raise Violation("durability", f"index {last.index} is on none of the undamaged disks {whole}")
+            raise Violation(
+                "durability",
+                f"the committed entry {last.index} is on none of the undamaged disks, which are those of {members_words(whole)}",
+                entry=last.index,
+            )
 
     def _can_afford(self, node: MemberHost) -> bool:
         """Return whether this member can be damaged without risking committed data. If so, count it

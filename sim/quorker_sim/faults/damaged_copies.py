@@ -52,7 +52,7 @@ def check_damaged_copy(cluster: Sequence[FileDisk], draw: Stream, copy: FileDisk
     copy.fs.restore(files.image)
     try:
         if not (copy.open() or copy.open()):
-            raise Violation(REDUNDANT, f"{copy.name} does not start, although it may rejoin")
+            raise Violation(REDUNDANT, f"{copy.name} does not start, although it may rejoin", file=copy.lane)
     except ConfigurationError:  # The directory belongs to another member, or looks unused.
         if IDENT not in copy.damaged_files:
             raise

@@ -471,8 +471,13 @@ class MemberNode(MemberHost):
         self.reaches(AFTER_APPLY)
 
     def _contradicted(self, effect: Contradicted | Diverged) -> None:
-        culprit = f"n{self.id}: " if isinstance(effect, Diverged) else ""  # Any member may see a difference.
-        raise Violation("members agree on their state [C5]", f"{culprit}{effect}")
+        # Any member may see a difference, so only one that has diverged is blamed.
+        who = f"n{self.id} and the other members" if isinstance(effect, Diverged) else "the members"
+        raise Violation(
+            "members agree on their state [C5]",
+            f"{who} report different states after entry {effect.index}",
+            entry=effect.index,
+        )
 
     def _judge_to(self, index: int) -> None:
         oracles = self.world.oracles

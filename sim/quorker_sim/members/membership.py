@@ -21,6 +21,7 @@ from quorker_core.raft.confchange import ChangeKind, ChangeStep, ConfigChange, T
 from quorker_core.raft.messages import EntryKind, NodeId
 from quorker_sim.cases.case import Op, OpKind
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.phrases import members_words
 from quorker_sim.world.randomness import Stream
 
 
@@ -92,7 +93,10 @@ def check_addresses(replica: Replica) -> None:
     members, table = {*replica.raft.configuration.members()}, table_in(replica.store)
     wrong = members & table.removed | {*table.places} - members
     if wrong and not replica.is_changing_members:
-        found = (
-            f"members {sorted(members)}, removed {sorted(table.removed)}, addresses of {sorted(table.places)}"
+        found = f"the members are {members_words(sorted(members))}, it has addresses of {members_words(sorted(table.places))}, "
+        found += f"and it lists {members_words(sorted(table.removed))} as removed"
+        raise Violation(
+            "a member and its address are one",
+            f"n{replica.node_id} has a wrong address record of {members_words(sorted(wrong))}: {found}",
+            who=[f"n{node}" for node in wrong],
         )
-        raise Violation("a member and its address are one", f"{sorted(wrong)} differ: {found}")

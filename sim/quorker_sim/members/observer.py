@@ -133,7 +133,9 @@ class Observer:
             broken += invariants.check_step(self._view, now)
         self._view = now
         if broken:
-            raise Violation("invariant", f"n{self._id}: {'; '.join(broken)}")
+            raise Violation(
+                "invariant", f"n{self._id} has an invalid Raft state: {'; '.join(broken)}", term=raft.term
+            )
         if raft.role is e.Role.LEADER:
             check_windows(raft)
 
@@ -151,7 +153,9 @@ class Observer:
     def on_config_changed(self, effect: e.ConfigChanged, raft: Raft) -> None:
         if raft.role is e.Role.LEADER and self._id not in raft.configuration.voters:
             raise Violation(
-                "leader is a voter", f"n{self._id} still leads with {conf_words(raft.conf_state)}"
+                "leader is a voter",
+                f"n{self._id} still leads, but is no longer a voter: the cluster has {conf_words(raft.conf_state)}",
+                term=raft.term,
             )
         self._world.elections.on_config(self._id, effect.conf_state)
         self.tell(EventKind.CONFIG, f"has {conf_words(effect.conf_state)} since entry {effect.index}")
@@ -160,7 +164,9 @@ class Observer:
         if effect.node == self._id and not self._disk.may_have_lost:
             raise Violation(
                 "undamaged disks lose nothing",
-                f"n{self._id} ends at {effect.found}, said to have held {effect.remembered}",
+                f"n{self._id} has acknowledged entry {effect.remembered}, "
+                f"but its log ends at entry {effect.found}, although its disk is undamaged",
+                entry=effect.remembered,
             )
         self._world.note("disk went back")
         went = f"went back from entry {effect.remembered} to entry {effect.found}"
@@ -174,7 +180,11 @@ class Observer:
         )
 
     def on_fatal(self, effect: e.Fatal) -> None:
-        raise Violation("fatal", f"n{self._id} {effect.invariant}: {effect.detail}")
+        raise Violation(
+            "fatal",
+            f"n{self._id} stops, because its own check `{effect.invariant}` fails: {effect.detail}",
+            who=f"n{self._id}",
+        )
 
     def on_applied(self, index: int) -> None:
         if self._story is not None:
@@ -202,7 +212,9 @@ class Observer:
         if record.entries:
             self._oracles.on_persist(self._id, record, raft.log.term_at(record.entries[0].index - 1))
         if record.snapshot is not None and snapshot_state is None:
-            raise Violation("snapshot bytes", f"n{self._id} saves a snapshot that never arrived")
+            raise Violation(
+                "snapshot bytes", f"n{self._id} saves a snapshot that never arrived", file=f"n{self._id}"
+            )
         if self._story is not None:
             self._story.persist(
                 self._id,

@@ -79,9 +79,14 @@ class Wire:
         try:
             received = self._received(data, word)
         except ProtocolError as error:
-            raise Violation(ORACLE, f"{record_words(expected)} was refused: {error}") from error
+            raise Violation(
+                ORACLE, f"the receiver refuses the valid message {record_words(expected)}: {error}"
+            ) from error
         if received != expected:
-            raise Violation(ORACLE, f"{record_words(expected)} was heard as {record_words(received)}")
+            raise Violation(
+                ORACLE,
+                f"the receiver decodes {record_words(received)}, but the sender sent {record_words(expected)}",
+            )
         if word % FLIPPED_EVERY == 0:
             _check_flip_is_noticed(data, len(expected), word // FLIPPED_EVERY)
 
@@ -96,13 +101,15 @@ class Wire:
         whole = len(FrameReader(LIMITS.frame_peer_bytes).feed(data))
         torn = data[: word % len(data)]
         if len(self._reader.feed(torn)) >= whole:
-            raise Violation(ORACLE, f"{len(torn)} of {len(data)} bytes pass for all of it")
+            raise Violation(
+                ORACLE, f"the frame reader accepts a message after only {len(torn)} of its {len(data)} bytes"
+            )
         try:
             # Replace the rest with garbage.
             self._reader.feed(bytes(byte ^ 0xFF for byte in data[len(torn) :]))
         except ProtocolError:
             return
-        raise Violation(ORACLE, "a frame was completed by bytes of another connection")
+        raise Violation(ORACLE, "the frame reader accepts a frame whose end is garbage")
 
 
 def _check_flip_is_noticed(data: bytes, frames: int, word: int) -> None:
@@ -111,7 +118,9 @@ def _check_flip_is_noticed(data: bytes, frames: int, word: int) -> None:
     damaged[at] ^= 1 << (word & 7)
     with suppress(ProtocolError):
         if len(FrameReader(LIMITS.frame_peer_bytes).feed(bytes(damaged))) >= frames:
-            raise Violation(ORACLE, f"a flipped bit in byte {at} of {len(data)} is not noticed")
+            raise Violation(
+                ORACLE, f"the frame reader does not notice a flipped bit in byte {at} of {len(data)}"
+            )
 
 
 def pieces(data: bytes, word: int) -> Iterator[bytes]:

@@ -18,6 +18,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.raft.core import Raft
 from quorker_core.raft.progress import REPLICATE
 from quorker_sim.oracles.checks import Violation
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 
 LOOK_AHEAD_EVERY: Final = 8  # `check_deadline` checks future deadlines once in this many log entries
@@ -47,7 +48,12 @@ def check_size(job: Job, weights: Weights) -> None:
         + sum(len(text) for text in texts if isinstance(text, (str, bytes)))
     )
     if job.size != size:
-        raise Violation("store invariant", f"{job.id} counts as {job.size} bytes, but its parts are {size}")
+        raise Violation(
+            "store invariant",
+            f"the store counts job {job.id} as {job.size} bytes, but its parts have {size} bytes",
+            blames=LOG,
+            job=job.id,
+        )
 
 
 def check_deadline(store: JobStore, commands: list[Wire]) -> None:
@@ -55,15 +61,23 @@ def check_deadline(store: JobStore, commands: list[Wire]) -> None:
     due. `commands` are due now."""
     lt, wt = store.next_due()
     if bool(commands) != ((lt is not None and lt <= store.lt) or (wt is not None and wt <= store.wt)):
-        now = f"at log time {store.lt} and wall time {store.wt}"
+        has, says = ("has", "sleep") if commands else ("has no", "wake up")
         raise Violation(
-            "store invariant", f"{now}, {record_words(commands)} are due, but the deadlines are {lt} and {wt}"
+            "store invariant",
+            f"the store {has} maintenance due, but its next deadline tells the leader to {says}",
+            blames=LOG,
+            entry=store.applied_index,
         )
     if commands or store.applied_index % LOOK_AHEAD_EVERY:
         return
     waits = [due - now for due, now in ((lt, store.lt), (wt, store.wt)) if due is not None]
     if waits and not store.due(store.lt + min(waits), store.wt + min(waits)):
-        raise Violation("store invariant", f"nothing is due at the first of the deadlines {lt} and {wt}")
+        raise Violation(
+            "store invariant",
+            f"the store asks for maintenance in {min(waits)} ms, but nothing is due then",
+            blames=LOG,
+            entry=store.applied_index,
+        )
 
 
 def check_pipelining(leader: Raft, follower: int) -> None:
@@ -72,7 +86,11 @@ def check_pipelining(leader: Raft, follower: int) -> None:
     known = leader.progress[follower]
     if known.match_index == leader.last_index and (known.state is not REPLICATE or len(known.inflight)):
         state = f"{known.state}, with {len(known.inflight)} appends in flight"
-        raise Violation("invariant", f"n{follower} has acknowledged everything, but its progress is {state}")
+        raise Violation(
+            "invariant",
+            f"n{leader.node_id} is not ready to stream entries to n{follower}, which has acknowledged everything: its progress is {state}",
+            entry=leader.last_index,
+        )
 
 
 def check_windows(raft: Raft) -> None:
@@ -89,5 +107,7 @@ def check_windows(raft: Raft) -> None:
         ]
         if any(counted != sent for counted, sent in counts):
             raise Violation(
-                "invariant", f"the counted and the sent bytes for n{follower} differ: {record_words(counts)}"
+                "invariant",
+                f"n{raft.node_id} miscounts the bytes in flight to n{follower} (counted and sent: {record_words(counts)})",
+                entry=raft.last_index,
             )

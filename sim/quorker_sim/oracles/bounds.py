@@ -27,6 +27,7 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import Entry
 from quorker_sim.oracles.checks import FIRST, Violation
+from quorker_sim.stories.story import LOG
 
 BOUNDED: Final = "bounded work per entry"
 # Starting a job takes three operations: removing it from its queue, changing its state, and
@@ -49,7 +50,12 @@ class MeteredStore(JobStore):
         outcome = super().apply(index, data)
         # The violation is raised here, because the store catches exceptions that its hooks raise.
         if self._excess:
-            raise Violation(BOUNDED, f"entry {index}: {self._excess}")
+            raise Violation(
+                BOUNDED,
+                f"the store does too much work for entry {index}: {self._excess}",
+                blames=LOG,
+                entry=index,
+            )
         return outcome
 
     def handle(self, command: c.Command, wire: Decoded) -> Reply:
@@ -114,7 +120,9 @@ class LogBounds:
         """Check that a new snapshot does not begin too early. `is_needed` is true if an operator, a
         lagging follower or a full disk calls for the snapshot."""
         if not is_needed and not self._is_due(index):
-            raise Violation(WORK, f"{self._name} begins a snapshot after only {self._progress(index)}")
+            raise Violation(
+                WORK, f"{self._name} begins a snapshot after only {self._progress(index)}", file=self._name
+            )
         self._snapshot_index = index
 
     def on_applied(self, index: int, first_index: int, *, can_save: bool) -> None:
@@ -122,14 +130,20 @@ class LogBounds:
         self._largest_round = max(self._largest_round, self._log_bytes(self.applied_index, index))
         self.applied_index = index
         if can_save and self._is_due(index):
-            raise Violation(WORK, f"{self._name} begins no snapshot after {self._progress(index)}")
+            raise Violation(
+                WORK, f"{self._name} begins no snapshot after {self._progress(index)}", file=self._name
+            )
         # A member trims its log only at marks: log indexes that it notes after applying a batch of
         # entries. So the log between two marks can be one batch longer than planned.
         marks = snapshot_plan.MARKS_HELD_BACK if self.has_led else snapshot_plan.MARKS_KEPT
         limit = (marks + 1) * (self._config.keep_bytes // snapshot_plan.MARKS_KEPT + self._largest_round)
         held = self._log_bytes(min(first_index - 1, index), index)
         if held > limit:
-            raise Violation(MEMORY, f"{self._name} holds {held} bytes of applied log, more than {limit}")
+            raise Violation(
+                MEMORY,
+                f"{self._name} keeps {held} bytes of applied log in memory, but may keep at most {limit}",
+                entry=index,
+            )
 
     def _is_due(self, index: int) -> bool:
         since, config = self._snapshot_index, self._config

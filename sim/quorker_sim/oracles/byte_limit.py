@@ -11,6 +11,8 @@ from quorker_sim.oracles.bounds import MEMORY, MeteredStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.selftest.model.eviction import ENDED_JOBS_GO
 from quorker_sim.selftest.model.state import ENDED
+from quorker_sim.stories.story import LOG
+from quorker_sim.world.phrases import listed
 
 
 class ByteLimitedStore(MeteredStore):
@@ -35,12 +37,22 @@ class ByteLimitedStore(MeteredStore):
         evicted = self.outcome.evicted[evicted_before:]
         percent = limits.reserve_percent if wire[0] == EnqueueFollowUps.OP else 100
         is_full = 100 * size >= percent * limits.max_state_bytes
-        store = f"at {self.applied_index}, a store with {size} of {limits.max_state_bytes} bytes"
+        store = f"the store, which uses {size} of its {limits.max_state_bytes} bytes,"
         if is_full and len(self.jobs) > count and not evicted:
-            raise Violation(MEMORY, f"{store} takes a new job")
+            raise Violation(
+                MEMORY,
+                f"{store} accepts a new job, but should refuse it",
+                blames=LOG,
+                entry=self.applied_index,
+            )
         # The jobs of a batch can fill the store, which then makes room for the batch's callbacks.
         has_filled = wire[0] == c.EnqueueBatch.OP and self._was_full_at_removal
         has_room = not (is_full or has_filled) and len(self.jobs) + len(evicted) <= limits.max_jobs
         if evicted and (has_room or not ended.issuperset(evicted)):
-            raise Violation(ENDED_JOBS_GO, f"{store} evicts {evicted}; ended are {sorted(ended)}")
+            raise Violation(
+                ENDED_JOBS_GO,
+                f"{store} evicts {listed(evicted)}, although {'it has room' if has_room else 'only ended jobs may go'}",
+                blames=LOG,
+                job=evicted,
+            )
         return reply

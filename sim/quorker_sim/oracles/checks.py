@@ -35,6 +35,7 @@ from quorker_core.raft.messages import (
 from quorker_sim.disks.disk import DurableLog
 from quorker_sim.stories.words import conf_words, message_words
 from quorker_sim.world.phrases import members_words
+from quorker_sim.world.violation import About
 from quorker_sim.world.violation import Violation as Violation  # noqa: PLC0414  # every oracle imports it from here
 
 FIRST: Final = 1  # the index of the snapshot that every member starts from
@@ -121,6 +122,8 @@ class Oracles:
             raise Violation(
                 "durability",
                 f"n{node_id} restarts in term {raft.term}, but has voted in term {max(seen.granted)}",
+                term=max(seen.granted),
+                file=f"n{node_id}",
             )
         seen.term, seen.commit_index = raft.term, raft.commit_index
         seen.applied_index, seen.conf_state = applied_index, raft.conf_state
@@ -129,10 +132,12 @@ class Oracles:
         """Check election safety (§5.2) and leader completeness (§5.4)."""
         other = self.leaders.setdefault(term, node_id)
         if other != node_id:
-            raise Violation("election safety", f"n{node_id} and n{other} both lead term {term}")
+            raise Violation("election safety", f"n{node_id} and n{other} both lead term {term}", term=term)
         if not any(node_id in voters for voters in majorities_of(raft.conf_state)):
             raise Violation(
-                "leader is a voter", f"n{node_id} leads term {term} with {conf_words(raft.conf_state)}"
+                "leader is a voter",
+                f"n{node_id} leads term {term}, but is not a voter: the cluster has {conf_words(raft.conf_state)}",
+                term=term,
             )
         self._must_be_elected(node_id, term, raft.conf_state)
         self.leading[term] = raft
@@ -150,8 +155,9 @@ class Oracles:
             if 2 * len(by) <= len(voters):
                 raise Violation(
                     "elected by majorities [R10]",
-                    f"n{node_id} leads term {term} with {conf_words(conf_state)}, but of "
-                    f"{members_words(voters)} it has the votes of {members_words(by)}",
+                    f"n{node_id} leads term {term} with the votes of {members_words(by)}, "
+                    f"but needs a majority of {members_words(voters)}",
+                    term=term,
                 )
 
     def _must_hold(self, node_id: NodeId, term: int, raft: RaftView, index: int) -> None:
@@ -163,6 +169,8 @@ class Oracles:
             raise Violation(
                 "leader completeness",
                 f"n{node_id} leads term {term} without the committed entry {index} of term {wanted}: {instead}",
+                term=term,
+                entry=index,
             )
 
     # ------------------------------------------------------------------ after every step
@@ -172,7 +180,9 @@ class Oracles:
         if raft.term != seen.term:
             if raft.term < seen.term:
                 raise Violation(
-                    "monotonic term", f"n{node_id} goes back from term {seen.term} to term {raft.term}"
+                    "monotonic term",
+                    f"n{node_id} goes back from term {seen.term} to term {raft.term}",
+                    term=(seen.term, raft.term),
                 )
             seen.term = raft.term
         commit_index = raft.commit_index
@@ -185,12 +195,14 @@ class Oracles:
         if commit_index < seen.commit_index:
             raise Violation(
                 "monotonic commit",
-                f"n{node_id} had committed entry {seen.commit_index}, and now only {commit_index}",
+                f"n{node_id} moves its commit index back from entry {seen.commit_index} to entry {commit_index}",
+                entry=seen.commit_index,
             )
         if commit_index > raft.last_index:
             raise Violation(
                 "commit within log",
-                f"n{node_id} commits entry {commit_index}, but its log ends at {raft.last_index}",
+                f"n{node_id} commits entry {commit_index}, but its log ends at entry {raft.last_index}",
+                entry=commit_index,
             )
         seen.commit_index = commit_index
         term = raft.log.term_at(commit_index)
@@ -201,6 +213,7 @@ class Oracles:
                 "state-machine safety",
                 f"n{node_id} commits entry {commit_index} of term {term}, but others have committed one of term "
                 f"{self.committed[commit_index - FIRST - 1].term}",
+                entry=commit_index,
             )
 
     def _commit(self, node_id: NodeId, seen: Seen, raft: RaftView, commit_index: int, leads: bool) -> None:
@@ -208,15 +221,19 @@ class Oracles:
         entry durably."""
         if not leads:
             raise Violation(
-                "only leaders commit", f"n{node_id} commits entry {commit_index} and does not lead"
+                "only leaders commit",
+                f"n{node_id} does not lead, but commits entry {commit_index} before any leader has committed it",
+                entry=commit_index,
             )
         term = raft.log.term_at(commit_index)
         if term != raft.term:
             raise Violation(
                 "own-term commit",
                 f"n{node_id} leads term {raft.term} and commits entry {commit_index}, which is of the older "
-                f"term {term}. It counts the copies on {members_words(self._holders(commit_index, term or 0))}, "
+                f"term {term}: it counts the copies on {members_words(self._holders(commit_index, term or 0))}, "
                 f"although the first entry of its own term is not committed",
+                entry=commit_index,
+                term=raft.term,
             )
         # `held` also counts an entry that damage has destroyed after its member acknowledged it.
         if not any(
@@ -225,8 +242,9 @@ class Oracles:
         ):
             raise Violation(
                 "commit on durable majority",
-                f"n{node_id} commits entry {commit_index} with {conf_words(raft.conf_state)}, but it is "
-                f"durable only on {members_words(self._holders(commit_index, raft.term))}",
+                f"n{node_id} commits entry {commit_index}, which is durable only on {members_words(self._holders(commit_index, raft.term))}, "
+                f"but needs a majority of {conf_words(raft.conf_state)}",
+                entry=commit_index,
             )
         if raft.log.term_at(self.commit_index + 1) != raft.term:
             self.note("older entry committed by a newer term")
@@ -234,7 +252,9 @@ class Oracles:
             self._append_committed(node_id, entry, raft.term)
         if commit_index != self.commit_index:
             raise Violation(
-                "log has no gaps", f"n{node_id} commits up to entry {commit_index} without having all entries"
+                "log has no gaps",
+                f"n{node_id} commits up to entry {commit_index} without having all entries",
+                entry=commit_index,
             )
         for later in range(raft.term + 1, self.highest_term + 1):
             if later in self.leading:
@@ -243,7 +263,9 @@ class Oracles:
     def _append_committed(self, node_id: NodeId, entry: Entry, term: int) -> None:
         why = self.refused.get(entry.data[:8]) if entry.data else None
         if why is not None:
-            raise Violation("honest refusal", f"n{node_id} commits entry {entry.index}, {why}")
+            raise Violation(
+                "honest refusal", f"n{node_id} commits entry {entry.index}, {why}", entry=entry.index
+            )
         self.committed.append(entry)
         self.committed_in.append(term)
         self.states.append(next_state(self.states[-1], entry))
@@ -272,6 +294,7 @@ class Oracles:
                     "log matching",
                     f"n{node_id} writes entry {entry.index} of term {entry.term} after one of term "
                     f"{previous_term}, but that entry has other data or another predecessor elsewhere",
+                    entry=entry.index,
                 )
             previous_term = entry.term
 
@@ -285,25 +308,30 @@ class Oracles:
                 raise Violation(
                     "one change at a time [R10]",
                     f"n{node_id} changes the members in entry {change.index}, but the change in entry {index} is not committed",
+                    entry=(index, change.index),
                 )
             index, term = index - 1, before
 
     def on_durable(self, node_id: NodeId, problem: str) -> None:
         if problem:
-            raise Violation("persist lane", f"n{node_id} {problem}")
+            raise Violation("persist lane", f"n{node_id} {problem}", file=f"n{node_id}")
 
     def on_send(self, node_id: NodeId, message: Message) -> None:
         """Check that everything that a message promises is already durable."""
         disk = self.disks[node_id]
         if disk.hard_state.forgotten is not NOTHING and has_a_say(message):
             raise Violation(
-                "no say", f"n{node_id} may have forgotten something, and sends {message_words(message)}"
+                "no say",
+                f"n{node_id} may have lost data and must not vote or acknowledge until it has rejoined, "
+                f"but sends {message_words(message)}",
+                file=f"n{node_id}",
             )
         promise = PROMISES.get(type(message))
         if promise is not None and (missing := promise(message, disk)):
             raise Violation(
                 "durable before sent",
-                f"n{node_id} sends to n{message.to} {message_words(message)}, but {missing}",
+                f"n{node_id} {_promise_words(message)}, but {missing}",
+                **_promised(message),
             )
         if type(message) is VoteResponse:
             self._on_vote(node_id, message)
@@ -317,6 +345,7 @@ class Oracles:
                 raise Violation(
                     "one vote",
                     f"n{node_id} votes for n{voted_for} and then for n{message.to} in term {message.term}",
+                    term=message.term,
                 )
 
     # ------------------------------------------------------------------ the state machine
@@ -328,22 +357,28 @@ class Oracles:
             index += 1
             if entry.index != index:
                 raise Violation(
-                    "apply in order", f"n{node_id} applies entry {entry.index} after entry {index - 1}"
+                    "apply in order",
+                    f"n{node_id} applies entry {entry.index}, but entry {index} is next",
+                    entry=(index, entry.index),
                 )
             if index > self.commit_index:
                 raise Violation(
                     "apply only committed",
-                    f"n{node_id} applies entry {index}, but only {self.commit_index} are committed",
+                    f"n{node_id} applies entry {index}, but the log is only committed up to entry {self.commit_index}",
+                    entry=index,
                 )
             known = self.committed[index - FIRST - 1]
             if known is not entry and known != entry:
                 raise Violation(
                     "state-machine safety",
                     f"n{node_id} applies entry {index} of term {entry.term}, but others apply another, of term {known.term}",
+                    entry=index,
                 )
             if not disk.holds(index, entry.term):
                 raise Violation(
-                    "apply only durable", f"n{node_id} applies entry {index}, which its disk lacks"
+                    "apply only durable",
+                    f"n{node_id} applies entry {index} before it is durable on its disk",
+                    entry=index,
                 )
         seen.applied_index = index
 
@@ -351,7 +386,9 @@ class Oracles:
         """Check that the state machine at `index` is the same on all members."""
         if state != self.states[index - FIRST]:
             raise Violation(
-                "replicas are equal", f"n{node_id} has another state than the others after entry {index}"
+                "replicas are equal",
+                f"n{node_id} has another state than the others after entry {index}",
+                entry=index,
             )
 
     def on_install(self, node_id: NodeId, snapshot: SnapshotMeta) -> None:
@@ -359,12 +396,15 @@ class Oracles:
         if snapshot.index <= seen.applied_index:
             raise Violation(
                 "monotonic apply",
-                f"n{node_id} installs a snapshot to entry {snapshot.index}, but has applied {seen.applied_index}",
+                f"n{node_id} installs an old snapshot up to entry {snapshot.index}, "
+                f"but has already applied entry {seen.applied_index}",
+                entry=seen.applied_index,
             )
         if snapshot.index > self.commit_index:
             raise Violation(
                 "apply only committed",
                 f"n{node_id} installs a snapshot to the uncommitted entry {snapshot.index}",
+                entry=snapshot.index,
             )
         seen.applied_index = snapshot.index
 
@@ -374,7 +414,9 @@ class Oracles:
         if index < floor:
             raise Violation(
                 "linearizable read",
-                f"n{node_id} answers a read as of index {index}, but entry {floor} was committed before the read began",
+                f"n{node_id} answers a read as of entry {index}, but entry {floor} was committed before the read began",
+                read=f"n{node_id}",
+                entry=floor,
             )
 
     # ------------------------------------------------------------------ the end
@@ -388,7 +430,9 @@ class Oracles:
         term = self.committed[-1].term
         if not self._is_on_majorities(conf_state, lambda disk: disk.holds(index, term)):
             raise Violation(
-                "durability", f"the committed entry {index} is not on a majority of {conf_words(conf_state)}"
+                "durability",
+                f"the committed entry {index} is not on a majority of {conf_words(conf_state)}",
+                entry=index,
             )
         for node_id, disk in self.disks.items():
             self._scan_disk(node_id, disk)
@@ -398,7 +442,9 @@ class Oracles:
         for entry in disk.entries[: max(0, commit_index - disk.snapshot.index)]:
             if entry != self.committed[entry.index - FIRST - 1]:
                 raise Violation(
-                    "durability", f"n{node_id} holds another entry {entry.index} as committed than the others"
+                    "durability",
+                    f"n{node_id} has an entry {entry.index} on its disk that differs from the committed one",
+                    entry=entry.index,
                 )
 
     def scan_states(self) -> None:
@@ -406,7 +452,12 @@ class Oracles:
         for node_id, disk in self.disks.items():
             index = disk.snapshot.index
             if index >= FIRST and disk.state != self.states[index - FIRST]:
-                raise Violation("replicas are equal", f"the snapshot of n{node_id} at {index} differs")
+                raise Violation(
+                    "replicas are equal",
+                    f"n{node_id} has a snapshot that claims to end at entry {index}, but holds a different state",
+                    entry=index,
+                    file=f"n{node_id}",
+                )
 
 
 def _differ(one: int | None, other: int | None) -> bool:
@@ -425,6 +476,20 @@ def has_a_say(message: Message) -> bool:
     if isinstance(message, (AppendResponse, HeartbeatResponse)):
         return not message.rejoin
     return isinstance(message, RequestVote)
+
+
+def _promise_words(message: Any) -> str:
+    if isinstance(message, VoteResponse):
+        return f"tells n{message.to} that it votes for it in term {message.term}"
+    if isinstance(message, RequestVote):
+        return f"asks n{message.to} for a vote in term {message.term}"
+    if isinstance(message, AppendResponse) and not message.rejected:
+        return f"acknowledges entry {message.index} to n{message.to} in term {message.term}"
+    return f"sends a message of term {message.term} to n{message.to}"
+
+
+def _promised(message: Any) -> About:
+    return About(term=message.term, entry=message.index if isinstance(message, AppendResponse) else 0)
 
 
 def _is_bound(disk: DurableLog, term: int, vote: NodeId) -> bool:
@@ -449,7 +514,7 @@ def _acknowledgement_promise(message: AppendResponse, disk: DurableLog) -> str:
     if disk.hard_state.term < message.term:
         return f"its durable term is {disk.hard_state.term}"
     if not message.rejected and message.index > max(disk.last, disk.snapshot.index):
-        return f"its durable log ends at {disk.last}"
+        return f"its durable log ends at entry {disk.last}"
     return ""
 
 

@@ -8,15 +8,16 @@ anything, so sessions, leases and locks expire, too.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from quorker_core.jobs.commands.batch import decode_entry, encode_entry, encode_group
 from quorker_core.jobs.store import JobStore
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.selftest.model.eviction import all_held
 from quorker_sim.selftest.model.reference_model import ReferenceModel
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import About, Violation
 
 EXPIRES: Final = "every time to live ends"
 ENTRIES_MAX: Final = 5_000
@@ -35,7 +36,9 @@ def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
             _check_nothing_expires(model)
             return
         _maintain(store, model, min(waits) + draw.choice(LATE_MS))
-    raise Violation(EXPIRES, f"maintenance is still due after {ENTRIES_MAX} entries without clients")
+    raise Violation(
+        EXPIRES, f"maintenance is still due after {ENTRIES_MAX} entries without clients", blames=LOG
+    )
 
 
 def check_nothing_is_overdue(model: ReferenceModel) -> None:
@@ -43,15 +46,29 @@ def check_nothing_is_overdue(model: ReferenceModel) -> None:
     maintenance."""
     state, held = model.state, all_held(model.state)
     ends = [
-        *((job.expires, job.id) for job in state.jobs.values() if job.id not in held),
-        *((job.due_wt and state.lt + job.due_wt - state.wt, job.id) for job in state.jobs.values()),
-        *((session.expires, f"session {session.id}") for session in state.sessions.values()),
-        *((lock.expires, f"lock {name}") for name, lock in state.locks.items()),
-        *((expires, f"unique key {key}") for key, (_, expires) in state.unique.items()),
-        *((expires, f"{key} in {kind}") for (kind, key), expires in model.collections.expiries.items()),
+        *((job.expires, "job", job.id) for job in state.jobs.values() if job.id not in held),
+        *((job.due_wt and state.lt + job.due_wt - state.wt, "job", job.id) for job in state.jobs.values()),
+        *((session.expires, "session", session.id) for session in state.sessions.values()),
+        *((lock.expires, "the lock on", name) for name, lock in state.locks.items()),
+        *((expires, "the unique key", key) for key, (_, expires) in state.unique.items()),
+        *((expires, f"the {kind} key", key) for (kind, key), expires in model.collections.expiries.items()),
     ]
-    if overdue := [name for end_lt, name in ends if end_lt and end_lt <= state.lt]:
-        raise Violation(EXPIRES, f"at {state.index}, no maintenance is due for {overdue[0]}")
+    if overdue := [(kind, name) for end_lt, kind, name in ends if end_lt and end_lt <= state.lt]:
+        raise _forgotten("no maintenance is due for {}, although its time is over", *overdue[0])
+
+
+def _forgotten(template: str, kind: str, name: Any) -> Violation:
+    """Return the violation about a record that does not expire."""
+    subjects = {
+        "job": About(job=name),
+        "the timer of job": About(job=name),
+        "session": About(session=name),
+        "the lock on": About(lock=name),
+        "the fetch with token": About(token=name),
+    }
+    return Violation(
+        EXPIRES, template.format(f"{kind} {name}"), blames=LOG, **subjects.get(kind, About(key=name))
+    )
 
 
 def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
@@ -60,7 +77,12 @@ def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
     entry = encode_entry(lt, wt, [encode_group(0, 0, [(0, command) for command in commands])])
     outcome = store.apply(index, entry)
     if outcome.faults:
-        raise Violation("entries make sense", f"index {index}: {record_words(outcome.faults)}")
+        raise Violation(
+            "entries make sense",
+            f"the store cannot apply its own maintenance: {record_words(outcome.faults)}",
+            blames=LOG,
+            entry=index,
+        )
     model.on_entry(index, decode_entry(entry), outcome, model.state.term)
     model.compare_touched(store)
 
@@ -68,14 +90,14 @@ def _maintain(store: JobStore, model: ReferenceModel, after_ms: int) -> None:
 def _check_nothing_expires(model: ReferenceModel) -> None:
     state, held = model.state, all_held(model.state)
     left = [
-        *(f"job {job.id}" for job in state.jobs.values() if job.expires and job.id not in held),
-        *(f"the timer of {job.id}" for job in state.jobs.values() if job.due_wt or job.start_by),
-        *(f"batch {batch.id}" for batch in state.batches.values() if batch.expires),
-        *(f"session {session_id}" for session_id in state.sessions),
-        *(f"lease {token}" for token in state.fetched),
-        *(f"lock {name}" for name, lock in state.locks.items() if lock.expires),
-        *(f"unique key {key}" for key, (_, expires) in state.unique.items() if expires),
-        *(f"{key} in {kind}" for kind, key in model.collections.expiries),
+        *(("job", job.id) for job in state.jobs.values() if job.expires and job.id not in held),
+        *(("the timer of job", job.id) for job in state.jobs.values() if job.due_wt or job.start_by),
+        *(("batch", batch.id) for batch in state.batches.values() if batch.expires),
+        *(("session", session_id) for session_id in state.sessions),
+        *(("the fetch with token", token) for token in state.fetched),
+        *(("the lock on", name) for name, lock in state.locks.items() if lock.expires),
+        *(("the unique key", key) for key, (_, expires) in state.unique.items() if expires),
+        *((f"the {kind} key", key) for kind, key in model.collections.expiries),
     ]
     if left:
-        raise Violation(EXPIRES, f"no maintenance will ever be due for {', '.join(left[:5])}")
+        raise _forgotten("no maintenance will ever be due for {}, so it never expires", *left[0])

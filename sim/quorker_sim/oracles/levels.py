@@ -10,8 +10,8 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.restore import clock_position
 from quorker_core.raft.messages import NodeId
 from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.words import record_words
 from quorker_sim.world.clock import EPOCH_MS
+from quorker_sim.world.phrases import members_words
 
 
 class Levels:
@@ -29,7 +29,8 @@ class Levels:
         if level > supports:
             raise Violation(
                 "builds apply what they get",
-                f"n{node_id} supports level {supports} and gets {what} of {level}",
+                f"n{node_id} gets {what} of format level {level}, but supports only level {supports}",
+                who=f"n{node_id}",
             )
 
     def on_raise(self, level: int, members: Iterable[NodeId], connected: Mapping[NodeId, int]) -> None:
@@ -42,7 +43,8 @@ class Levels:
         if older:
             raise Violation(
                 "raised when all support it",
-                f"level {level} without {record_words(older)}; known: {record_words(connected)}",
+                f"the leader raises the format level to {level}, but does not know that {members_words(older)} can read it",
+                who=[f"n{node}" for node in older],
             )
 
     def on_founding(self, founding: bytes) -> None:
@@ -55,14 +57,23 @@ class Levels:
         if found != known:
             what = "other results" if found[0] == known[0] else "another level"
             text = f"n{node_id} has {what} than the others after entry {store.applied_index}"
-            raise Violation("replicas are equal [C5]", text)
+            raise Violation("replicas are equal [C5]", text, entry=store.applied_index)
         if store.at_level.has_identity:
             self._check_identity(node_id, store)
 
     def _check_identity(self, node_id: NodeId, store: JobStore) -> None:
         self._identity = self._identity or store.identity
         if not store.identity or store.identity != self._identity:
-            raise Violation("one identity", f"n{node_id} has {store.identity!r}, not {self._identity!r}")
+            raise Violation(
+                "one identity",
+                f"n{node_id} has {store.identity or 'nothing'} as the cluster's identity, "
+                f"but should have {self._identity or 'one'}",
+                entry=store.applied_index,
+            )
         # An earlier cluster of this name may have made any token up to the start of the run.
         if store.identity in self._of_new_cluster and store.position < clock_position(EPOCH_MS).number:
-            raise Violation("tokens grow [C6]", f"n{node_id} would repeat the ids of an earlier cluster")
+            raise Violation(
+                "tokens grow [C6]",
+                f"n{node_id} would repeat the ids of an earlier cluster",
+                entry=store.applied_index,
+            )

@@ -116,14 +116,26 @@ def weigh_client(client_id: int, session: ClientSession) -> None:
     """Check that an idle client waits for at most `AT_REST` replies, which allows for a renewal and
     the results of its jobs."""
     if session.unanswered > AT_REST:
-        raise Violation("bounded memory [L6]", f"c{client_id} waits for {session.unanswered} answers at rest")
+        raise Violation(
+            "bounded memory [L6]",
+            f"c{client_id} waits for {session.unanswered} answers at rest, but should wait for at most {AT_REST}",
+            session=session.session_id,
+        )
 
 
 def _at_most(node_id: int, what: str, count: int, limit: int) -> None:
     if count > limit:
-        raise Violation("bounded memory [L6]", f"n{node_id} holds {count} {what}, at most {limit} may be")
+        raise Violation(
+            "bounded memory [L6]",
+            f"n{node_id} holds {count} {what}, but may hold at most {limit}",
+            who=f"n{node_id}",
+        )
 
 
 def _exactly(node_id: int, what: str, count: int, wanted: int) -> None:
     if count != wanted:
-        raise Violation("bounded memory [L6]", f"n{node_id} holds {count} {what}, and should {wanted}")
+        raise Violation(
+            "bounded memory [L6]",
+            f"n{node_id} holds {count} {what}, but should hold {wanted}",
+            who=f"n{node_id}",
+        )

@@ -27,6 +27,7 @@ from quorker_sim.oracles.checks import Violation
 from quorker_sim.selftest.model.collections import ModelCollections
 from quorker_sim.selftest.model.reference_model import ReferenceModel
 from quorker_sim.selftest.model.state import ENDED, ModelState
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 
@@ -57,7 +58,7 @@ def difference(actual: Decoded, expected: Decoded) -> str:
         return (
             ""
             if actual == expected
-            else f" is {record_words(actual):.300}, must be {record_words(expected):.300}"
+            else f" is {record_words(actual):.300}, but should be {record_words(expected):.300}"
         )
     return next((f"[{name!r}]{found}" for name, *pair in parts if (found := difference(*pair))), "")
 
@@ -142,7 +143,12 @@ class Survey:
 
     def _agree(self, what: str, actual: object, expected: object) -> None:
         if found := difference(actual, expected):
-            raise Violation("queries match the records", f"at {self._store.applied_index}: {what}{found}")
+            raise Violation(
+                "queries match the records",
+                f"the store answers a query wrongly: {what}{found}",
+                blames=LOG,
+                entry=self._store.applied_index,
+            )
 
     def _expect_page(self, query: str, rows: Sequence[object], /, **arguments: object) -> None:
         self._expect(query, rows[self._rows], **self._page, **arguments)

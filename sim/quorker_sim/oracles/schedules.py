@@ -48,9 +48,11 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
+from quorker_sim.selftest.model.differences import deadline_words
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.clock import EPOCH_MS
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import listed, time_words
 
 ONCE: Final = "a slot fires once [J13]"
 REAL: Final = "only slots of its schedule [J13]"
@@ -93,6 +95,10 @@ class Schedule:
         while slot in self.fired:
             slot += self.period_ms
         return slot
+
+
+def _firing(name: str, slot: int, wt: int) -> str:
+    return f"the recurring job {name} fires for a slot due {deadline_words(slot, wt)}"
 
 
 class ScheduleChecks:
@@ -184,7 +190,11 @@ class ScheduleChecks:
         for name, slot, job_id in fired:
             schedule = self._entries.get(name)
             if schedule is None or schedule.paused:
-                raise Violation(REAL, f"{name} fires {slot} at {wt} and is {record_words(schedule)}")
+                raise Violation(
+                    REAL,
+                    f"{_firing(name, slot, wt)}, although it is {'paused' if schedule else 'removed'}",
+                    key=name,
+                )
             self._judge(name, schedule, slot, wt)
             self._last[name] = schedule.last = slot
             if schedule.start_wt or schedule.end_wt:
@@ -210,17 +220,24 @@ class ScheduleChecks:
             schedule.anchor_wt = slot if schedule.anchor_wt else 0
         last = self._last_of(name, schedule)
         if slot <= last or slot in schedule.fired:
-            raise Violation(ONCE, f"{name} fires {slot} after {last}")
+            raise Violation(
+                ONCE, f"{_firing(name, slot, wt)}, but has already fired that slot or a later one", key=name
+            )
         if not schedule.is_slot(slot) or slot <= schedule.floor_wt:
-            raise Violation(REAL, f"{name} fires {slot} and is {record_words(schedule)}")
+            raise Violation(
+                REAL, f"{_firing(name, slot, wt)}, but its current schedule has no such slot", key=name
+            )
         if slot > wt:
-            raise Violation(NOT_EARLY, f"{name} fires {slot} at {wt}")
+            raise Violation(NOT_EARLY, f"{_firing(name, slot, wt)}, but should wait until then", key=name)
         first = slot if is_anew else schedule.after(max(last, schedule.floor_wt))
         if slot > first:
             self._note("missed slots made up for")
         if not _is_as_declared(schedule, first, slot, wt):
             raise Violation(
-                AS_DECLARED, f"{name} fires {slot} at {wt}, {first} was next, and is {record_words(schedule)}"
+                AS_DECLARED,
+                f"{_firing(name, slot, wt)}, "
+                f"but its rule `{schedule.misfire}` for missed slots forbids that: its oldest open slot is due {deadline_words(first, wt)}",
+                key=name,
             )
 
     # ------------------------------------------------------------------ jobs and the end
@@ -230,7 +247,10 @@ class ScheduleChecks:
         headers = self._made.get(grant.job_id)
         if headers is not None and grant.headers != headers:
             raise Violation(
-                REAL, f"{grant.job_id} is of {record_words(headers)} and says {record_words(grant.headers)}"
+                REAL,
+                f"the store grants job {grant.job_id} with the headers {record_words(grant.headers)}, "
+                f"but its slot has {record_words(headers)}",
+                job=grant.job_id,
             )
 
     def owed(self, wall_ms: int, since_wt: int) -> list[str]:
@@ -314,10 +334,19 @@ class Punctual:
         self.judged = self.judged or now_ms > self._since_ms + LAG_MS
         for job in store.jobs.values():
             if job.due_wt and now_ms > max(self._due_ms(job), self._since_ms) + LAG_MS:
-                raise Violation(LATE, f"{job.id} was due at {self._due_ms(job)} and still waits at {now_ms}")
+                raise Violation(
+                    LATE,
+                    f"job {job.id} still waits {time_words((now_ms - self._due_ms(job)) * MS)} after it was due, "
+                    f"but may be at most {LAG_MS} ms late",
+                    job=job.id,
+                )
         late = self._schedules.late(EPOCH_MS + now_ms, EPOCH_MS + self._since_ms, LAG_MS)
         if late:
-            raise Violation(LATE, f"recurring jobs {late} have not fired since {self._since_ms} at {now_ms}")
+            raise Violation(
+                LATE,
+                f"the recurring jobs {listed(late)} have not fired, although they are more than {LAG_MS} ms overdue",
+                key=late,
+            )
 
     def _due_ms(self, job: Job) -> int:
         record = job.current

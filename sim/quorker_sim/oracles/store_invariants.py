@@ -26,9 +26,8 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.words import record_words
-from quorker_sim.world.violation import error_words
+from quorker_sim.world.violation import Violation, error_words
 
 WALL_FOLLOWS: Final = 4  # the first format level at which the wall time of a store may go back
 INDEXES: Final = (
@@ -100,7 +99,13 @@ def require_invariants(name: str, store: JobStore, restored: JobStore | None = N
     except (AssertionError, LookupError) as error:
         problem = str(error) if isinstance(error, AssertionError) else ""
         problem = problem or f"its check stops with {error_words(error)}"
-        raise Violation("store invariant", f"{name} at index {store.applied_index}: {problem}") from error
+        jobs = [job_id for job_id in store.jobs if job_id in problem]
+        raise Violation(
+            "store invariant",
+            f"{name} has inconsistent records after entry {store.applied_index}: {problem}",
+            job=jobs,
+            entry=0 if jobs else store.applied_index,
+        ) from error
 
 
 def check_successors(old: Tables, new: Tables) -> None:
@@ -213,7 +218,7 @@ def _jobs(store: Tables) -> Iterator[str]:
     for job in store.jobs.values():
         state = job.state
         if job.token and job.token not in store.leases:
-            yield f"{job.id} has token {job.token}, is {state}, and the lease is not there"
+            yield f"{job.id} is {state} with token {job.token}, but that token has no lease"
         entries = [1, *[record.log_index for record in job.states], store.applied_index]
         # A restored cluster begins a new log, so the order of indexes is checked only before a
         # restore.

@@ -28,7 +28,6 @@ from quorker_sim.members.membership import check_addresses
 from quorker_sim.members.replica_node import ReplicaNode
 from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.beliefs import Beliefs
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.job_checks import JobOracles, Order
 from quorker_sim.oracles.lease_times import fastest_ppm, pace_of
 from quorker_sim.oracles.memory import has_backlog, weigh_at_rest, weigh_client
@@ -37,7 +36,9 @@ from quorker_sim.runs.phases import Recovery
 from quorker_sim.runs.upgrades import Builds, UpgradableNode, has_upgrades, install_version, owed_raise
 from quorker_sim.world.clock import EPOCH_MS, NodeClock
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import listed, members_words
 from quorker_sim.world.randomness import Stream
+from quorker_sim.world.violation import About, Violation
 
 POLL_MS = 50
 JUDGED_NS: Final = 8_000 * MS  # for this long, the recovery phase checks that no job starts late
@@ -158,7 +159,11 @@ class JobsCluster(ClientCluster[ReplicaNode, SimClient]):
             store for each in disks.values() if (store := recovered(each, commit_index, term)) is not None
         ]
         if not stores:
-            raise Violation("acknowledged is not lost [D1]", f"no disk leads to index {commit_index}")
+            raise Violation(
+                "acknowledged is not lost [D1]",
+                f"no member can recover the committed entry {commit_index} from its disk after a power cut",
+                entry=commit_index,
+            )
         for store in stores:
             self.jobs.scan(store)
         self.jobs.finish()
@@ -210,7 +215,8 @@ class JobsRecovery:
         self._clients: dict[NodeId, SimClient] = {}
         self._read: set[NodeId] = set()
         self._contexts = 1 << 40
-        self._why = "there is no leader"
+        self._why = "a leader"
+        self._stuck = About()  # the jobs or locks that `_why` names
         self._since_wt = self._wall_ms()
         self._judged_until_ns = self._world.kernel.now + JUDGED_NS if cluster.judges_lateness else 0
         self._at_rest_ns = self._world.kernel.now + self._resend_ns()
@@ -235,11 +241,14 @@ class JobsRecovery:
         self._check_store(leader)
 
     def verdict(self) -> Violation:
+        problem = f"the cluster does not recover after all faults ended, and still waits for {self._why}"
+        if self._stuck:
+            return Violation("liveness", problem, **self._stuck)
         shown = ", ".join(
-            f"n{node.id} {node.raft.role.value if node.raft else 'down'} at {node.applied_index if node.raft else 0}"
+            f"n{node.id} is {f'{node.raft.role.value} at entry {node.applied_index}' if node.raft else 'down'}"
             for node in self._nodes.values()
         )
-        return Violation("liveness", f"no recovery after all faults ended: {self._why}; {shown}")
+        return Violation("liveness", f"{problem}; {shown}", who=[f"n{node}" for node in self._nodes])
 
     def _wall_ms(self) -> int:
         return max(node.clock.wall_ms(self._world.kernel.now) for node in self._nodes.values())
@@ -263,6 +272,7 @@ class JobsRecovery:
         if leader is None or leader.raft is None:
             return None
         members = self._cluster.settle_members(leader, self._nodes.values())
+        self._stuck = About()
         self._why = self._owed(leader, members)
         return None if self._why else leader
 
@@ -282,42 +292,44 @@ class JobsRecovery:
             self._contexts += 1
             node.read(self._contexts)
         if unread:
-            return f"reads through {[node.id for node in unread]}"
+            return f"reads through {members_words([node.id for node in unread])}"
         unserved = [node.id for node in members if not self._is_served(node)]
         if unserved:
-            return f"clients at {unserved}"
+            return f"answers to the clients of {members_words(unserved)}"
         recurring = self._recurring(leader)
         if recurring:
             return recurring
         unfinished = self._cluster.jobs.unfinished(leader.replica.store)
         if unfinished:
             self._open_queues(leader)
-            return f"jobs {unfinished[:5]}"
+            self._stuck = About(job=unfinished[:5])
+            return f"{listed(unfinished[:5])} to finish"
         locks = sorted(
             resource
             for session in leader.replica.store.sessions.values()
             for resource in (*session.locks.values(), *session.waits.values())
         )
         if locks:
-            return f"locks {locks[:5]}, which no client wants any more"
-        if fetching := [client.id for client in self._cluster.clients.values() if client.fetches]:
-            return f"fetches of the clients {fetching}"
+            self._stuck = About(lock=locks[:5])
+            return f"the release of the lock on {listed(locks[:5])}, which no client wants any more"
+        if fetching := [f"c{client.id}" for client in self._cluster.clients.values() if client.fetches]:
+            return f"the fetches of {listed(fetching)} to end"
         behind = [node.id for node in members if node.applied_index != self._world.oracles.commit_index]
         if behind or any(node.replica.loading for node in members):
-            return f"members {behind} are behind"
+            return f"{members_words(behind) if behind else 'a member'} to catch up"
         learners = [node.id for node in members if node.id in leader.awaiting_vote]
         if learners and not self._world.case.dead_in_calm:  # a dead voter may prevent the promotion
-            return f"votes of the learners {learners}"
+            return f"the promotion of {members_words(learners)} to voters"
         if not self._world.case.dead_in_calm and (owed := owed_raise(leader)):
             return owed
         silent = [node.id for node in members if node.raft is not None and node.raft.rejoining is not None]
         if silent:
-            return f"members {silent} still rejoin"
+            return f"{members_words(silent)} to rejoin"
         owing = [node.id for node in members if node.owes_an_answer]
         # Only cases with `compare_entries` wait for this, so that the digests of other runs stay
         # the same.
         if owing and self._cluster.jobs.compares_entries:
-            return f"answers to callers that wait at {owing}"
+            return f"answers to callers that wait at {members_words(owing)}"
         sessions = [client.session for client in self._clients.values()]
         is_at_rest = self._world.kernel.now >= self._at_rest_ns
         if not is_at_rest and has_backlog([node.replica for node in members], sessions):
@@ -336,12 +348,12 @@ class JobsRecovery:
         wall_ms = leader.clock.wall_ms(self._world.kernel.now)
         owed = self._cluster.jobs.schedules.owed(wall_ms, self._since_wt)
         if owed:
-            return f"recurring jobs {owed}"
+            return f"the recurring jobs {listed(owed)} to fire"
         client = next(iter(self._clients.values()))
         left = list(leader.replica.store.recurring)
         for name in left:
             client.submit(RemoveRecurring(name), POLL_MS)
-        return f"recurring jobs {left} to be removed" if left else ""
+        return f"the recurring jobs {listed(left)} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:
         """Resume all paused queues, workers and limits. This is repeated, because a late copy of an

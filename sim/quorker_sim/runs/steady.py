@@ -23,6 +23,7 @@ from quorker_sim.members.world import SimWorld
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.story import NEMESIS, EventKind
 from quorker_sim.world.kernel import MS
+from quorker_sim.world.phrases import counted, time_words
 from quorker_sim.world.randomness import Stream
 
 AWAY: Final = 4  # This and the next three constants are numbers of election timeouts.
@@ -78,7 +79,11 @@ class Steadiness:
         yield from self._kill()
 
     def verdict(self) -> Violation:
-        return Violation("liveness", f"the steady steps took more than {self.longest_ns} ns")
+        return Violation(
+            "liveness",
+            f"the cluster does not finish its leadership changes within {time_words(self.longest_ns)}",
+            term=self._leadership.term,
+        )
 
     # ------------------------------------------------------------------ one member is cut off
 
@@ -97,7 +102,9 @@ class Steadiness:
         leadership = self._current_leader()
         if leadership != self._leadership:
             raise Violation(
-                "stable leader [A2]", f"a single follower has replaced {self._leadership} by {leadership}"
+                "stable leader [A2]",
+                f"a single follower with a bad link has replaced {self._leadership} by {leadership}",
+                term=(self._leadership.term, leadership.term),
             )
         self._world.note("stable leader kept")
 
@@ -175,7 +182,8 @@ class Steadiness:
         if not self._is_succeeded():
             raise Violation(
                 oracle,
-                f"nobody succeeds {self._leadership} in time: the cluster has {self._current_leader()}",
+                f"no member takes over from {self._leadership} within {counted(timeouts, 'election timeout')}: the cluster has {self._current_leader()}",
+                term=self._leadership.term,
             )
         self._world.note(situation)
 

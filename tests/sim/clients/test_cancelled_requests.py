@@ -121,7 +121,7 @@ def test_oracle_rejects_a_job_kept_by_a_client_that_takes_no_jobs(monkeypatch: p
     monkeypatch.setattr(SimClient, "on_grant", on_grant)
     violation = run_case(CANCELLING).violation
     assert violation is not None
-    assert (violation.oracle, "jobs [" in violation.detail) == ("liveness", True)
+    assert (violation.oracle, " to finish" in violation.detail) == ("liveness", True)
 
 
 # ---------------------------------------------------------------------- strange commands

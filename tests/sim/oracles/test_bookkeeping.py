@@ -16,12 +16,12 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS, SECOND
 
 BUGS = {
-    "but its parts are": (AIMED, instead(transitions, "spec_size", always(0))),
-    "but the deadlines are": (AIMED, instead(JobStore, "next_due", always((0, None)))),
+    "but its parts have": (AIMED, instead(transitions, "spec_size", always(0))),
+    "but its next deadline": (AIMED, instead(JobStore, "next_due", always((0, None)))),
     "has acknowledged everything": (SHORT, instead(FollowerProgress, "start_pipeline", always(None))),
-    "the counted and the sent bytes": (SHORT, instead(replication, "payload_bytes", always(0))),
+    "miscounts the bytes in flight": (SHORT, instead(replication, "payload_bytes", always(0))),
     "still leads": (CHURN, instead(membership, "_may_lead", always(True))),
-    " keeps STATE.0, ": (FILES, instead(ForgetfulFileSystem, "close", always(None))),
+    "files open: STATE.0, ": (FILES, instead(ForgetfulFileSystem, "close", always(None))),
     "has removed": (
         FILES,
         around(SnapshotStore, "drop_older", lambda drop, store, kept: drop(store, kept[-1:] * 2)),

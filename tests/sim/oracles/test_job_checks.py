@@ -147,7 +147,7 @@ def test_stores_and_snapshots_that_differ_are_rejected(log):
 
 def test_oracle_rejects_a_store_whose_byte_count_does_not_match_its_jobs(log):
     log.store.jobs._bytes += 1
-    words = 'store invariant: n1 at index 0: a restore changes "size" from 1 to 0 (in jobs);'
+    words = 'store invariant: n1 has inconsistent records after entry 0: a restore changes "size" from 1 to 0 (in jobs);'
     with pytest.raises(Violation, match=f"^{re.escape(words)}"):
         log.jobs.check_invariants(1, log.store)
 

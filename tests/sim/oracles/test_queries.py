@@ -30,7 +30,7 @@ def test_oracle_rejects_a_query_result_that_does_not_match_the_store(monkeypatch
 
 def test_mismatch_in_a_query_result_is_reported_with_its_field():
     assert difference([{"id": 1, "more": 2}], (Having(id=1),)) == ""
-    assert difference([{"id": 1}], [Having(id=2)]) == "[0]['id'] is 1, must be 2"
+    assert difference([{"id": 1}], [Having(id=2)]) == "[0]['id'] is 1, but should be 2"
     assert difference({}, Having(id=None))
     assert difference([1, 2], [1])
 

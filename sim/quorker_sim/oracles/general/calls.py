@@ -107,7 +107,9 @@ class Calls:
             )
             if state == "" or state in ENDED:
                 raise Violation(
-                    ACCOUNTED, f"{job_id} is {state or 'gone'}, but no entry has reported its end"
+                    ACCOUNTED,
+                    f"job {job_id} is {state or 'gone'}, but no entry has reported its end",
+                    job=job_id,
                 )
 
     def has_deferred(self) -> bool:
@@ -202,7 +204,9 @@ class Calls:
         elif job is not None and job_id not in self.foreign:
             if not spec.unique_key or spec.unique_key != job.spec.unique_key:
                 raise Violation(
-                    ACCOUNTED, f"{job_id}, which is {record_words(job.spec)}, stands for {record_words(spec)}"
+                    ACCOUNTED,
+                    f"the store answers an enqueue with the existing job {job_id}, but the two share no unique key",
+                    job=job_id,
                 )
             if rules.debounce:
                 self._on_merged(job, spec, job_id)
@@ -249,14 +253,21 @@ class Calls:
         if job is None or grant.job_id in self.foreign:
             return
         if job.args not in (None, grant.args):
-            raise Violation(ACCOUNTED, f"{grant.job_id} runs with {grant.args!r} instead of {job.args!r}")
+            raise Violation(
+                ACCOUNTED,
+                f"job {grant.job_id} runs with the arguments {record_words(grant.args)}, "
+                f"but its caller gave {record_words(job.args)}",
+                job=grant.job_id,
+            )
         spec = job.spec
         asked = spec.task, spec.timeout_ms, spec.batch_id, (spec.start or _NO_RULES).tenant, spec.headers
         given = grant.task, grant.timeout_ms, grant.batch_id, grant.tenant, grant.headers[: len(spec.headers)]
         if given != asked:
             raise Violation(
                 ACCOUNTED,
-                f"{grant.job_id} is granted with {record_words(given)} instead of {record_words(asked)}",
+                f"job {grant.job_id} is granted with the task, timeout, batch, tenant and headers {record_words(given)}, "
+                f"but its caller gave {record_words(asked)}",
+                job=grant.job_id,
             )
         job.is_owed = False
         self._started.append(grant.job_id)
@@ -267,7 +278,11 @@ class Calls:
             return
         is_excused = state == QUARANTINED or (job.may_be_deleted and state in (DELETED, None))
         if job.is_owed and state in ENDED and not is_excused:
-            raise Violation(ACCOUNTED, f"{job_id} is {state}, and has not run with {job.args!r}")
+            raise Violation(
+                ACCOUNTED,
+                f"job {job_id} is {state}, but has never run with its acknowledged arguments {record_words(job.args)}",
+                job=job_id,
+            )
         job.is_owed, job.ended_index = False, self._store.applied_index
         holds_line = state in FAILURES and (job.spec.start or _NO_RULES).ordered == "hold"
         if not holds_line or self._store.outcome.finished.count(job_id) > 1:
@@ -277,8 +292,8 @@ class Calls:
         key = (self.jobs[job_id].spec.start or _NO_RULES).key
         line = self._lines.get(key, {})
         if job_id in line and (first := next(iter(line))) != job_id:
-            call, earlier = self.jobs[job_id].args, self.jobs[first].args
             raise Violation(
                 IN_ORDER,
-                f"{job_id} starts with {record_words(call)} before {first} with {record_words(earlier)}, of {record_words(key)}",
+                f"job {job_id} starts, but should wait for job {first}, which is ahead of it under the ordered key {key}",
+                job=(job_id, first),
             )

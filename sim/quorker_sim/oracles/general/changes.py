@@ -14,6 +14,7 @@ from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.copies import first_difference
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 
 WATCHED_EVERY: Final = 3  # Refusals are checked for one of this many commands, because snapshots are slow.
@@ -48,6 +49,9 @@ class WatchedStore(MeteredStore):
         reply = super().perform(seq, wire)
         if before and reply[0] and (change := first_difference(self.snapshot().rows(), before.rows())):
             self._wrong = Violation(
-                "honest refusal [C3]", f"{record_words(wire)} gets {record_words(reply)}, and leaves {change}"
+                "honest refusal [C3]",
+                f"the store refuses the command {record_words(wire)} ({reply[1]}), but changes its records: it has {change}",
+                blames=LOG,
+                entry=self.applied_index,
             )
         return reply

@@ -45,6 +45,7 @@ from quorker_core.packing import Decoded
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 
 # ---------------------------------------------------------------------- loaded from a snapshot
@@ -75,7 +76,7 @@ class Reloaded:
         self._snapshot = running.snapshot()
         self.chunks = [*self._snapshot.chunks()]
         self.store = JobStore.restore(self.chunks)
-        self._name = f"a store that was loaded at {running.applied_index}"
+        self._name = f"a store that was loaded from a snapshot of entry {running.applied_index}"
         require_invariants("the store", running, self.store)
         copy_miscounts(running, self.store)
         if not keeps_history:
@@ -86,14 +87,26 @@ class Reloaded:
         outcome = self.store.apply(index, data)
         for part in _PARTS:
             if difference := first_difference(getattr(outcome, part), getattr(expected, part)):
-                raise Violation(CONTINUES, f"at {index}, {self._name} has the {part} {difference}")
+                raise Violation(
+                    CONTINUES,
+                    f"{self._name} applies entry {index} differently: its `{part}` are {difference}",
+                    entry=index,
+                )
 
     def compare(self, running: JobStore) -> None:
         if [*self._snapshot.chunks()] != self.chunks:
-            raise Violation(CONTINUES, f"later entries have changed the snapshot of {self._name}")
+            raise Violation(
+                CONTINUES,
+                f"later entries have changed the snapshot of {self._name}",
+                entry=running.applied_index,
+            )
         if self.store.digest() != running.digest():
             difference = first_difference(self.store.snapshot().rows(), running.snapshot().rows())
-            raise Violation(CONTINUES, f"at {running.applied_index}, {self._name} has the row {difference}")
+            raise Violation(
+                CONTINUES,
+                f"{self._name} differs after entry {running.applied_index}: it has the row {difference}",
+                entry=running.applied_index,
+            )
 
 
 # ---------------------------------------------------------------------- with jobs on disk
@@ -197,7 +210,11 @@ class OnDisk:
         if any(record.replaces for record in outcome.records):
             self._note("job recalled from the history")
         if difference := first_difference(self._told(outcome), self._told(expected)):
-            raise Violation(SAME_ANSWERS, f"at {index}, a store with jobs on disk tells {difference}")
+            raise Violation(
+                SAME_ANSWERS,
+                f"a store whose ended jobs are on disk answers entry {index} with {difference}",
+                entry=index,
+            )
         self._move_all()
         return True
 
@@ -211,12 +228,16 @@ class OnDisk:
             return
         for reader, job_id in _still_read(self._store):
             if job_id in records:
-                raise Violation(SAME_ANSWERS, f"{job_id} moves to the history, but {reader} may read it")
+                raise Violation(
+                    SAME_ANSWERS, f"job {job_id} moves to the history, but {reader} may read it", job=job_id
+                )
         loaded = JobStore(level=self._running.level)
         for job_id, record in records.items():
             load_record(loaded, record.data)
             if difference := first_difference(_readable(loaded, job_id), _readable(self._running, job_id)):
-                raise Violation(SAME_ANSWERS, f"the record of {job_id} has {difference}")
+                raise Violation(
+                    SAME_ANSWERS, f"the history's record of job {job_id} has {difference}", job=job_id
+                )
 
     def _told(self, outcome: ApplyResult) -> list[object]:
         """Return what clients learn from a log entry. For a worker's report that comes too late,
@@ -274,7 +295,7 @@ def check_drains(running: JobStore) -> None:
         after_ms = min(waits) + LATE_MS
         _apply(store, after_ms, store.due(store.lt + after_ms, store.wt + after_ms))
     else:
-        raise Violation(DRAINED, f"maintenance is still due after {ENTRIES_MAX} entries")
+        raise Violation(DRAINED, f"maintenance is still due after {ENTRIES_MAX} entries", blames=LOG)
     _apply(store, 0, [c.encode(c.Maintain(0))])  # This maintenance command drops the unused queues.
     require_invariants("the drained store", store)
     for table in store.all_tables:
@@ -282,7 +303,10 @@ def check_drains(running: JobStore) -> None:
         if (rows or table.size()) and table is not store.collections and table is not store.history:
             raise Violation(
                 DRAINED,
-                f"{type(table).__name__} counts {table.size()} bytes, and has {record_words(rows[:3])}",
+                f"the store should be empty after everything has expired, "
+                f"but its table `{type(table).__name__}` counts {table.size()} bytes and has {record_words(rows[:3])}",
+                blames=LOG,
+                entry=running.applied_index,
             )
 
 
@@ -308,4 +332,8 @@ def _apply(store: JobStore, after_ms: int, commands: Sequence[c.Wire]) -> None:
     group = encode_group(0, 0, [(0, wire) for wire in commands])
     entry = encode_entry(store.lt + after_ms, store.wt + after_ms, [group])
     if faults := store.apply(store.applied_index + 1, entry).faults:
-        raise Violation("entries make sense", f"while the store is drained: {record_words(faults)}")
+        raise Violation(
+            "entries make sense",
+            f"the store cannot apply the commands that empty it: {record_words(faults)}",
+            blames=LOG,
+        )

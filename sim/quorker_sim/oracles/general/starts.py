@@ -22,7 +22,7 @@ from quorker_core.jobs.records.lifecycle import ENDED, ENQUEUED, PROCESSING
 from quorker_core.jobs.store import JobStore
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.calls import Accepted, enqueued_by
-from quorker_sim.stories.words import record_words
+from quorker_sim.world.phrases import time_words
 
 LIMITED: Final = "within its limit [J21]"
 PACED: Final = "within its rate [J22]"
@@ -110,7 +110,9 @@ class Starts:
             waiting = [job.id for job in own if not job.deliveries and job.state not in ENDED]
             if 0 < quota < len(waiting):
                 raise Violation(
-                    AT_ONCE, f"tenant {tenant} has the waiting jobs {waiting}, and a quota of {quota}"
+                    AT_ONCE,
+                    f"the store accepts {len(waiting)} waiting jobs of the tenant {tenant}, but its quota is {quota}",
+                    job=waiting,
                 )
 
     def _rules(self, job: Job) -> c.StartOptions:
@@ -143,13 +145,16 @@ class Starts:
         if grant.is_prefetched and (job := self._store.jobs.get(grant.job_id)):
             is_early = job.spec.start or job.spec.unique_ms == UNTIL_START or job.lost or grant.steps
             if is_early:
+                why = "lost a worker" if job.lost else "steps" if grant.steps else "rules for its start"
                 raise Violation(
-                    LIMITED, f"{job.id} is prefetched, but it is {record_words(job.spec)} and lost {job.lost}"
+                    LIMITED,
+                    f"job {job.id} is prefetched, but must wait for a free slot, because it has {why}",
+                    job=job.id,
                 )
 
     def _check_limits(self, job: Job) -> None:
         if job.id not in self._foreign and (obstacle := self._obstacle(job, job.token)):
-            raise Violation(LIMITED, f"{job.id} starts despite {obstacle}")
+            raise Violation(LIMITED, f"job {job.id} starts despite {obstacle}", job=job.id)
 
     def _may_have_woken(self, job: Job) -> bool:
         """Return whether a job that starts was woken since its previous grant. The storage API may
@@ -171,7 +176,10 @@ class Starts:
             spent_us = max(now_us, spent_us if known == pace else 0)
             if (early_us := spent_us - (rules.burst - 1) * rules.interval_us - now_us) > 0:
                 raise Violation(
-                    PACED, f"{job.id} starts {early_us} µs earlier than its rate {record_words(pace)} allows"
+                    PACED,
+                    f"job {job.id} starts {time_words(early_us * 1000)} earlier than its rate of {rules.rate} per {rules.rate_ms} ms with a burst of {rules.burst} allows",
+                    job=job.id,
+                    key=rules.key,
                 )
             self._paces[rules.key] = pace, spent_us + rules.interval_us
 
@@ -246,7 +254,11 @@ class Starts:
         queue = self._store.queues.get(job.spec.queue)
         is_left_for_later = not self._store.takes_left and job.spec.queue in self._store.queues.to_dispatch
         if queue and queue.ready and not is_left_for_later:
-            raise Violation(BUSY, f"{job.id} waits in {queue.name}, where a worker has a free slot")
+            raise Violation(
+                BUSY,
+                f"job {job.id} waits in the queue {queue.name}, although a worker has a free slot for it",
+                job=job.id,
+            )
 
     def _rivals(self, job: Job, started: list[Job]) -> list[Job]:
         """Return the jobs that have started ahead of a free job, and check their priorities."""
@@ -255,7 +267,11 @@ class Starts:
         ]
         for rival in rivals:
             if rival.spec.priority < job.spec.priority:
-                raise Violation(TURNS, f"{rival.id} starts before {job.id}, which has a higher priority")
+                raise Violation(
+                    TURNS,
+                    f"job {rival.id} starts before job {job.id}, which has a higher priority",
+                    job=(rival.id, job.id),
+                )
         return rivals
 
     def _count_passing(self, job: Job, rivals: list[Job], passed: Counter[str]) -> None:
@@ -265,7 +281,11 @@ class Starts:
             tenant = (rival.spec.start or _NO_RULES).tenant
             passed[tenant] += rival.spec.priority == job.spec.priority
             if (count := passed[tenant]) > self._weight(tenant) // self._weight(own) + 1:
-                raise Violation(TURNS, f"{count} jobs of tenant {tenant!r} pass {job.id} of {own!r}")
+                raise Violation(
+                    TURNS,
+                    f"{count} jobs of tenant {tenant!r} start before job {job.id} of tenant {own!r}, which is more than their weights allow",
+                    job=(rival.id, job.id),
+                )
         if passed:
             self._passed[job.id] = passed
 

@@ -62,7 +62,7 @@ class JobLedger:
 
     def require(self, holds: object, oracle: str, problem: str) -> None:
         if not holds:
-            raise Violation(oracle, f"{self.job_id} {problem}")
+            raise Violation(oracle, f"job {self.job_id} {problem}", job=self.job_id)
 
 
 class StepRecords:
@@ -110,7 +110,11 @@ class StepRecords:
         match command:
             case c.WriteStep(job_id, token, record, enclosed):
                 ledger = self._ledger(job_id)
-                ledger.require(token in self._tokens, RECORDED, f"gets {record.place} from stale {token}")
+                ledger.require(
+                    token in self._tokens,
+                    RECORDED,
+                    f"records step {record.place} with the stale token {token}",
+                )
                 if record.kind == "receive" and record.place not in ledger.records:
                     ledger.awaited += record.signals
                 if enclosed is not None and record.place not in ledger.records:
@@ -256,9 +260,11 @@ class StepRecords:
             # A step can become due and fail its next try within one entry.
             is_next_try = old.kind == "step" and new.tries > old.tries and self._is_due(old)
             is_kept = old.due_wt == new.due_wt
-            ledger.require(not is_same_wait or is_next_try or is_kept, WOKEN, f"restarts {new.place}")
+            ledger.require(
+                not is_same_wait or is_next_try or is_kept, WOKEN, f"restarts the wait of step {new.place}"
+            )
         if new.state == "timed_out" or (new.kind, new.state) == ("sleep", "done"):
-            ledger.require(self._is_due(new), WOKEN, f"ends {new.place} early")
+            ledger.require(self._is_due(new), WOKEN, f"ends the wait of step {new.place} early")
         if (new.kind, new.state) == ("receive", "done"):
             ledger.received.append((new.signals[0], new.value))
             self._note("signal received")
@@ -278,7 +284,7 @@ class StepRecords:
             is_ready = self.store.jobs.state_of(name) in (None, *_FINISHED) or self._was_moved(name)
         else:
             is_ready = any(each == name for each, _ in ledger.sent)
-        ledger.require(is_ready, WOKEN, f"is told at {record.place} that {name} is ready")
+        ledger.require(is_ready, WOKEN, f"is told at step {record.place} that {name} is ready")
 
     def _check_awaited(self, ledger: JobLedger, record: StepRecord, job_ids: tuple[str, ...]) -> None:
         """Check that a wait for jobs ended only after all of them had finished. For a single job,
@@ -301,7 +307,7 @@ class StepRecords:
             ledger.require(
                 is_true,
                 WOKEN,
-                f"is told at {record.place} that {job_ids[0]} is {record_words(told)}, not {states[0]}",
+                f"is told at step {record.place} that {job_ids[0]} is {record_words(told)}, not {states[0]}",
             )
 
     def _check_signals(self, ledger: JobLedger) -> None:
@@ -326,7 +332,9 @@ class StepRecords:
             names = {signal[0] for signal in ledger.sent if signal not in ledger.received}
             for record in map(ledger.records.__getitem__, ledger.parked_at):
                 is_open = record.state == "waiting" and names.isdisjoint(record.signals)
-                ledger.require(is_open, WOKEN, f"still waits, although {record.place} is over")
+                ledger.require(
+                    is_open, WOKEN, f"still waits, although the wait of step {record.place} is over"
+                )
         ledger.require(
             not ledger.is_cancelled or job.state != "Succeeded", CANCELLED, "succeeds after a cancel"
         )
@@ -357,7 +365,9 @@ class StepRecords:
             progress = self.store.steps.of(child.id).progress
             is_spared = progress.committed or child.spec.parent_id == job_id or self._was_moved(child.id)
             is_ending = child.state in _FINISHED or progress.closing
-            self._ledger(job_id).require(is_ending or is_spared, UNDONE, f"is deleted, but leaves {child.id}")
+            self._ledger(job_id).require(
+                is_ending or is_spared, UNDONE, f"is deleted, but leaves its child {child.id}"
+            )
             self._ledger(child.id).was_deleted = True  # A restore of the parent brings it back.
 
     def _was_moved(self, job_id: str) -> bool:

@@ -11,7 +11,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from typing import Final
+from typing import Final, Unpack
 
 from quorker_core.jobs.commands.batch import decode_entry, decode_group
 from quorker_core.jobs.commands.catalogue import EnqueueJobs
@@ -35,8 +35,7 @@ from quorker_core.raft.messages import NOBODY, NORMAL, NodeId
 from quorker_core.wire.records import session_of
 from quorker_core.wire.requests import ProposeRefused
 from quorker_sim.network.connection import SimConnection
-from quorker_sim.oracles.checks import Violation
-from quorker_sim.stories.words import record_words
+from quorker_sim.world.violation import About, Violation
 
 ANSWERS: Final = "members answer at once"
 NOTABLE: Final = frozenset({Persist, Forward, Refused, LeaderChanged})
@@ -61,8 +60,10 @@ class WatchedMember(Member[SimConnection]):
         self._owed: list[tuple[SimConnection, type]] = []  # messages that the next drain must send
         self._checked_ms = 0
 
-    def _broken(self, what: str) -> Violation:
-        return Violation(ANSWERS, f"n{self.replica.node_id} at {self.replica.now_ms} ms {what}")
+    def _broken(self, what: str, **about: Unpack[About]) -> Violation:
+        return Violation(
+            ANSWERS, f"n{self.replica.node_id} {what}", **(about or About(who=f"n{self.replica.node_id}"))
+        )
 
     # ------------------------------------------------------------------ inputs
 
@@ -127,7 +128,7 @@ class WatchedMember(Member[SimConnection]):
         told = [(each.client, type(each.message)) for each in effects if isinstance(each, SendToClient)]
         for client, kind in self._owed:
             if client.up and (client, kind) not in told:
-                raise self._broken(f"does not send {kind.__name__} to c{client.client.id}")
+                raise self._broken(f"does not send the notice `{kind.__name__}` to c{client.client.id}")
         self._owed.clear()
 
     def _free_rounds(self) -> int:
@@ -146,7 +147,7 @@ class WatchedMember(Member[SimConnection]):
         if replica.raft.is_silent:
             return
         if self._held and not (replica.is_leader and self._free_rounds() == 0):
-            raise self._broken(f"neither forwards, refuses nor appends {len(self._held)} groups")
+            raise self._broken(f"neither forwards, refuses nor appends {len(self._held)} groups of commands")
         if replica.now_ms - self._checked_ms < CHECK_EVERY_MS:
             return
         self._checked_ms, sleep_ms = replica.now_ms, deadline_ms - replica.now_ms
@@ -158,9 +159,13 @@ class WatchedMember(Member[SimConnection]):
 
     def _check_wait(self, wait: Wait) -> None:
         if wait.job_id and self.replica.store.jobs.state_of(wait.job_id) in ENDED:
-            raise self._broken(f"keeps a caller waiting for {wait.job_id}, which has ended")
+            raise self._broken(
+                f"keeps a caller waiting for job {wait.job_id}, which has ended", job=wait.job_id
+            )
         if not (wait.job_id or wait.is_linearizable) and wait.index <= self.replica.store_index:
-            raise self._broken(f"keeps a caller waiting for index {wait.index}, which is applied")
+            raise self._broken(
+                f"keeps a caller waiting for entry {wait.index}, which is applied", entry=wait.index
+            )
 
     def _check_maintenance(self, sleep_ms: int) -> None:
         replica, now = self.replica, self.replica.now_ms
@@ -174,9 +179,7 @@ class WatchedMember(Member[SimConnection]):
                 due is not None and due < clock + sleep_ms
                 for due, clock in zip(deadlines, clocks, strict=True)
             ):
-                raise self._broken(
-                    f"sleeps for {sleep_ms} ms at {record_words(clocks)}, with maintenance due at {record_words(deadlines)}"
-                )
+                raise self._broken(f"sleeps for {sleep_ms} ms, although maintenance is due earlier")
 
     def _check_snapshot(self) -> None:
         replica, failed_ms = self.replica, self.snapshot_failed_ms

@@ -33,7 +33,7 @@ from quorker_core.raft.log import ENTRY_OVERHEAD_BYTES
 from quorker_core.raft.messages import CONFIG_KINDS, NOBODY, NORMAL, ConfState, EntryKind, Message, NodeId
 from quorker_core.raft.roles import Candidate, Follower, Leader, PreCandidate
 from quorker_sim.oracles.checks import Violation, has_quorum
-from quorker_sim.stories.words import record_words
+from quorker_sim.stories.words import change_words, conf_words, record_words
 
 M = TypeVar("M")
 
@@ -42,7 +42,7 @@ class Watched(Raft):
     """Adds read-only helpers for the checks to a Raft member, without changing its behavior."""
 
     def __str__(self) -> str:
-        return f"n{self.node_id} in term {self.term} at {self.now} ms"
+        return f"n{self.node_id}, in term {self.term},"
 
     def said(self, kind: type[M], to: NodeId) -> list[M]:
         """Return the messages of one kind for a peer since the last drain."""
@@ -73,7 +73,7 @@ class WatchedElections(Watched):
 
     def _require(self, holds: object, otherwise: str) -> None:
         if not holds and not self.is_silent:
-            raise Violation(ELECTIONS, f"{self} {otherwise}")
+            raise Violation(ELECTIONS, f"{self} {otherwise}", term=self.term)
 
     @property
     def _is_fit(self) -> bool:
@@ -102,7 +102,10 @@ class WatchedElections(Watched):
         super().tick(now)
         if self.acting_as is not before:
             self._quiet_since = now
-            self._require(self._is_fit and quiet_ms >= timeout, f"campaigns after {quiet_ms} ms of silence")
+            self._require(
+                self._is_fit and quiet_ms >= timeout,
+                f"campaigns after {quiet_ms} ms of silence, before its election timeout or while it cannot lead",
+            )
             asks_first = self.config.pre_vote and not self.is_quorum({self.node_id})
             self._require(isinstance(self.acting_as, PreCandidate) == asks_first, "ignores `pre_vote`")
         self._check_deadline(now + 2 * timeout if self._is_fit else None)
@@ -118,9 +121,14 @@ class WatchedElections(Watched):
             return
         if target != NOBODY:
             is_over = self._transfer_at <= since
-            self._require(is_over == (leader.transfer_to == NOBODY), "does not give a transfer one timeout")
+            self._require(
+                is_over == (leader.transfer_to == NOBODY),
+                "does not end a leadership transfer after exactly one timeout",
+            )
         is_due = now - self._beat_at >= config.heartbeat_interval
-        self._require(len(self.effects) - effects == is_due * len(self.peers), "sends heartbeats off time")
+        self._require(
+            len(self.effects) - effects == is_due * len(self.peers), "sends heartbeats too early or too late"
+        )
         if is_due:
             self._beat_at = now
         latest = self._beat_at + config.heartbeat_interval
@@ -160,9 +168,13 @@ class WatchedElections(Watched):
         the current term."""
         config = self.config
         if isinstance(message, m.AppendEntries | m.Heartbeat) and (config.pre_vote or config.check_quorum):
-            self._require(self.said(m.AppendResponse, message.sender), "does not tell a deposed leader")
+            self._require(
+                self.said(m.AppendResponse, message.sender), "does not tell a deposed leader the new term"
+            )
         elif isinstance(message, m.RequestVote) and message.pre_vote == config.pre_vote:
-            self._require(self.said(m.VoteResponse, message.sender), "does not tell a stale candidate")
+            self._require(
+                self.said(m.VoteResponse, message.sender), "does not tell a stale candidate the new term"
+            )
 
     def _step_request(self, request: m.RequestVote) -> None:
         config, candidate, is_later = self.config, request.sender, request.term > self.term
@@ -178,9 +190,14 @@ class WatchedElections(Watched):
             return
         answers = self.said(m.VoteResponse, candidate)
         wanted = [] if is_loyal else [is_free and is_current and not self.rejoining]
-        self._require([each.granted for each in answers] == wanted, f"answers n{candidate} wrongly")
+        self._require(
+            [each.granted for each in answers] == wanted, f"answers the vote request of n{candidate} wrongly"
+        )
         if wanted == [False]:
-            self._require(answers[0].commit_index == self.commit_index, "rejects without its commit index")
+            self._require(
+                answers[0].commit_index == self.commit_index,
+                "refuses a vote without sending its commit index",
+            )
         elif wanted and not request.pre_vote:
             self._quiet_since = self.now
 
@@ -192,7 +209,10 @@ class WatchedElections(Watched):
         if isinstance(before, Candidate | PreCandidate) and self.term == term:
             can_win = self.is_quorum([each for each in self.progress if before.votes.get(each, True)])
             if isinstance(self.acting_as, Follower):
-                self._require(not can_win or self.has_change_to(self.commit_index), "gives up too early")
+                self._require(
+                    not can_win or self.has_change_to(self.commit_index),
+                    "gives up an election that it can still win",
+                )
             else:
                 self._require(can_win, "continues a lost campaign")
 
@@ -218,7 +238,10 @@ class WatchedElections(Watched):
 
     def _check_transfer(self, to: NodeId, previous: NodeId) -> None:
         if self.leader != self.node_id:
-            self._require(not self.leader or self.said(m.ForwardTransfer, self.leader), "drops a transfer")
+            self._require(
+                not self.leader or self.said(m.ForwardTransfer, self.leader),
+                "does not forward a leadership transfer",
+            )
         elif to == self.node_id:
             self._require(self._target == NOBODY, "does not cancel its transfer")
         elif to not in self.configuration.voters or self.progress[to].rejoin:
@@ -245,7 +268,7 @@ class WatchedReplication(Watched):
         self._idle: dict[NodeId, int] = {}
 
     def _wrong(self, peer: NodeId, what: str) -> Violation:
-        return Violation(REPLICATION, f"{self} {what} n{peer}")
+        return Violation(REPLICATION, f"{self} {what} n{peer}", entry=self.last_index, who=f"n{peer}")
 
     def _match_of(self, peer: NodeId) -> int:
         is_follower = self.leader == self.node_id and peer in self.progress
@@ -265,7 +288,7 @@ class WatchedReplication(Watched):
     def _check_commit(self, peer: NodeId, index: int) -> None:
         having = [node for node, its in self.progress.items() if its.match_index >= index and not its.rejoin]
         if index > self.commit_index and self.log.term_at(index) == self.term and self.is_quorum(having):
-            raise self._wrong(peer, f"does not commit {index} after the answer of")
+            raise self._wrong(peer, f"does not commit entry {index} after the answer of")
 
     def peer_unreachable(self, peer: NodeId) -> None:
         self._idle.pop(peer, None)
@@ -326,7 +349,9 @@ class WatchedRequests(Watched):
                 (entry,) = self.log.entries(index, index + 1)
                 if entry.kind is NORMAL or decode_change(entry.data, entry.kind) != change:
                     raise Violation(
-                        REQUESTS, f"{self} appends {record_words(entry)} for {record_words(change)}"
+                        REQUESTS,
+                        f"{self} appends entry {index}, which does not hold the request to {change_words(change)}",
+                        entry=index,
                     )
             case outcome:
                 self._check_outcome(outcome, obstacles)
@@ -350,7 +375,9 @@ class WatchedRequests(Watched):
             case _:
                 raise Violation(
                     REQUESTS,
-                    f"{self} answers a proposal with {record_words(outcome)}; obstacles: {record_words(obstacles)}",
+                    f"{self} answers a proposal with {record_words(outcome or None)}, "
+                    f"but should {f'refuse it ({record_words(obstacles)})' if obstacles else 'accept or forward it'}",
+                    term=self.term,
                 )
 
     def applied(self, index: int) -> None:
@@ -363,10 +390,11 @@ class WatchedRequests(Watched):
         if members is not self.conf_state and members != self.conf_state:
             raise Violation(
                 REQUESTS,
-                f"{self} has {record_words(self.conf_state)} at {index}, but {record_words(members)} was requested",
+                f"{self} has {conf_words(self.conf_state)} after entry {index}, but the request was for {conf_words(members)}",
+                entry=index,
             )
         if self.log.last_index != last_index and not members.auto_leave:
-            raise Violation(REQUESTS, f"{self} appends an entry that nobody requested")
+            raise Violation(REQUESTS, f"{self} appends an entry that nobody requested", entry=self.last_index)
 
 
 def _is_leaving(change: ConfigChange) -> bool:

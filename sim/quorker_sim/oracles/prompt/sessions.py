@@ -25,7 +25,8 @@ from quorker_core.packing import Decoded
 from quorker_core.raft.messages import NOBODY, NodeId
 from quorker_core.session import DISK_FULL, NO_LEADER, ClientSession, SessionConfig, SessionState
 from quorker_core.session_terms import Resolve
-from quorker_sim.oracles.checks import Violation
+from quorker_sim.world.phrases import counted, listed
+from quorker_sim.world.violation import Violation, call_of
 
 RETRIES: Final = "clients retry on time"
 OPEN: Final = SessionState.OPEN
@@ -58,8 +59,16 @@ class WatchedSession(ClientSession):
         # command other than `KeepAlive` was submitted.
         self._confirmed_ms = self._called_ms = 0
 
-    def _broken(self, what: str) -> Violation:
-        return Violation(RETRIES, f"{self.config.name} at {self.now_ms} ms {what}")
+    def _broken(self, what: str, *seqs: int) -> Violation:
+        """Return a violation about the commands `seqs`, whose names replace "{}" in `what`."""
+        calls = [call_of(self.session_id, seq) for seq in seqs]
+        return Violation(
+            RETRIES,
+            f"{self.config.name} {what.format(listed(calls))}",
+            call=calls,
+            session=self.session_id,
+            who=self.config.name,
+        )
 
     # ------------------------------------------------------------------ reasons to send
 
@@ -127,7 +136,9 @@ class WatchedSession(ClientSession):
         if group is not None:
             self._check_group(decode_group(group))
         elif self._due and any(map(self._may_send, self._due)):
-            raise self._broken(f"holds back the commands {sorted(filter(self._may_send, self._due))}")
+            raise self._broken(
+                "holds back {}, which it should send", *sorted(filter(self._may_send, self._due))
+            )
         elif self.state is OPENING and self._may_open:
             raise self._broken("holds back its request for a session")
         return group
@@ -145,14 +156,16 @@ class WatchedSession(ClientSession):
             for seq in seqs:
                 self._on_copy(seq)
             if group.acked_below != next(iter(self._requests)):
-                raise self._broken(f"acknowledges the replies below {group.acked_below}")
+                raise self._broken(
+                    f"wrongly acknowledges the replies to its calls below number {group.acked_below}"
+                )
         is_paused = self.now_ms < self._pause_ends_ms
         if len(seqs) > (session.OVERTAKING_MAX if is_paused else session.GROUP_COMMANDS_MAX):
             raise self._broken(f"sends {len(seqs)} commands in one group")
 
     def _on_copy(self, seq: int) -> None:
         if seq not in self._due or not self._may_send(seq):
-            raise self._broken(f"sends command {seq} without a reason")
+            raise self._broken("sends {}, although no send or retry is due", seq)
         self._due.remove(seq)
         request = self._requests[seq]
         request.sent_ms += (self.now_ms,)
@@ -171,7 +184,7 @@ class WatchedSession(ClientSession):
         if request is None or self.state is SessionState.LOST:
             return
         if seq in self._requests:
-            raise self._broken(f"does not pass on the reply to command {seq}")
+            raise self._broken("does not pass on the reply to {}", seq)
         self._confirmed_ms = max((self._confirmed_ms, *request.sent_ms[:1]))
         if request.op == KeepAlive.OP:
             is_unused = reply[1] is False and not self._requests
@@ -188,10 +201,13 @@ class WatchedSession(ClientSession):
         request = self._requests.pop(seq)
         self._due.discard(seq)
         if self._is_ticking and self.now_ms < request.deadline_ms:
-            raise self._broken(f"gives up command {seq} before its deadline")
+            raise self._broken("gives up {} before its deadline", seq)
         if (self._is_ticking or type(error) is Unknown) and (type(error) is Unknown) != bool(request.copies):
             outcome = "success" if error is None else type(error).__name__
-            raise self._broken(f"reports {outcome} for command {seq}, with {request.copies} copies in flight")
+            raise self._broken(
+                f"reports `{outcome}` for {{}}, although {counted(request.copies, 'unanswered send')} of it may take effect",
+                seq,
+            )
 
     # ------------------------------------------------------------------ time
 
@@ -207,7 +223,7 @@ class WatchedSession(ClientSession):
         super().tick(now_ms)
         self._is_ticking = False
         if late := [seq for seq, each in self._requests.items() if each.deadline_ms <= now_ms]:
-            raise self._broken(f"lets the commands {late} wait beyond their deadlines")
+            raise self._broken("lets {} wait beyond the deadline", *late)
         oldest, overdue_ms = next(iter(self._requests.values()), None), now_ms - self.config.retransmit_ms
         if self.state is OPENING:
             self._must_open = self._must_open or self._openings_ms[-1] <= overdue_ms
@@ -237,4 +253,6 @@ class WatchedSession(ClientSession):
         elif self.state is OPEN:
             latest = self._confirmed_ms + (self.config.ttl_ms + 2) // 3
         if self.next_deadline() > latest or (self._due and not self.has_unsent):
-            raise self._broken(f"sleeps until {self.next_deadline()}, although work is due earlier")
+            raise self._broken(
+                f"sleeps for {self.next_deadline() - self.now_ms} ms, although work is due earlier"
+            )

@@ -27,7 +27,7 @@ def wrong_reply(
 ) -> tuple[str, str, str, About]:
     """Return words for a call, its actual reply and its expected reply, and their subjects."""
     try:
-        command = c.decode(wire)
+        command: c.Command | None = c.decode(wire)
     except BadCommand:
         command = None
     job, lock, token = (getattr(command, name, "") for name in ("job_id", "resource", "token"))
@@ -78,7 +78,7 @@ def reply_meaning(command: object, reply: Decoded) -> str:
             return "a grant of the lock" if value[0] == "granted" else "a place among the waiters"
         case c.Unlock() | c.ReleaseLock():
             return "a release of the lock" if value else "a refusal (the caller does not hold the lock)"
-        case c.KeepAlive() if value is not None:
+        case c.KeepAlive() if reply[1] is not None:
             return f"the news that the session is {'in use' if value else 'idle'}"
         case c.CompleteJobs(base=base):
             return f"a refusal of {tokens_words([base + each for each in value])}" if value else "a success"

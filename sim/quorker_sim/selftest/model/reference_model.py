@@ -333,7 +333,7 @@ class ReferenceModel(ModelCommands):
             found, right = tokens_words([kept.token]), tokens_words([job.token])
             raise self.wrong(f"has {found} for job {job_id}", f"have {right}", job=job_id)
         if kept.due_wt != job.due_wt:
-            found, right = (deadline_words(each.due_wt, self.state.wt) for each in (kept, job))
+            found, right = (deadline_words(each, self.state.wt) for each in (kept.due_wt, job.due_wt))
             raise self.wrong(f"makes job {job_id} due {found}", f"make it due {right}", job=job_id)
         self._agree("arguments", kept.spec.args, job.spec.args, job_id)
         self._agree("parameters", dict(kept.parameters), job.parameters, job_id)

@@ -12,6 +12,7 @@ from quorker_core.jobs.store import JobStore
 from quorker_core.member.store_health import LATE_MS, QueueRotation, store_findings
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.general.copies import CONTINUES
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 
 LATER_MS: Final = (0, 2 * LATE_MS)
@@ -23,4 +24,8 @@ def check_findings(store: JobStore, loaded: JobStore, draw: Stream) -> None:
     ours = sorted(each.code for each in store_findings(store, now_wt, QueueRotation()))
     theirs = sorted(each.code for each in store_findings(loaded, now_wt))
     if ours != theirs:
-        raise Violation(CONTINUES, f"at {store.applied_index}: the findings {ours} become {theirs}")
+        raise Violation(
+            CONTINUES,
+            f"the store has the health findings {listed(ours)}, but a copy from its snapshot has {listed(theirs)}",
+            entry=store.applied_index,
+        )

@@ -14,6 +14,7 @@ from quorker_sim.cases.store_moves import COMMANDS
 from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.selftest.store.commands import DrawnCommands
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 
@@ -76,7 +77,11 @@ def check_spoiled_entries(drawn: DrawnCommands) -> None:
 def _apply(store: JobStore, entry: bytes) -> None:
     faults = store.apply(store.applied_index + 1, entry).faults
     if any(fault.startswith("bug") for fault in faults):
-        raise Violation("entries make sense", f"{entry!r:.200} leads to {record_words(faults)}")
+        raise Violation(
+            "entries make sense",
+            f"the store should refuse the malformed entry {record_words(entry)}, but fails with {record_words(faults)}",
+            entry=store.applied_index,
+        )
 
 
 def check_spoiled_snapshot(content: bytes, draw: Stream) -> None:
@@ -87,4 +92,8 @@ def check_spoiled_snapshot(content: bytes, draw: Stream) -> None:
         JobStore.restore([draw.choice((content[:at], flipped, flipped, content + b"\0"))])
     except BadSnapshot:
         return
-    raise Violation("a loaded store continues identically", f"a snapshot is loaded with damage at byte {at}")
+    raise Violation(
+        "a loaded store continues identically",
+        f"the store loads a snapshot with damage at byte {at}, but should refuse it",
+        blames=LOG,
+    )

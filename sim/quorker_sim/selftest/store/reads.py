@@ -43,9 +43,17 @@ def check_drawn_queries(store: JobStore, loaded: JobStore, values: StateValues) 
             if values.is_rare():
                 name, arguments = draw.choice(((spoiled(name, draw), arguments), (name, spoiled(None, draw))))
             if found := difference(_answer(loaded, name, arguments), _answer(store, name, arguments)):
-                raise Violation(CONTINUES, f"at {store.applied_index}: {name}({arguments}){found}")
+                raise Violation(
+                    CONTINUES,
+                    f"a store that was loaded from a snapshot answers differently: {name}({arguments}){found}",
+                    entry=store.applied_index,
+                )
     if store.digest() != digest:
-        raise Violation("store invariant", f"at {store.applied_index}, a query has changed the store")
+        raise Violation(
+            "store invariant",
+            f"a query has changed the store after entry {store.applied_index}",
+            entry=store.applied_index,
+        )
 
 
 def _arguments(name: str, values: StateValues) -> dict[str, Decoded]:

@@ -117,7 +117,9 @@ class StoreRun:
                 self._tell_entry(batch, store.outcome)
         if outcome.faults:
             raise Violation(
-                "entries make sense", f"index {store.applied_index}: {record_words(outcome.faults)}"
+                "entries make sense",
+                f"the store cannot apply entry {store.applied_index}: {record_words(outcome.faults)}",
+                entry=store.applied_index,
             )
         self._counts.on_applied(store)
         due = store.due(store.lt, store.wt)

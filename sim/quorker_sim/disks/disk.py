@@ -66,13 +66,13 @@ class DurableLog:
         """Makes a record durable. Returns what is wrong with it, or ""."""
         if record.truncate_from is not None:
             if record.truncate_from <= self.snapshot.index:
-                return f"truncates from {record.truncate_from}, inside the snapshot of {self.snapshot.index}"
+                return f"truncates its log from entry {record.truncate_from}, inside the snapshot of entry {self.snapshot.index}"
             del self.entries[record.truncate_from - self.first :]
         if record.snapshot is not None:
             self.install(record.snapshot, state)
         if record.entries:
             if record.entries[0].index != self.last + 1:
-                return f"appends {record.entries[0].index} after {self.last}"
+                return f"appends entry {record.entries[0].index} to a log that ends at entry {self.last}"
             self.entries.extend(record.entries)
         if record.hard_state is not None:
             self._keep(record.hard_state, record.must_sync)

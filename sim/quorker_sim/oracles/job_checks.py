@@ -34,6 +34,7 @@ from quorker_sim.oracles.byte_limit import ByteLimitedStore
 from quorker_sim.oracles.checks import FIRST, Oracles, Violation
 from quorker_sim.oracles.expiry import expire_all
 from quorker_sim.oracles.general.checks import GeneralChecks
+from quorker_sim.oracles.general.copies import outcome_difference
 from quorker_sim.oracles.lease_times import NOT_APPLIED, UPKEEP, AbsentSessions, LateEnds, LeaseGaps, Pace
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
@@ -194,7 +195,7 @@ class JobOracles:
         elif known != outcome:
             raise Violation(
                 "replicas are equal [C5]",
-                f"n{node_id} gets {record_words(outcome)} from entry {index}, but other members get {record_words(known)}",
+                f"n{node_id} applies entry {index} differently than other members: {outcome_difference(outcome, known) or 'its digests differ'}",
                 entry=index,
             )
 
@@ -331,7 +332,7 @@ class JobOracles:
                 if answered != [group.session, seq]:
                     raise Violation(
                         "answers in order",
-                        f"the store answers call {answered[1]} of session {answered[0]}, but {call_of(group.session, seq)} is next",
+                        f"the store should answer {call_of(group.session, seq)} next, but answers another call first",
                         blames=LOG,
                         call=call_of(group.session, seq),
                     )

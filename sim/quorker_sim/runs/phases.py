@@ -33,6 +33,7 @@ from quorker_sim.stories.story import NEMESIS, RUN, EventKind
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.world.clock import NodeClock
 from quorker_sim.world.kernel import US, Callback, SimKernel
+from quorker_sim.world.phrases import instant_words
 from quorker_sim.world.randomness import Stream
 from quorker_sim.world.violation import budget_spent
 
@@ -192,7 +193,7 @@ class Phases(ABC, Generic[HostT]):
             phase = kernel.process(goal.watch())
             kernel.process(self._limit(phase, length_ns + extra_ns, goal))
         if not kernel.finish(phase, budget):
-            raise budget_spent(f"{budget} events in the {name} phase at {kernel.now} ns")
+            raise budget_spent(f"the {name} phase uses up its {budget} events by {instant_words(kernel.now)}")
 
     def _last_for(self, length_ns: int) -> ProcessGenerator:
         yield self.world.kernel.timeout(length_ns)

@@ -44,7 +44,7 @@ class TermLeader:
     term: int
 
     def __str__(self) -> str:
-        return f"the leader n{self.leader} of term {self.term}" if self.leader else "no leader"
+        return f"n{self.leader} as the leader of term {self.term}" if self.leader else "no leader"
 
 
 class Steadiness:

@@ -118,7 +118,10 @@ def test_write_on_a_slow_disk_finishes_within_the_maximum_write_time() -> None:
 
 def test_gap_in_the_log_is_reported() -> None:
     durable = DurableLog(HardState(1, 0, 1), BASE, 0)
-    assert durable.write(Persist(1, entries=(Entry(1, 3),)), None) == "appends 3 after 1"
+    assert (
+        durable.write(Persist(1, entries=(Entry(1, 3),)), None)
+        == "appends entry 3 to a log that ends at entry 1"
+    )
 
 
 def test_truncation_into_the_snapshot_is_reported() -> None:

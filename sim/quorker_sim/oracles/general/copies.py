@@ -62,6 +62,14 @@ def first_difference(actual: Iterable[object], expected: Iterable[object]) -> st
     )
 
 
+def outcome_difference(actual: ApplyResult, expected: ApplyResult) -> str:
+    """Describe the first difference between two outcomes of an entry, or return ""."""
+    for part in _PARTS:
+        if difference := first_difference(getattr(actual, part), getattr(expected, part)):
+            return f"its list `{part}` has {difference}"
+    return ""
+
+
 def copy_miscounts(running: JobStore, loaded: JobStore) -> None:
     """Excuse a known fault of format level 5, which can never change: its quotas miscount durable
     jobs that woke up, and a snapshot does not have that error. Later levels have no such counts."""
@@ -85,13 +93,10 @@ class Reloaded:
     def follow(self, index: int, data: bytes, expected: ApplyResult) -> None:
         """Apply an entry, whose outcome in the running store was `expected`."""
         outcome = self.store.apply(index, data)
-        for part in _PARTS:
-            if difference := first_difference(getattr(outcome, part), getattr(expected, part)):
-                raise Violation(
-                    CONTINUES,
-                    f"{self._name} applies entry {index} differently: its `{part}` are {difference}",
-                    entry=index,
-                )
+        if difference := outcome_difference(outcome, expected):
+            raise Violation(
+                CONTINUES, f"{self._name} applies entry {index} differently: {difference}", entry=index
+            )
 
     def compare(self, running: JobStore) -> None:
         if [*self._snapshot.chunks()] != self.chunks:

@@ -20,6 +20,18 @@ MAINTAINED: Final = (
 )  # fmt: skip
 """Names the counts in the reply to `Maintain`."""
 LEASES, LOCKS = 2, 3  # places in `MAINTAINED`
+OBSTACLES: Final = {
+    "not too late [J23]": "its latest start has passed",
+    "one holder [J3]": "a worker already holds it",
+    "not before it is due [T6]": "it is not due yet",
+    "callbacks come last [J20]": "its batch has not released this callback",
+    "completed once [J7]": "it has already succeeded",
+    "in the order of its key [F3]": "an earlier job of its key has not ended",
+    "rules hold at once [F5]": "a changed rule forbids its start",
+    "within its limit [J21]": "its concurrency limit is reached",
+    "within its rate [J22]": "its rate limit is reached",
+}
+"""Says why a job must not start, for each result of `what_forbids`."""
 
 
 def wrong_reply(
@@ -50,7 +62,7 @@ def wrong_reply(
             about["token"] = [command.base + each for each in command.tokens]
         case c.ExpireSessions(ids) | c.SuspendSessions(ids):
             about["session"] = ids
-            call += f" for {sessions_words(ids)}"
+            call += f" for {listed([_with_lease(state, each) for each in ids])}"
         case c.Maintain() if not any(reply[0] for reply in replies):
             pairs = zip(MAINTAINED, replies[0][1], replies[1][1], strict=False)
             places = [at for at, (_, one, other) in enumerate(pairs) if one != other]
@@ -64,6 +76,19 @@ def wrong_reply(
     return call, found, right, about
 
 
+def _with_lease(state: ModelState, session_id: int) -> str:
+    session = state.sessions.get(session_id)
+    lease = f"expires {deadline_words(session.expires, state.lt)}" if session else "is over"
+    return f"session {session_id} (which {lease})"
+
+
+def with_rivals(state: ModelState, job_id: str) -> list[str]:
+    """Return a job, and the running jobs that share its limit."""
+    key = state.own_options_of(job_id).key
+    running = [*filter(state.holder, state.jobs), *(each.job_id for each in state.fetched.values())]
+    return [job_id, *(each for each in running if key and state.own_options_of(each).key == key)]
+
+
 def reply_meaning(command: object, reply: Decoded) -> str:
     """Say what a reply to this command tells its caller."""
     value = reply[1]
@@ -72,6 +97,8 @@ def reply_meaning(command: object, reply: Decoded) -> str:
             return f"job {value[0]}" if value else "no job"
         case c.RenewFetched() | c.AckFetched() | c.RequeueFetched():
             return "a success" if value else "a refusal (the fetch has ended)"
+        case c.OpenSession():
+            return f"session {value}"
         case c.TryLock():
             return "a grant of the lock" if value else "a refusal (the lock is taken)"
         case c.AcquireLock() if value:

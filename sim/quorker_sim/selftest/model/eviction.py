@@ -113,7 +113,8 @@ def evict_for(state: ModelState, jobs: int, needed: Collection[str] = ()) -> Non
         if job is None or (first is not None and rank(first) < rank(job)):
             raise Violation(
                 ENDED_JOBS_GO,
-                f"the store evicts {actual} to make room, but should evict the first of these ended jobs: {listed([*free])}",
+                f"the store evicts {actual} to make room, "
+                f"but should evict {first.id if first else 'an ended job that nothing needs'}",
                 blames=LOG,
                 job=(actual if actual in state.jobs else "", first.id if first else ""),
             )

@@ -17,6 +17,7 @@ from typing import Final
 from quorker_core.jobs.commands.catalogue import StartOptions
 from quorker_sim.selftest.model.state import ModelJob, ModelState, QueueEntry
 from quorker_sim.stories.story import LOG
+from quorker_sim.world.phrases import counted
 from quorker_sim.world.violation import Violation
 
 
@@ -181,7 +182,7 @@ def _check_shares(
     )
     for tenant, key in oldest:
         if not key and running[tenant] // _weight(state, tenant) < running[winner] // _weight(state, winner):
-            shares = f"{winner!r} runs {running[winner]} jobs, and {tenant!r} only {running[tenant]}"
+            shares = f"{winner!r} runs {counted(running[winner], 'job')}, which is more for its weight than the {running[tenant]} of {tenant!r}"
             raise Violation(
                 TURNS,
                 f"the store starts job {chosen[2]}, although its tenant {shares}",

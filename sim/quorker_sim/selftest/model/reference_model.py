@@ -142,6 +142,8 @@ class ReferenceModel(ModelCommands):
             return self.wrong(
                 f"executes {call} again ({found})", f"repeat its first reply ({right})", self.promise, **about
             )
+        if self.promise != ANY_ANSWER and wire[0] == c.FetchNext.OP:
+            return self.forbidden_start(f"answers {call} with {found}", replies[0][1][0], self.promise)
         return self.wrong(f"answers {call} with {found}", f"answer with {right}", self.promise, **about)
 
     def _explain(self, outcome: ApplyResult) -> Violation | None:
@@ -208,7 +210,7 @@ class ReferenceModel(ModelCommands):
         actual = "grants no job" if grant is None else f"grants job {grant.job_id} to session {to}"
         right = "grant no job" if expected is None else f"grant job {expected[1]} to session {expected[0]}"
         if grant is not None and promise:
-            right = "keep that job waiting"
+            return self.forbidden_start(actual, grant.job_id, promise)
         session, job_id = expected or (0, "")
         jobs = job_id, grant.job_id if grant else ""
         return self.wrong(actual, right, promise or ANY_ANSWER, job=jobs, session=(to, session))

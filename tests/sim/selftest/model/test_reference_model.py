@@ -11,6 +11,7 @@ from quorker_core.jobs.commands.outcome import Cancellation, Notice
 from quorker_sim.cases.expansion import LONG_JOBS, expand_plain
 from quorker_sim.runs.jobs_cluster import JobsCluster
 from quorker_sim.stories.trace import Trace
+from quorker_sim.world.violation import Violation
 from tests.support.store_and_model import Pair, grants, pair, rejects, says, says_nothing
 
 __all__ = ["pair"]  # re-exports the fixture
@@ -239,3 +240,18 @@ def test_recurring_job_that_differs_from_the_model_is_rejected(ticking):
     for wrong in (entry._replace(fired=3), entry._replace(next_wt=1000), entry._replace(revision=1000)):
         ticking.store.recurring["r"] = wrong
         rejects(lambda: ticking.model.compare(ticking.store), "recurring jobs")
+
+
+def test_wrong_answer_to_a_fetch_names_the_job(pair):
+    (job,) = pair.jobs(1)
+    with pytest.raises(Violation, match=f"with no job, but should answer with job {job}$") as raised:
+        pair.do(c.FetchNext(("default",)), tamper=says((0, None)))
+    assert ("job", job) in raised.value.subjects
+
+
+def test_wrong_record_is_described_without_field_names(pair):
+    (job,) = pair.jobs(1)
+    pair.model.state.jobs[job].lost = 1
+    with pytest.raises(Violation, match=f"lost workers of job {job} as 0, but should give 1$") as raised:
+        pair.model.compare(pair.store)
+    assert raised.value.subjects == {("job", job)}

@@ -75,7 +75,7 @@ OF_JOBS: Final = {
     "tokens grow [C6]": "tokens of jobs and of each lock only grow",
     "applied once [C2]": "a repeated command takes effect once, and gets the same answer each time",
     "witness [C1]": "the store gives the same answers and has the same state as its reference model",
-    "answers have a place [C1]": "every answered command was applied",
+    "answers have a place [C1]": "every answered command was applied, with the result that its caller got",
     "reports are true": "a real worker reports a success only for a task that has returned",
     "real time [C1]": "a command takes effect after everything answered before it was sent",
     "linearizable read [C4]": "a read sees everything that was answered before the read was sent",
@@ -175,7 +175,7 @@ _BY_LOSS: Final = {
         "commit within log", "log has no gaps", "monotonic commit", "apply only committed",
         "apply only durable", "durable before sent", "persist lane", "snapshot bytes", "durability",
         "acknowledged writes survive", "acknowledged is not lost", "acknowledged calls are accounted for",
-        "only ended jobs make room", "batches are whole", "answers have a place", "reports are true",
+        "only ended jobs make room", "batches are whole", "reports are true",
         "a failed fsync is final",
     ),
     "Members could hold different data, so the same question would get different answers.": (
@@ -211,7 +211,7 @@ _BY_LOSS: Final = {
     "A caller could get a wrong answer, or a job could be handled against the documented rules.": (
         "witness", "answers in order", "readers get what was stored", "queries match the records",
         "jobs on disk get the same answers", "jobs end as declared", "rules hold at once",
-        "missed slots as declared", "finished jobs are kept", "no step after a mismatch",
+        "missed slots as declared", "finished jobs are kept", "no step after a mismatch", "answers have a place",
     ),
     "A healthy worker could lose its jobs and locks too early, so that its work is repeated.": (
         "time goes on", "log time is slow enough", "not before its time", "leases last", "told ends are true",

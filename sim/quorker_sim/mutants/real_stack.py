@@ -245,7 +245,7 @@ REAL_STACK: Final = (
         around(WRITER, "_on_written", lambda written, writer, _, began: written(writer, writer.unwritten[:], began)),
         oracles=FORGOTTEN, budget=60, case=real),
     bug("real-client-mixes-up-callers", "The callers of joined enqueues get each other's job ids.",
-        before(ENQUEUES, "_submit", lambda _, calls: calls.callers.reverse()), oracles=(LOST,), case=real),
+        before(ENQUEUES, "_submit", lambda _, calls: calls.callers.reverse()), oracles=("answers have a place [C1]", LOST), case=real),
     bug("real-client-reads-locally", "The client does not ask for a linearizable read.",
         around(CLIENT, "query", _query_locally), oracles=STALE, case=roaming_readers),
     bug("real-client-ignores-a-restore", "After a restore, reads wait for a log index of the former cluster.",

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import HealthCheck, Phase, find, given, settings
 from hypothesis.strategies import SearchStrategy, integers
 
-from quorker_sim.campaign.shrink import describe
+from quorker_sim import run
 from quorker_sim.cases.case import (
     Case,
     ClockKnobs,
@@ -46,16 +46,16 @@ SLOW = (HealthCheck.too_slow, HealthCheck.data_too_large)
 @settings(suppress_health_check=SLOW)
 @given(raft_cases())
 def test_raft_members_keep_their_guarantees(case: Case) -> None:
-    report = run_case(case)
-    assert report.violation is None, f"{report.violation}: {describe(case)}"
+    finished = run(case)
+    assert finished.violation is None, finished.tell()
 
 
 @pytest.mark.slow
 @settings(suppress_health_check=SLOW, max_examples=settings().max_examples // 4)
 @given(jobs_cases())
 def test_members_with_jobs_keep_their_guarantees(case: Case) -> None:
-    report = run_case(case)
-    assert report.violation is None, f"{report.violation}: {describe(case)}"
+    finished = run(case)
+    assert finished.violation is None, finished.tell()
 
 
 def test_planted_bug_shrinks_to_a_case_with_at_most_three_faults(monkeypatch: pytest.MonkeyPatch) -> None:

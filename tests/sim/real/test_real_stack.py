@@ -123,7 +123,7 @@ def test_failure_is_shrunk_and_explained():
     assert found.case.real
     assert not found.faults
     assert len(found.case.ops) < len(ALONE.ops)
-    assert any("is answered with" in line for line in explain(story))
+    assert any("is told that" in line for line in explain(story))
 
 
 @pytest.mark.slow

@@ -162,7 +162,7 @@ def test_reference_model_rejects_a_store_that_accepts_a_malformed_command() -> N
     outcome = store.apply(1, data)
     outcome.replies[0] = (0, 1, (0, ()))
     with pytest.raises(
-        Violation, match=r"witness: reply to FetchJobs 1 of session 0 .* the refusal bad_command"
+        Violation, match=r"witness: the store answers a malformed command .* the refusal bad_command"
     ):
         witness.on_entry(1, decode_entry(data), outcome)
 

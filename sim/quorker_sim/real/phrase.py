@@ -1,9 +1,13 @@
-"""Keeps the subjects of words that may later become a part of a violation's message."""
+"""Builds the parts of violations' messages that several checks of the real stack share."""
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Self, Unpack
 
+from quorker_core.history.ranges import Ranges
+from quorker_sim.stories.words import record_words
+from quorker_sim.world.phrases import listed
 from quorker_sim.world.violation import About
 
 
@@ -16,3 +20,15 @@ class Phrase(str):
         phrase = super().__new__(cls, text)
         phrase.about = about
         return phrase
+
+
+def mismatch(names: Iterable[str], got: Iterable[object], expected: Iterable[object]) -> str:
+    """Describe the first of the named values that is not as expected."""
+    for name, value, right in zip(names, got, expected, strict=False):
+        if value != right:
+            return f"{record_words(value):.300} instead of {record_words(right):.300} as its {name}"
+    return "too many or too few values"
+
+
+def gaps_words(gaps: Ranges) -> str:
+    return listed([f"the records {first} to {stop - 1}" for first, stop in gaps])

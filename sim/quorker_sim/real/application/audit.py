@@ -26,6 +26,7 @@ from quorker_sim.real.application.calls import DURABLE_TASKS, PLAIN_TASKS, TAGS,
 from quorker_sim.real.application.program import Program
 from quorker_sim.real.application.timeline import HEADER, IN_BOUNDS, KEPT, RIGHT, require
 from quorker_sim.real.application.workflows import RECORDED
+from quorker_sim.real.phrase import mismatch
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
 
@@ -152,12 +153,12 @@ async def _check_details(program: Program, job: Job) -> None:
     call, details = timeline.call_of(job), await program.app.monitoring.ajob(job.id)
     got = details.summary.tenant or None, [each.state for each in details.history]
     stored = call.tenant, [each.name for each in job.states]
-    problem = f"{job.id} is shown with the tenant and the states {got} instead of {stored}"
+    problem = f"{job.id} is shown with {mismatch(('tenant', 'states'), got, stored)}"
     require(got[0] == stored[0] and sorted(got[1]) == sorted(stored[1]), RIGHT, problem, job=job.id)
     if "debounce" not in call.options and "unique" not in call.options:
         labels = details.summary.priority, [*details.summary.tags]
         asked = call.options.get("priority", 0), call.options.get("tags", [])
-        problem = f"{job.id} is shown with the priority and the tags {labels} instead of {asked}"
+        problem = f"{job.id} is shown with {mismatch(('priority', 'tags'), labels, asked)}"
         require(labels == asked, RIGHT, problem, job=job.id)
     if job.state == SUCCEEDED and not call.is_durable and call.work_ms > 2:
         await _check_log(program, call, job)
@@ -178,7 +179,7 @@ async def _check_log(program: Program, call: TaskCall, stored: Job) -> None:
     lines, progress = [each.text for each in (await job.alog()).lines], await job.aprogress()
     got = lines[-3:], progress and (progress.done, progress.total, progress.message)
     wrote = [f"works for {call.name}", f"ends {call.name}", f"as {token}"], (2, 2, call.name)
-    require(got == wrote, RIGHT, f"{job.id} has the log and progress {got}, not {wrote}", job=job.id)
+    require(got == wrote, RIGHT, f"{job.id} has {mismatch(('log', 'progress'), got, wrote)}", job=job.id)
 
 
 async def check_drained(program: Program, slots: int) -> None:

@@ -27,6 +27,7 @@ from quorker_sim.real.application.answers import Having, disagreement, stored_jo
 from quorker_sim.real.application.calls import ms_of, states_of, with_handles, wt_of
 from quorker_sim.real.application.timeline import AS_ASKED, KEPT, RIGHT, difference, require
 from quorker_sim.real.application.uses import Sent, Use
+from quorker_sim.stories.words import record_words
 from quorker_sim.world.phrases import listed
 
 NOT_FOUND: Final[Mapping[str, type]] = {
@@ -129,7 +130,7 @@ def _check_command(use: Use) -> None:
     sent = _changes(use)
     commands = [each.command for each in sent]
     is_right = bool(sent) and commands == [COMMANDS[use.operation.name](use)]
-    require(is_right, AS_ASKED, f"{use} sends the wrong commands: {commands}")
+    require(is_right, AS_ASKED, f"{use} sends the wrong commands: {record_words(commands):.400}")
     command, reply = sent[0]
     if isinstance(command, schedules.TriggerRecurring):
         _require_reply(use, reply, Having({"id": reply}))
@@ -195,7 +196,7 @@ def _is_accepted(reply: object) -> bool:
 
 def _check_restore(use: Use) -> None:
     sent = _changes(use)
-    problem = f"{use} sends the wrong commands: {sent}"
+    problem = f"{use} does not begin with a `RestoreJob` command for its job"
     require(sent and sent[0].command == c.RestoreJob(use.target.id), AS_ASKED, problem)
     _checked_continuations(use)
     _require_reply(use, sent[0].reply, expected=True)
@@ -203,7 +204,7 @@ def _check_restore(use: Use) -> None:
 
 def _check_batch_cancel(use: Use) -> None:
     sent = _changes(use)
-    problem = f"{use} sends the wrong commands: {sent}"
+    problem = f"{use} sends no command for its batch, or one for another batch"
     require({each.command.batch_id for each in sent} == {use.target.id}, AS_ASKED, problem)
     deleted = sum(reply[0] for _, reply in sent if _is_accepted(reply))
     _require_reply(use, sent[-1].reply, deleted)

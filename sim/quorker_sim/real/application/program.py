@@ -22,6 +22,7 @@ from quorker_sim.real.application.timeline import AS_SENT, HEADER, IN_BOUNDS, Jo
 from quorker_sim.real.application.workflows import Workflow
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
+from quorker_sim.real.phrase import mismatch
 from quorker_sim.world.phrases import listed
 from quorker_transport.connection import Connection
 
@@ -147,7 +148,8 @@ class Attempt:
             call.tenant,
             own_headers,
         )
-        self._require(got == sent, AS_SENT, f"starts {self.job_id} with {got}, but its caller sent {sent}")
+        names = "key", "argument", "task", "queue", "tenant", "headers"
+        self._require(got == sent, AS_SENT, f"starts {self.job_id} with {mismatch(names, got, sent)}")
 
     def check_context(self) -> None:
         """Check what the task reads about its job, and that the hooks of the App surround it."""
@@ -159,7 +161,7 @@ class Attempt:
             parent = current_job.parent_id or current_job.parent_batch_id or ""
             got = current_job.attempt, current_job.batch_id or "", parent
             stored = job.failures + 1, job.spec.batch_id, job.spec.parent_id.removeprefix(BATCH_REFERENCE)
-            problem = f"tells {self.job_id} the attempt, batch and parent {got} instead of {stored}"
+            problem = f"starts {self.job_id} with {mismatch(('attempt', 'batch', 'parent'), got, stored)}"
             self._require(got == stored, AS_SENT, problem)
 
     def check_slots(self) -> None:

@@ -26,6 +26,7 @@ from quorker_sim.real.application.calls import PAYLOAD_BYTES_MAX
 from quorker_sim.real.application.program import Program, this_program
 from quorker_sim.real.application.timeline import AS_DECLARED, require
 from quorker_sim.real.application.workflows import MATCHED
+from quorker_sim.real.phrase import mismatch
 from quorker_sim.real.threads import run_in_thread, start_and_join
 from quorker_sim.world.randomness import Stream
 
@@ -296,8 +297,8 @@ class RecipeJobs:
                 state = await (job := program.app.job(job_id)).astate()
                 end = state, await job.aresult() if state == SUCCEEDED else None
                 is_right = end == (recipe.state, recipe.result)
-                call = f"{recipe.body.__name__}{recipe.arguments}"
-                problem = f"{job_id} ({call}) ends as {end} instead of {recipe.state, recipe.result}"
+                wrong = mismatch(("state", "result"), end, (recipe.state, recipe.result))
+                problem = f"{job_id} ({recipe.body.__name__}{recipe.arguments}) ends with {wrong}"
                 require(is_right, AS_DECLARED, problem, job=job_id)
 
 

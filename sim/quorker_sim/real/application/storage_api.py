@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext, suppress
+from itertools import count
 from typing import Final
 
 import trio
@@ -21,6 +22,7 @@ from quorker_sim.cases.lease_situations import FETCH_EVENTS
 from quorker_sim.real.application.program import Planned, Program
 from quorker_sim.real.application.timeline import AS_ASKED, RIGHT, must_raise, require
 from quorker_sim.real.leases import Holder
+from quorker_sim.real.phrase import mismatch
 from quorker_sim.stories.ledger import fetch_of
 from quorker_sim.world.phrases import listed
 from quorker_sim.world.randomness import Stream
@@ -176,7 +178,8 @@ async def use_storage_api(program: Program, name: str, number: int) -> None:
         ledger.ended_by_restore.append(calls)
         answers = await _answers(connection, name, Stream(number, "storage API"))
         if before == (ledger.era, connection.session_id):
-            problem = f"{program.holder.lane} gets {answers} from the storage API instead of {expected}"
+            wrong = mismatch((f"answer {position}" for position in count(1)), answers, expected)
+            problem = f"{program.holder.lane} gets {wrong} from the storage API"
             require(answers == expected, RIGHT, problem, key=name, lock=name)
 
 

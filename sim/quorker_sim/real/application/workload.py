@@ -51,7 +51,7 @@ from quorker_sim.real.deployment import Deployment
 from quorker_sim.real.devices import Process
 from quorker_sim.real.leases import Holder
 from quorker_sim.real.operator import Operator
-from quorker_sim.real.phrase import Phrase
+from quorker_sim.real.phrase import Phrase, gaps_words
 from quorker_sim.real.worker import RESTART_SECONDS
 from quorker_sim.real.workload import BackupContents, RealWorkload, TakenBackup
 from quorker_sim.stories.ledger import fetch_of
@@ -436,7 +436,7 @@ class AppWorkload(RealWorkload):
         """Return "" once each member has all records that any member has."""
         gaps = self._gaps()
         if any(without(each, gaps[0]) or without(gaps[0], each) for each in gaps):
-            return f"the members do not fill the gaps of their histories, {gaps}"
+            return f"the members do not fill the gaps of their histories: {'; '.join(map(gaps_words, gaps))}"
         return ""
 
     # ------------------------------------------------------------------ the verdict
@@ -532,7 +532,7 @@ class AppWorkload(RealWorkload):
         """Stop expecting the jobs in the reported gaps of the history, which no member has any
         more."""
         ledger, gaps = self._ledger, self._gaps()[0]
-        problem = f"the history has the gaps {gaps}, although members have only crashed"
+        problem = f"the history lacks {gaps_words(gaps)}, although members have only crashed"
         require(ledger.may_have_gaps or not gaps, KEPT, problem, file=self._deployment.members)
         lost = [job_id for job_id, each in ledger.timeline.on_disk.items() if contains(gaps, each.number)]
         ledger.record(lambda timeline: timeline.excuse(lost))

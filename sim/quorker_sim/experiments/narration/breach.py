@@ -71,11 +71,13 @@ class Breach:
         kept: dict[Sentence, None] = {}
         for group, count in (
             (own[:2], 2),
-            (own, 8),
+            (own, 6),
+            ([each for each in own if each.text.startswith(f"{self._end.lane} ")], 2),
             (faults, 4),
             (related, 4),
             (self._last_steps(is_alone=len(own) < LINES_FEW), 6 if len(own) < LINES_FEW else 2),
             ([each for each in leaders if each.at_ns > since_ns], 2),
+            (own[:8], 8),
             (own, LINES_MAX),
             (faults, 3),
             (related, 4),
@@ -104,6 +106,7 @@ class Breach:
         closely = {each for each in wanted if each[0] in ("call", "session", "entry")}
         steps = [each for each in self._steps if each.about & (closely if each.is_minor else wanted)]
         events = events_of_members(self._story, self._end.number, self._subjects)
+        events = [each for each in events if each in self._usual or self._story[each].kind is not K.CRASH]
         return _without_repeats(_in_order([*steps, *(self._sentence(self._story[each]) for each in events)]))
 
     def _related_steps(self, own: Sequence[Sentence]) -> list[Sentence]:

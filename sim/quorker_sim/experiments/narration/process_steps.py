@@ -4,8 +4,11 @@ writes and calls, and when they start and stop their work."""
 from __future__ import annotations
 
 import re
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from operator import attrgetter
 from typing import Final
 
 from quorker_sim.experiments.narration.sentences import Sentence
@@ -42,7 +45,7 @@ def _words(story: Story, event: StoryEvent) -> str:
             return f"{who} begins to write: {text.partition(': ')[2]}"
         case K.DURABLE if event.causes and story[event.causes[0]].kind is K.PERSIST:
             return _words(story, story[event.causes[0]]).replace(
-                "begins to write", "is told by its storage that this is durable"
+                "begins to write", "takes this write to be durable"
             )
         case K.HOLD | K.LET_GO:
             what = re.sub("^lock ", "the lock on ", str(event.details["what"]))
@@ -75,9 +78,11 @@ def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sent
         if (is_notice or is_act) and (things := narration.things_in(event.text)):
             leases = (narration.ledger.leases[int(value)] for kind, value in things if kind == "token")
             is_minor = "is yours" in event.text or event.text.startswith("starts ")  # A `HOLD` follows.
-            yield step_of(story, event, things.union(*(each.about for each in leases)))._replace(
-                is_minor=is_minor
-            )
+            yield step_of(
+                story,
+                replace(event, lane=_client_in(story, event.lane)),
+                things.union(*(each.about for each in leases)),
+            )._replace(is_minor=is_minor)
     for call, events in _messages_by_call(story, narration).items():
         yield from _steps_of_call(story, call, events, *narration.calls[call])
 
@@ -107,22 +112,31 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
 def _steps_of_call(
     story: Story, call: str, events: Sequence[StoryEvent], name: str, things: frozenset[Subject]
 ) -> Iterator[Sentence]:
-    """Yield the messages of a call and its failure. Those of a call that is sent once and answered
-    are minor."""
-    first, about = events[0], things | subjects_of(call=call)
-    is_smooth = [each.details["message"] for each in events] == ["request", "reply"]
+    """Yield the messages of a call and its failure. They are minor if the call succeeds."""
+    first, about, who = events[0], things | subjects_of(call=call), _client_in(story, events[0].lane)
+    failures = [
+        each
+        for each in story.calls
+        if (each.lane, each.request) == (who, name)
+        and each.outcome in (FAILED, UNKNOWN)
+        and each.called_ns <= first.at_ns <= (each.returned_ns or 0)
+    ]
+    is_minor = not failures and any(_REPLY.search(each.text) for each in events)
     for event in events:
         peer, reply = event.text.split()[1], _REPLY.search(event.text)
         if event.kind is K.SEND:
             words = f"sends {'' if event is first else 'the same '}`{name}` to {peer}"
         else:
             words = f"hears from {peer} that `{name}` is {reply[1] if reply else 'not taken this time'}"
-        yield Sentence(event.at_ns, f"{event.lane} {words}.", "", is_smooth, event.number, about=about)
-    for each in () if is_smooth else story.calls:
-        is_same = (each.lane, each.request) == (first.lane, name) and each.called_ns <= first.at_ns
-        if is_same and (at_ns := each.returned_ns or 0) >= first.at_ns and each.outcome in (FAILED, UNKNOWN):
-            how = "has failed without any effect" if each.outcome == FAILED else "has an unknown outcome"
-            text = f"{each.lane} tells its caller that `{name}` {how}: “{each.result}”."
-            number = max(event.number for event in story.events[:-1] if event.at_ns <= at_ns)
-            yield Sentence(at_ns, text, "", event=number, about=about)
-            return
+        yield Sentence(event.at_ns, f"{who} {words}.", "", is_minor, event.number, about=about)
+    for each in failures[-1:]:
+        how = "has failed without any effect" if each.outcome == FAILED else "has an unknown outcome"
+        at_ns, text = each.returned_ns or 0, f"{who} tells its caller that `{name}` {how}: “{each.result}”."
+        yield Sentence(
+            at_ns, text, "", event=bisect_right(story.events, at_ns, key=attrgetter("at_ns")), about=about
+        )
+
+
+def _client_in(story: Story, lane: str) -> str:
+    """Return the client that lives in a process, which may be that of a member."""
+    return next((client for client, host in story.facts.hosts.items() if host == lane), lane)

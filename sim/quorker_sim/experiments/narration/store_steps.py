@@ -110,13 +110,14 @@ class FailureNarration(Narration):
         if isinstance(command, c.OpenSession) and value:
             lease = time_words(command.ttl_ms * MS)
             text = f"{self.who(value)} opens a session, which ends {lease} after its last renewal."
-            self._say(text, about=subjects_of(session=value, call=call))
+            self._say(text, is_minor=True, about=subjects_of(session=value, call=call))
             return
         given = "" if isinstance(command, c.CompleteJobs) else f" ({clipped(fields_words(command))})"
         answer = "" if value is None else f", and answers {clipped(record_words(value))}"
         text = f"The store {verb} `{name}`{given.removesuffix(' (no options)')} of {whose}"
         of_session = isinstance(command, c.Subscribe | c.CloseSession | c.ReplaceSessions)
         sessions = getattr(command, "session_ids", session * of_session)
+        is_minor |= bool(sessions) or (isinstance(command, c.Transaction) and not refusal)
         about = things | subjects_of(call=call, session=sessions)
         self._say(f"{text}{f' as `{refusal}`' if refusal else answer}.", is_minor=is_minor, about=about)
 

@@ -128,7 +128,7 @@ class Beliefs:
 
     def _record_end(self, what: str, belief: Belief) -> None:
         story, token = self._world.trace.story, belief.token
-        if story is not None:
+        if story is not None and not story.facts.is_cut_off:
             lane = f"c{belief.holder.id}"
             story.add(
                 lane, EventKind.LET_GO, f"no longer holds {what} with token {token}", what=what, token=token

@@ -78,29 +78,32 @@ class LocalDeadlines:
         answered = {session for session, _, _ in outcome.replies}
         for session in store.sessions.values():
             if session.id in answered or session.id not in self._deadlines:
-                self._renew(session.id, session.ttl_ms)
+                self._renew(store, session.id, session.ttl_ms)
         for token, lease in store.leases.items():
             self._sessions[token] = lease.session
             if token in store.leases.fetched and lease.since_lt == store.lt:
-                self._renew(token, store.limits.invisibility_ms)
+                self._renew(store, token, store.limits.invisibility_ms)
         for lock in store.locks.values():
             if not lock.expires_lt:
                 self._sessions[lock.token] = lock.session
             elif not any(lock.token in each.tokens for each in self._holders.values()):
-                self._renew(lock.token, lock.expires_lt - store.lt)  # A waiter asks what is left.
+                self._renew(store, lock.token, lock.expires_lt - store.lt)  # A waiter asks what is left.
 
-    def _renew(self, lease: int, length_ms: int) -> None:
+    def _renew(self, store: JobStore, lease: int, length_ms: int) -> None:
         deadline = self._site.seconds() + (LOCAL_SHARE * length_ms + ROUNDING_MS) * self._ms
         self._deadlines[lease] = max(deadline, self._deadlines.get(lease, 0))
+        if (story := self._site.trace.story) is not None:
+            story.facts.deadlines[lease, store.applied_index] = round(self._deadlines[lease] * SECOND)
 
-    def late_holder(self, until: float) -> Phrase | None:
+    def late_holder(self, until: float) -> Violation | None:
         """Return which running process would be past its deadline at the time `until`, if any."""
         for holder in self._holders.values():
             for token, what in holder.tokens.items():
                 deadline = self._deadline_of(token)
                 if deadline < until and not holder.paused and not holder.process.is_dead:
-                    late = f"beyond its local deadline of {instant_words(round(deadline * SECOND))}"
-                    return Phrase(f"{holder.lane} keeps using {what} {late}, when it must stop", token=token)
+                    at_ns = round(deadline * SECOND)
+                    late = f"keeps using {what} beyond its local deadline of {instant_words(at_ns)}, when it must stop"
+                    return Violation("no overlap [T3]", f"{holder.lane} {late}", at_ns=at_ns, token=token)
         return None
 
     def _deadline_of(self, token: int) -> float:

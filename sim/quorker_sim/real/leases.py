@@ -135,8 +135,8 @@ class LeaseChecks:
         self.situations.on_leader(exists=leader is not None)
         if self._local_deadlines.late_holder(until):
             self.catch_up()
-            if problem := self._local_deadlines.late_holder(until):
-                raise Violation("no overlap [T3]", str(problem), **problem.about)
+            if violation := self._local_deadlines.late_holder(until):
+                raise violation
         if leader is not None:
             process = self._processes[f"n{leader.node_id}"]
             if process.is_running and process not in self._site.frozen:

@@ -180,11 +180,15 @@ def _elects(event: StoryEvent) -> bool:
 def _life_of_entry(events: Sequence[StoryEvent], index: int) -> Iterator[int]:
     """Yield the events in which members write, acknowledge or drop the entry at `index`, and the
     one in which it is committed."""
-    unconfirmed: set[str] = set()
+    unconfirmed, writers = set[str](), set[str]()
     is_committed = False
     for event in events:
         first, last, cut, holds = (_number(event, name) for name in ("first", "last", "cut", "holds"))
-        if event.kind is EventKind.PERSIST and (first <= index <= last or 0 < cut <= index):
+        if event.kind is EventKind.PERSIST and (
+            first <= index <= last
+            or (0 < cut <= index and (event.lane in writers or "seq" not in event.details))
+        ):
+            writers.add(event.lane)
             unconfirmed.add(event.lane[1:])
             yield event.number
         elif event.kind is EventKind.SEND and holds >= index and event.lane[1:] in unconfirmed:

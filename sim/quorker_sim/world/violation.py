@@ -81,11 +81,14 @@ class Violation(Exception):
     job's id, "token 7", "session 7" and the result of `call_of`.
     """
 
-    def __init__(self, oracle: str, detail: str, *, blames: str = "", **about: Unpack[About]) -> None:
+    def __init__(
+        self, oracle: str, detail: str, *, blames: str = "", at_ns: int = 0, **about: Unpack[About]
+    ) -> None:
         super().__init__(oracle, detail)
         self.oracle = oracle
         self.detail = detail
         self.blames = blames
+        self.at_ns = at_ns  # of a breach that the oracle foresees, because nothing runs until then
         self.subjects = subjects_of(**about)
 
     def about(self, **about: Unpack[About]) -> Self:

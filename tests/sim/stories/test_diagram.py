@@ -269,7 +269,7 @@ def test_long_run_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) ->
 
 def test_page_of_a_failed_run_opens_at_the_violation_and_its_causes(broken: Story) -> None:
     found = shown_in_node(page_of(broken, "broken"))
-    assert "breaks durable before sent" in found["shown"]["details"]
+    assert "breaks D1" in found["shown"]["details"]
     assert "causal past" in found["shown"]["details"]
     assert 0 < found["seen"] < len(broken.events)
     assert found["missing"] == []
@@ -320,7 +320,7 @@ def test_selected_event_shows_its_causes_and_a_search_shows_its_match_count(
 def test_page_shows_the_violation_and_its_causes_when_it_opens(broken: Story, tmp_path: Path) -> None:
     document, said = shown(page_of(broken, "broken"), tmp_path)
     assert said == ""
-    assert "breaks durable before sent" in document
+    assert "breaks D1" in document
     assert "causal past" in document
 
 

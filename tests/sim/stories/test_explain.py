@@ -116,7 +116,7 @@ def test_violation_of_a_cluster_wide_guarantee_depends_on_all_events() -> None:
 def test_explanation_of_a_violation_lists_its_causes_in_order(broken: Story) -> None:
     lines = list(explain(broken))
     last = violation_of(broken)
-    assert lines[0].replace('the rule "', "").replace('"', "") == f"{last.lane} {last.text}"
+    assert lines[0] == f"D1 is broken: {last.text.removeprefix('breaks D1: ')}."
     told = [int(line.split()[0].removeprefix("#")) for line in lines[3:] if line.startswith("#")]
     assert told == sorted(told)
     assert told[-1] == last.number
@@ -146,7 +146,7 @@ def explained(bug: str) -> tuple[str, list[str]]:
 def test_explanation_of_a_double_vote_has_both_votes() -> None:
     text, keys = explained("several-votes-per-term")
     voter, first, second, term = re.match(
-        r'(n\d) breaks the rule "one vote": \1 votes for (n\d) and then for (n\d) in term (\d+)', text
+        r"D1 is broken: (n\d) votes for (n\d) and then for (n\d) in term (\d+)", text
     ).groups()
     assert any(
         re.match(f"{voter} +-> {first} VoteResponse of term {term}: votes for you", key) for key in keys
@@ -158,9 +158,7 @@ def test_explanation_of_a_double_vote_has_both_votes() -> None:
 @pytest.mark.sim_self_test
 def test_explanation_of_a_lost_entry_shows_how_it_was_written_and_committed() -> None:
     text, keys = explained("vote-for-any-log")
-    assert re.match(
-        r"(n\d) breaks the rule .leader completeness.: \1 leads term \d+ without the committed entry", text
-    )
+    assert re.match(r"D1 is broken: n\d leads term \d+ without the committed entry", text)
     for step in ("write ", "has it to", "commits to", "votes for you", "becomes leader"):
         assert any(step in key for key in keys), step
     assert "The logs at that moment" in text
@@ -169,7 +167,7 @@ def test_explanation_of_a_lost_entry_shows_how_it_was_written_and_committed() ->
 @pytest.mark.sim_self_test
 def test_explanation_of_a_stale_report_blames_the_store_and_shows_the_lease() -> None:
     text, keys = explained("stale-reports-are-accepted")
-    assert text.startswith("the job store breaks ")
+    assert text.startswith("T4 is broken: the store ")
     token = re.search(r"with token (\S+)", text)[1]
     assert any("is granted to" in key and token in key for key in keys)
     assert len({*JOB.findall(text)}) == 1

@@ -321,7 +321,7 @@ def test_violation_is_the_last_recorded_event(monkeypatch: pytest.MonkeyPatch) -
         pytest.fail("a planted bug was not found")
     last = story.events[-1]
     assert last.kind is EventKind.VIOLATION
-    assert last.text == f"breaks {report.violation}"
+    assert last.text == f"breaks D1: {report.violation.detail}"
     assert report.violation.detail.startswith(last.lane)
     assert run_case(expand(seed)).digest == report.digest
 

@@ -17,28 +17,29 @@ from quorker_sim.experiments.narration.sentences import Sentence, in_full_names
 from quorker_sim.experiments.narration.store_steps import FailureNarration
 from quorker_sim.stories.explain import HEARTBEATS, is_fault, violation_of
 from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
-from quorker_sim.stories.subjects import JOB, OF_STORE, events_of_members
+from quorker_sim.stories.subjects import JOB, KEY, OF_STORE, events_of_members
 from quorker_sim.stories.words import lanes_named
-from quorker_sim.world.violation import Subject, subjects_of
+from quorker_sim.world.violation import Violation, subjects_of
 
 K = EventKind
 LINES_MAX: Final = 20
 LINES_FEW: Final = 4
 _CALL: Final = re.compile(r"\bcall \d+ of session (\d+)")
-_SESSION: Final = re.compile(r"\b(its |the )?session (\d+)")
+_SESSION: Final = re.compile(r"\b(its |the )?session(?:_ids)? (\d+)")
 _TOKEN: Final = re.compile(r"(\btoken )?(?<![\w.])(\d{5,})\b(?![.]\d| (?:ms|bytes)\b)")
 _JOB: Final = re.compile(rf"(?:\bjob(?:_id)? )?({JOB.pattern})|\bjob(?:_id)? ([\w-]+)")
 _TIME: Final = re.compile(r"[\d.]+ m?s\b")
-_NO_STEPS: Final = (K.TIMER, K.APPLY, K.TERM, K.DECISION, K.VIOLATION)
+_NO_STEPS: Final = (K.TIMER, K.APPLY, K.TERM, K.DECISION, K.PAUSE, K.CRASH, K.VIOLATION)
 
 
 class Breach:
     """Holds the `sentences` of a failed run, of which the last is the breach, and the violation's
     `detail` as a `clause` in their names. It also sets the story's `key_events`."""
 
-    def __init__(self, story: Story, narration: FailureNarration, detail: str) -> None:
+    def __init__(self, story: Story, narration: FailureNarration, violation: Violation) -> None:
+        detail = violation.detail
         self._story, self._narration, self._end = story, narration, violation_of(story)
-        self._subjects = story.subjects or frozenset[Subject]()
+        self._subjects = violation.subjects
         usual = [each for each in narration.sentences if not each.about]
         self._usual = {each.event: each for each in usual}
         steps = [each for each in narration.sentences if each.about]
@@ -51,8 +52,14 @@ class Breach:
         self._steps = _in_order([*steps, *narration.last_renewals()])
         chosen = [
             *self._choose(detail),
-            Sentence(self._end.at_ns, f"{detail.removesuffix('.')}.", "bad", event=self._end.number),
+            Sentence(
+                max(self._end.at_ns, violation.at_ns),
+                f"{detail.removesuffix('.')}.",
+                "bad",
+                event=self._end.number,
+            ),
         ]
+        chosen = [*{(each.event, each.text): each for each in chosen}.values()]
         texts = [self._named(each.text) for each in chosen]
         self.sentences = [
             each._replace(text=text[0].upper() + text[1:]) for each, text in zip(chosen, texts, strict=True)
@@ -73,14 +80,15 @@ class Breach:
             (own[:2], 2),
             (own, 6),
             ([each for each in own if each.text.startswith(f"{self._end.lane} ")], 2),
-            (faults, 4),
+            (self._faults({self._end.lane}, since_ns), 2),
+            (faults, 2),
             (related, 4),
-            (self._last_steps(is_alone=len(own) < LINES_FEW), 6 if len(own) < LINES_FEW else 2),
+            (self._last_steps(own), 6 if len(own) < LINES_FEW else 2),
             ([each for each in leaders if each.at_ns > since_ns], 2),
             (own[:8], 8),
             (own, LINES_MAX),
-            (faults, 3),
-            (related, 4),
+            (faults, 2),
+            (related, 7),
         ):
             latest = [each for each in reversed(group) if each not in kept]
             kept.update(dict.fromkeys(latest[: min(count, LINES_MAX - 1 - len(kept))]))
@@ -92,7 +100,7 @@ class Breach:
 
     def _own_steps(self) -> list[Sentence]:
         """Return the steps of the subjects. An entry stands for its commands only if the store is
-        blamed. A minor step counts if its call, its session or its entry is a subject."""
+        blamed. A minor step counts if its call or its entry is a subject, or its session alone."""
         kinds = {*OF_STORE, "entry"} if self._end.lane == LOG else OF_STORE
         wanted = {each for each in self._subjects if each[0] in kinds}
         if any(kind == "token" for kind, _ in wanted):  # Other leases of the job or lock are only related.
@@ -103,18 +111,25 @@ class Breach:
                 for each in lease.about
                 if each[0] != "token"
             }
-        closely = {each for each in wanted if each[0] in ("call", "session", "entry")}
+        closely = {each for each in wanted if each[0] in ("call", "entry")}
+        if not any(kind in ("job", "token", "lock") for kind, _ in wanted):
+            closely |= {each for each in wanted if each[0] == "session"}
         steps = [each for each in self._steps if each.about & (closely if each.is_minor else wanted)]
         events = events_of_members(self._story, self._end.number, self._subjects)
         events = [each for each in events if each in self._usual or self._story[each].kind is not K.CRASH]
         return _without_repeats(_in_order([*steps, *(self._sentence(self._story[each]) for each in events)]))
 
     def _related_steps(self, own: Sequence[Sentence]) -> list[Sentence]:
-        """Return the steps of the jobs, locks and sessions of the last steps of the subjects."""
+        """Return the steps of the jobs, locks and sessions of the last steps of the subjects,
+        and of the running jobs that share a key with them."""
         things, ledger = {thing for each in own[-LINES_FEW:] for thing in each.about}, self._narration.ledger
         wanted = {each for each in things if each[0] in ("job", "lock")}
+        keys = {("key", key.split()[1]) for each in own for key in KEY.findall(each.text)}
+        rivals = {thing for each in self._steps if each.subject and each.about & keys for thing in each.about}
         for lease in ledger.leases.values():
-            if ("token", lease.token) in things:
+            if lease.to_ns is None and lease.about & rivals:
+                wanted |= lease.about
+            if ("token", lease.token) in things | self._subjects:
                 wanted |= lease.about | subjects_of(session=lease.session)
             elif ("session", lease.session) in self._subjects and (lease.to_ns is None or lease.ending):
                 wanted.add(("token", lease.token))
@@ -143,33 +158,38 @@ class Breach:
             is_over = event.at_ns + int(str(event.details.get("for_ns", 0))) < since_ns
             return not is_over and not (lanes and since_ns and cast.isdisjoint(lanes))
 
-        return [self._sentence(each) for each in events if len(events) <= LINES_FEW or touches(each)]
+        return _without_repeats(
+            [self._sentence(each) for each in events if len(events) <= LINES_FEW or touches(each)]
+        )
 
-    def _last_steps(self, *, is_alone: bool) -> list[Sentence]:
+    def _last_steps(self, own: Sequence[Sentence]) -> list[Sentence]:
         """Return what the blamed process has last done or heard. Unless these steps stand alone,
         only its own operations and the direct cause count."""
-        story, end = self._story, self._end
-        if end.lane[0] not in "nc":
-            return (
-                [each for each in self._steps if not each.is_minor] if is_alone and not self._subjects else []
-            )
-        lanes = {end.lane, end.lane.replace("n", "d")}
+        story, end, is_alone = self._story, self._end, len(own) < LINES_FEW
+        clients = [str(lane) for kind, lane in self._subjects if kind == "who" and str(lane)[0] == "c"]
+        lanes = {*clients, *lanes_named(end.lane)}
+        if not lanes:
+            return [each for each in self._steps if is_alone and not self._subjects and not each.is_minor]
+        lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}
         events = [
             each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS and each.at_ns
         ]
-        if end.lane[0] == "c" and any(kind in OF_STORE for kind, _ in self._subjects):
+        acts = [each for each in events if each.kind is K.OPERATION or each.text.startswith("logs:")]
+        acts = [each for each in acts if not each.text.startswith("is asked to")]
+        if end.lane[0] != "n" and any(kind in OF_STORE for kind, _ in self._subjects):
+            of_things = {each.event for each in self._steps}
             events = [
-                each
-                for each in events
-                if each.kind in (K.OPERATION, K.NOTE) and not self._narration.things_in(each.text)
-            ][-2:]
-        else:
-            events = [
-                each
-                for each in events
-                if each.number in end.causes[:1]
-                or (is_alone and each.details.get("message") not in HEARTBEATS)
+                each for each in acts if each.number not in of_things and not each.text.startswith("enqueues")
             ]
+        elif end.lane[0] != "n" and acts:
+            events = acts
+        else:
+            news = {
+                each.number for each in events if is_alone and each.details.get("message") not in HEARTBEATS
+            }
+            events = [each for each in events if each.number in news or each.number in end.causes[:1]]
+        told = {each.event for each in own}
+        events = [each for each in events if each.number not in told]
         return _without_repeats([*map(self._sentence, events[-LINES_MAX:])])
 
     def _sentence(self, event: StoryEvent) -> Sentence:
@@ -193,7 +213,7 @@ class Breach:
             return f"{name} call of {narration.who(int(found[1]))}"
 
         def session(found: re.Match[str]) -> str:
-            return "its session" if found[1] == "its " else f"the session of {narration.who(int(found[2]))}"
+            return "its session" if found[1] == "its " else narration.session_words(int(found[2]))
 
         def token(found: re.Match[str]) -> str:
             number = int(found[2])
@@ -213,7 +233,7 @@ class Breach:
             (_SESSION, session),
         ):
             text = pattern.sub(name, text)
-        return in_full_names(text)
+        return in_full_names(re.sub(r"\bbatch(?:_id)? job\b", "batch", text))
 
 
 def _in_order(sentences: Iterable[Sentence]) -> list[Sentence]:

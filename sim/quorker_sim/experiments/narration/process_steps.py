@@ -7,7 +7,6 @@ import re
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
 from operator import attrgetter
 from typing import Final
 
@@ -22,6 +21,7 @@ K = EventKind
 _CONTENTS: Final = re.compile(r" \(\d+: .*?\)(?=,| after|;|$)|; it holds back .*|, commit \d+")
 _RANGE: Final = re.compile(r"\bentries (\d+)(?:\.\.(\d+))?")
 _REQUEST: Final = re.compile(r"\b([A-Z]\w+) (\d+)([^,]*)")
+_LOCK: Final = re.compile(r"\block (\S+(?: \d+\b)?)")
 _REPLY: Final = re.compile(r"reply: (.*) to (\d+) of session (\d+)")
 _SESSION: Final = re.compile(r"request: session (\d+)")
 
@@ -37,6 +37,10 @@ def step_of(story: Story, event: StoryEvent, about: frozenset[Subject] = frozens
 
 def _words(story: Story, event: StoryEvent) -> str:
     who = "the store" if event.lane == LOG else re.sub(r"^d(?=\d)", "n", event.lane)
+    if (event.details.get("message") == "notice" and event.kind is K.DELIVER) or (
+        event.kind is K.OPERATION and not event.text.startswith("is asked")
+    ):
+        who = _client_in(story, who)
     text = _CONTENTS.sub("", event.text)
     match event.kind:
         case K.SEND | K.DELIVER:
@@ -75,16 +79,21 @@ def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sent
     for event in story.events if story.facts.log_changes else ():
         is_notice = event.kind is K.DELIVER and event.details.get("message") == "notice"
         is_act = event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or event.text.startswith("logs:")
-        if (is_notice or is_act) and (things := narration.things_in(event.text)):
-            leases = (narration.ledger.leases[int(value)] for kind, value in things if kind == "token")
+        if (is_notice or is_act) and (
+            things := narration.things_in(event.text) | subjects_of(lock=_LOCK.findall(event.text))
+        ):
+            leases = filter(
+                None, (narration.ledger.leases.get(int(value)) for kind, value in things if kind == "token")
+            )
             is_minor = "is yours" in event.text or event.text.startswith("starts ")  # A `HOLD` follows.
             yield step_of(
                 story,
-                replace(event, lane=_client_in(story, event.lane)),
+                event,
                 things.union(*(each.about for each in leases)),
             )._replace(is_minor=is_minor)
+    committed = {*narration.calls}
     for call, events in _messages_by_call(story, narration).items():
-        yield from _steps_of_call(story, call, events, *narration.calls[call])
+        yield from _steps_of_call(story, call, events, *narration.calls[call], is_committed=call in committed)
 
 
 def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, list[StoryEvent]]:
@@ -97,7 +106,8 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
             sessions[event.lane] = int(request[1])
             for name, seq, rest in _REQUEST.findall(event.text):
                 found[call := call_of(int(request[1]), int(seq))].append(event)
-                narration.calls.setdefault(call, (name, narration.things_in(rest)))
+                named = subjects_of(session=int(request[1]) * (name == "KeepAlive"), lock=_LOCK.findall(rest))
+                narration.calls.setdefault(call, (name, named | narration.things_in(rest)))
         elif event.kind is K.DELIVER and (reply := _REPLY.search(event.text)):
             calls = [call_of(int(reply[3]), int(reply[2]))]
         elif event.kind is K.DELIVER and event.details.get("message") == "refused":
@@ -110,7 +120,13 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
 
 
 def _steps_of_call(
-    story: Story, call: str, events: Sequence[StoryEvent], name: str, things: frozenset[Subject]
+    story: Story,
+    call: str,
+    events: Sequence[StoryEvent],
+    name: str,
+    things: frozenset[Subject],
+    *,
+    is_committed: bool,
 ) -> Iterator[Sentence]:
     """Yield the messages of a call and its failure. They are minor if the call succeeds."""
     first, about, who = events[0], things | subjects_of(call=call), _client_in(story, events[0].lane)
@@ -121,11 +137,11 @@ def _steps_of_call(
         and each.outcome in (FAILED, UNKNOWN)
         and each.called_ns <= first.at_ns <= (each.returned_ns or 0)
     ]
-    is_minor = not failures and any(_REPLY.search(each.text) for each in events)
+    is_minor = is_committed and not failures
     for event in events:
         peer, reply = event.text.split()[1], _REPLY.search(event.text)
         if event.kind is K.SEND:
-            words = f"sends {'' if event is first else 'the same '}`{name}` to {peer}"
+            words = f"sends {'' if event is first else 'the same '}`{name}` to {peer}{'' if is_committed else '; the store has not got it'}"
         else:
             words = f"hears from {peer} that `{name}` is {reply[1] if reply else 'not taken this time'}"
         yield Sentence(event.at_ns, f"{who} {words}.", "", is_minor, event.number, about=about)

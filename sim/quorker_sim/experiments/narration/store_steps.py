@@ -12,7 +12,7 @@ from quorker_core.jobs.commands import catalogue as c
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.cases.case import Case
 from quorker_sim.experiments.narration.sentences import Narration, Sentence
-from quorker_sim.stories.ledger import Answered, Changes, commands_in
+from quorker_sim.stories.ledger import Answered, Changes, Ending, commands_in
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import JOB, keys_in
 from quorker_sim.stories.words import fields_words, record_words
@@ -42,10 +42,18 @@ class FailureNarration(Narration):
         name = self.ledger.holder(session)
         return name.replace("node-", "n") if name.startswith("node-") else "a client"
 
+    def session_words(self, session: int) -> str:
+        who = self.who(session)
+        own = [each for each in self.ledger.sessions if self.who(each) == who]
+        if session not in own:
+            return "an unknown session"
+        return f"session no. {own.index(session) + 1} of {who}" if own[1:] else f"the session of {who}"
+
     def things_in(self, text: str) -> frozenset[Subject]:
         """Return the jobs and tokens that a text of the trace names."""
+        numbers, ledger = {*map(int, _NUMBER.findall(text))}, self.ledger
         return subjects_of(
-            job=JOB.findall(text), token=self.ledger.leases.keys() & map(int, _NUMBER.findall(text))
+            job=JOB.findall(text), token=(ledger.leases.keys() & numbers) | (ledger.tickets & numbers)
         )
 
     def last_renewals(self) -> Iterator[Sentence]:
@@ -56,7 +64,8 @@ class FailureNarration(Narration):
                 self._story.events[-1].at_ns - sentence.at_ns > self.ledger.sessions[session].ttl_ms * MS / 2
             )
             is_missed = session in self.ledger.expired or (is_old and session in self._sessions)
-            yield sentence._replace(is_minor=not is_missed)
+            text = sentence.text.replace(".", " for the last time." if is_missed else ".", 1)
+            yield sentence._replace(text=text, is_minor=not is_missed)
 
     def _follow_entry(self) -> None:
         first, entry = len(self.sentences), self._story.facts.committed[self.ledger.position].entry
@@ -86,6 +95,13 @@ class FailureNarration(Narration):
         for each in changes.repeats:
             self._on_command(each, "recognizes a repeat of", is_minor=True)
         self._follow_sessions(changes)
+        for lease in changes.lost:
+            is_early = self._ends_lt.get(lease.token, 0) > self.ledger.store.lt
+            if lease.ending is None or (lease.ending is Ending.NOT_RENEWED and is_early):
+                lease.ending, what = None, "the lock on" if lease.kind == "lock" else "job"
+                self.board.tell(
+                    lease, f"The store takes {what} {{name}} from worker {{worker}} before its lease is over."
+                )
         first = len(self.sentences)
         self.board.follow(changes)
         self.clients.follow(changes)
@@ -114,6 +130,10 @@ class FailureNarration(Narration):
             return
         given = "" if isinstance(command, c.CompleteJobs) else f" ({clipped(fields_words(command))})"
         answer = "" if value is None else f", and answers {clipped(record_words(value))}"
+        if isinstance(command, c.AcquireLock) and value and value[0] == "waiting":
+            answer = f", and lets it wait with token {value[1]}"
+        if isinstance(command, c.TryLock) or (isinstance(command, c.AcquireLock) and command.ttl_ms):
+            is_minor = False  # Only the command says for how long, and for which owner.
         text = f"The store {verb} `{name}`{given.removesuffix(' (no options)')} of {whose}"
         of_session = isinstance(command, c.Subscribe | c.CloseSession | c.ReplaceSessions)
         sessions = getattr(command, "session_ids", session * of_session)
@@ -130,8 +150,8 @@ class FailureNarration(Narration):
         for session in sorted(
             self._sessions & {each.session for each in (*changes.commands, *changes.repeats)}
         ):
-            lasts = self._lasts(store.sessions[session].expires_lt)
-            text = f"{self.who(session)} renews its session for the last time. {lasts}"
+            lasts = self._lasts(session, store.sessions[session].expires_lt)
+            text = f"{self.who(session)} renews its session. {lasts}"
             self._renewals[session] = Sentence(
                 self._at_ns, text, "", event=self._number, about=subjects_of(session=session)
             )
@@ -148,12 +168,14 @@ class FailureNarration(Narration):
                     end = (
                         "The store leaves its end unchanged."
                         if before.get(token) == end_lt
-                        else self._lasts(end_lt)
+                        else self._lasts(token, end_lt)
                     )
                     self.sentences[position] = each._replace(text=f"{each.text} {end}")
 
-    def _lasts(self, end_lt: int) -> str:
+    def _lasts(self, lease: int, end_lt: int) -> str:
         """Tell the end of a lease in true time, from which the clocks of a run differ a little."""
         left_ns = (end_lt - self.ledger.store.lt) * MS
-        end, stop = (instant_words(self._at_ns + int(left_ns * share)) for share in (1, LEASE_SHARE))
+        usual_ns = self._at_ns + int(left_ns * LEASE_SHARE)
+        stop_ns = self._story.facts.deadlines.get((lease, self.ledger.store.applied_index), usual_ns)
+        end, stop = instant_words(self._at_ns + left_ns), instant_words(stop_ns)
         return f"It lasts until about {end}{'' if self._case.store else f', and work must stop by {stop}'}."

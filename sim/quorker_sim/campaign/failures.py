@@ -89,6 +89,8 @@ class CaseFailure:
         if self.mutant and report.violation and expect.outcome is ExpectedOutcome.PASS:
             expect = Expect(oracle=plain_name(report.violation.oracle), mutant=self.mutant)
         origin = f"Saved from a run that {breach_words(report)}"
+        if report.case.simulation:
+            origin = f"This case broke {report.violation}" if report.violation else ""
         return Scenario(name, report.case, origin, expect=expect, found=found_in(report, self.profile))
 
     def save_scenario(self, path: Path) -> None:

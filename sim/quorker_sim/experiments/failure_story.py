@@ -2,31 +2,32 @@
 
 from __future__ import annotations
 
-from quorker_sim.cases.blame import breach_label, verdict_lines
+from quorker_sim.cases.blame import verdict_lines
 from quorker_sim.cases.case import RunReport
-from quorker_sim.experiments.narration.summary import Told, tell_failure
+from quorker_sim.cases.scenario import Scenario
+from quorker_sim.experiments.narration.summary import Told, told
 from quorker_sim.world.stuck import Hang
 
 
 def without_story(report: RunReport, *reason: str) -> Told:
-    return Told(report, report.violation.detail if report.violation else "", [*reason])
+    return Told(report, "", [*reason])
 
 
-def retold(report: RunReport, *, full: bool = False) -> Told:
+def retold(report: RunReport) -> Told:
     """Repeat a failed run for its story. The caller plants its bug, if it had one."""
     violation = report.violation
     if violation is None or isinstance(violation, Hang):
         return without_story(report)
-    told = tell_failure(report.case, breach_label(violation.oracle), full=full)
-    if told.report.violation is None or told.report.violation.oracle != violation.oracle:
+    again = told(Scenario("", report.case), report.case)
+    if again.report.violation is None or again.report.violation.oracle != violation.oracle:
         return without_story(
             report, "The run has no story, because it ended differently when it was repeated."
         )
-    return told
+    return again
 
 
-def failure_story(told: Told) -> list[str]:
-    violation = told.report.violation
+def failure_story(run: Told) -> list[str]:
+    violation = run.report.violation
     assert violation is not None
-    verdict = verdict_lines(violation.oracle, told.breach)
-    return [*verdict, "", *told.lines] if told.lines else verdict
+    verdict = verdict_lines(violation.oracle, run.breach or violation.detail)
+    return [*verdict, "", *run.lines] if run.lines else verdict

@@ -28,7 +28,7 @@ def test_replay_with_a_planted_bug_breaks_a_guarantee(capsys: Capture) -> None:
 
 def test_run_with_a_planted_bug_is_explained_and_drawn(capsys: Capture, tmp_path: Path) -> None:
     assert main(["sim", "explain", *WITH_BUG]) == EXIT_REFUSED
-    assert ' breaks the rule "durable before sent": ' in capsys.readouterr().out
+    assert capsys.readouterr().out.startswith("D1 is broken: ")
     page = tmp_path / "run.html"
     assert main(["sim", "html", *WITH_BUG, "--to", str(page)]) == EXIT_REFUSED
     assert f"--mutant {BUG}" in page.read_text()

@@ -29,7 +29,7 @@ def test_explain_prints_the_same_for_a_seed_and_for_its_replay_token(capsys: Cap
     del hasty
     assert main(["sim", "explain", "--seed", "3"]) == EXIT_REFUSED
     by_seed = capsys.readouterr().out
-    assert by_seed.startswith('n3 breaks the rule "durable before sent": n3 sends to n1 RequestVote')
+    assert by_seed.startswith("D1 is broken: n3 asks n1 for a vote")
     assert re.search(r"^51 of the 51 events that led to it|^\d+ of the \d+ events", by_seed, re.MULTILINE)
     assert main(["sim", "explain", token_of(expand(3))]) == EXIT_REFUSED
     assert capsys.readouterr().out == by_seed
@@ -44,7 +44,7 @@ def test_explanation_and_diagram_are_printed_as_json(capsys: Capture, tmp_path: 
     drawn = json.loads(capsys.readouterr().out)
     rule, _, detail = explained["wrong"].partition(": ")
     assert rule == "durable before sent"
-    assert explained["lines"][0] == f'n3 breaks the rule "{rule}": {detail}'
+    assert explained["lines"][0] == f"D1 is broken: {detail}."
     assert drawn == {"file": str(file), "wrong": explained["wrong"], "events": explained["events"]}
 
 

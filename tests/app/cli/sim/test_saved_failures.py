@@ -112,7 +112,7 @@ def test_failure_of_a_released_version_loads_and_warns_once_it_passes(saved, cap
 
 def test_failure_of_a_campaign_names_the_profile_that_finds_it_again(tmp_path):
     with planted(MUTANTS["acknowledge-before-fsync"]):
-        path = write_failure(tmp_path, FailedSeed("short", 3, "durable before sent", "", ""))
+        path = write_failure(tmp_path, FailedSeed("short", 3, "durable before sent", "", digest="0"))
     scenario = load(path)
     old = replace(scenario, found=replace(scenario.found, version="0.4.9"))
     with pytest.warns(quorker_sim.CourseChanged, match="`quorker sim fuzz --profile short`"):

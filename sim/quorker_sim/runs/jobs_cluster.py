@@ -302,8 +302,9 @@ class JobsRecovery:
         unfinished = self._cluster.jobs.unfinished(leader.replica.store)
         if unfinished:
             self._open_queues(leader)
-            self._stuck = About(job=unfinished[:5])
-            return f"{listed(unfinished[:5])} to finish"
+            states = dict(each.split(maxsplit=1) for each in unfinished[:3])
+            self._stuck = About(job=states)
+            return listed([f"{job} ({state})" for job, state in states.items()]) + " to finish"
         locks = sorted(
             resource
             for session in leader.replica.store.sessions.values()

@@ -122,6 +122,7 @@ def test_oracle_rejects_a_job_kept_by_a_client_that_takes_no_jobs(monkeypatch: p
     violation = run_case(CANCELLING).violation
     assert violation is not None
     assert (violation.oracle, " to finish" in violation.detail) == ("liveness", True)
+    assert {(kind, " " in job_id) for kind, job_id in violation.subjects} == {("job", False)}
 
 
 # ---------------------------------------------------------------------- strange commands

@@ -379,3 +379,9 @@ def test_lock_object_cannot_be_entered_while_it_is_in_use(app: App, node: OpenCo
         pass
     with lock:
         pass
+
+
+def test_lock_of_a_store_in_memory_is_not_lost_in_real_time() -> None:
+    app, lost = App("test"), threading.Event()
+    with app.testing(), app.lock("a", ttl=60, on_lost=lost.set):
+        assert not lost.wait(0.1)

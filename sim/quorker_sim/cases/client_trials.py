@@ -43,7 +43,7 @@ def healthy_fetches(seed: int) -> Case:
     """Return a run without faults, in which renewed fetches are in all their states."""
     draw = Stream(seed, "healthy fetches")
     events = [_op(0, K.USE, action="eventful-fetch", draw=number) for number in range(len(FETCH_EVENTS))]
-    others = _uses(draw, 1, ("renewed-fetch", "brief-fetches", "fetch"))
+    others = _uses(draw, 1, ("renewed-fetch", "brief-fetches", "fetch", "fetch-line"))
     return _case(seed, 1_000, [*events, *others], clients=1, invisibility_ms=draw.between(500, 700))
 
 

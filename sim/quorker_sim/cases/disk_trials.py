@@ -97,6 +97,13 @@ class Trial:
         self._fall_behind()
         self._fault(self._draw.choice(INTERRUPTIONS), 1_000, self._draw.choice((100, 1_300)), self._either)
 
+    def unanswered_snapshot(self) -> None:
+        """Silence the receiver of a snapshot that is small enough to be sent in full meanwhile."""
+        self._fall_behind()
+        self._set(ops=())
+        self._fault(self._draw.choice((F.PAUSE, F.DISK_STALL)), 1_000, 1_300, FOLLOWER)
+        self._pause = 700
+
     def refused_snapshot(self) -> None:
         self._fall_behind()
         self._fault(F.FILE_FULL, 1_000, self._draw.between(100, 900), FOLLOWER, self._draw.below(400))
@@ -193,6 +200,7 @@ TROUBLES: Final = (
     Trial.full_disk, Trial.damaged_file, Trial.refused_snapshot, Trial.empty_directory, Trial.failed_disk,
     Trial.unexpected_older_directory, Trial.slow_disk, Trial.interrupted_snapshot, Trial.diverged_member,
     Trial.older_directory, Trial.low_leader, Trial.differing_replay, Trial.directory_of_an_earlier_start,
+    Trial.unanswered_snapshot,
 )  # fmt: skip
 
 

@@ -8,13 +8,14 @@ A duty is work that is due, such as a seal. Only the time counts in which the me
 # pyright: reportPrivateUsage=false
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import trio
 
 from quorker_core.disk.filesystem import TEMPORARY
 from quorker_core.disk.snapshot_files import SNAPSHOT_DIRECTORY
+from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import AppendResponse, Entry, Message, VoteResponse
 from quorker_core.wire.requests import PeerMessage, SnapshotBegin, SnapshotChunk, SnapshotResult
 from quorker_sim.cases.case import FaultKind
@@ -122,6 +123,8 @@ class MemberWatch:
         vars(node.links).update(send=self._checked_send, send_now=self._checked_send_now)
         process.on_io = self._observe
         process.spawn(self._check_duties)
+        self._write, vars(node.disk)["write"] = node.disk.write, self._checked_write
+        self._site.clock.before_jump.append(self._check_sleep)
 
     @property
     def has_diverged(self) -> bool:
@@ -141,6 +144,24 @@ class MemberWatch:
             self._was_rejoining = not self._was_rejoining
             self._site.note("rejoins" if self._was_rejoining else "has its say again")
         self._on_io()
+
+    # ------------------------------------------------------------------ the event loop
+
+    def _checked_write(self, batch: Sequence[Persist]) -> None:
+        """Simulated disk calls are atomic, so a race between two threads would do no harm here."""
+        thread = self.node.snapshots.disk_thread
+        if thread.users and not thread.turn.locked() and self.process.is_running:
+            problem = f"{self._name} writes its log while a thread uses its disk"
+            self._site.fail(Violation(TENDED, problem, file=self._name))
+        self._write(batch)
+
+    def _check_sleep(self, _until: float) -> None:
+        """Check for a lost wake-up, which the next heartbeat would hide from all other checks."""
+        driver, raft = self.node.driver, self.node.replica.raft
+        is_idle = self.process.is_running and driver._parked is not None and not driver.writer.unwritten
+        if is_idle and self.node.is_leader and raft.applied_index < raft.commit_index:
+            problem = f"the leader {self._name} sleeps before it has applied entry {raft.commit_index}"
+            self._site.fail(Violation("liveness", problem, entry=raft.commit_index))
 
     # ------------------------------------------------------------------ messages
 

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Final, Unpack
 
+from quorker.worker.worker import Worker
 from quorker_core.jobs.commands.outcome import ApplyResult, Cancellation, LockGrant
 from quorker_core.jobs.records.sessions import Session
 from quorker_core.jobs.store import JobStore
@@ -198,6 +199,7 @@ class Holder:
         self.process, self._site, self._connection, self._leases = process, process.site, connection, leases
         self.asking, self.fetching = OpenCalls(), OpenCalls()  # for locks, and for the jobs of queues
         self.tokens: dict[int, str] = {}  # what it holds with each token
+        self.worker: Worker | None = None  # the newest one
         self._used_session: Session | None = None
         self._ttl_ms = (self._site.case.jobs or JobsKnobs()).ttl_ms
         leases.holders[number] = self

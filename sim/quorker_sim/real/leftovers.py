@@ -6,6 +6,8 @@ it would expire some time later. What a dead process holds is a matter of guaran
 
 A call does not know its token before it is answered. So calls are counted: each open call explains
 one token or ticket of its lock, or one fetch from its queue.
+
+A worker must also forget each job whose lease has ended, or its shutdown would wait for that job.
 """
 
 from __future__ import annotations
@@ -107,6 +109,11 @@ class Leftovers:
             yield Phrase(f"token {token} of the fetched job {store.leases[token].job_id}", token=token)
         if holder.slots:
             yield from self._of_worker(store, holder, session)
+        if holder.worker and not holder.tokens:
+            for token, job in holder.worker._jobs.items():  # pyright: ignore[reportPrivateUsage]
+                if token not in store.leases:
+                    attempt = f"the ended attempt of job {job.grant.job_id} with token {token}"
+                    yield Phrase(f"{attempt} in memory", token=token)
 
     def _of_worker(self, store: JobStore, holder: Holder, session: Session) -> Generator[Phrase]:
         """A busy worker may have jobs that wait for a slot, and may have lent slots."""

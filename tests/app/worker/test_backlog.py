@@ -1,6 +1,7 @@
 """Prefetching, on a real member."""
 
 import importlib
+import time
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -158,3 +159,11 @@ async def test_each_sync_job_starts_once_even_if_other_jobs_crash_their_process_
         await wait_until(lambda: "90" in starts.read_text().split(), "the long job runs")
         await jobs[90].acancel()
     assert sorted(map(int, starts.read_text().split())) == list(range(200))
+
+
+async def test_run_takes_no_prefetched_jobs_once_a_shutdown_has_removed_the_slots():
+    waiting, grant = backlog.Backlog(1), SimpleNamespace(task="work", timeout_ms=0, is_prefetched=True)
+    waiting.add([SimpleNamespace(grant=grant, arrived=time.monotonic())] * 2)
+    assert len(waiting.take_similar(grant, 1)) == 1
+    waiting.slots = 0
+    assert waiting.take_similar(grant, 1) == []

@@ -20,7 +20,7 @@ from quorker_sim.cases.case import (
     OpKind,
     by_time,
 )
-from quorker_sim.cases.client_trials import ended_sessions, lock_lines, short_outage
+from quorker_sim.cases.client_trials import ended_sessions, healthy_fetches, lock_lines, short_outage
 from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND
 from quorker_sim.cases.limits import check_case
@@ -78,6 +78,7 @@ def test_seeds_generate_every_client_action_membership_change_and_upgrade():
     cases += [expand(seed, LEASES) for seed in range(ROUND)] + [
         lock_lines(0),
         ended_sessions(0),
+        healthy_fetches(0),
         short_outage(0),
     ]
     assert {op.action for case in cases for op in case.ops} == {*ACTIONS} - {"fill"}

@@ -18,6 +18,8 @@ from quorker_sim.guarantees.table import GUARANTEES, selected
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.runs.cluster import run_case
+from quorker_transport.directory.disk_thread import DiskThread
+from quorker_transport.member.driver import Driver
 
 pytestmark = pytest.mark.slow
 
@@ -53,6 +55,17 @@ def test_leader_that_fires_schedules_on_a_full_disk_is_rejected(monkeypatch):
 )
 def test_member_that_neglects_a_duty_is_rejected(bug, oracle):
     assert hunt(MUTANTS[bug]).violation.oracle == oracle
+
+
+def test_write_on_the_loop_beside_the_disk_thread_is_rejected(monkeypatch):
+    monkeypatch.setattr(DiskThread, "is_needed", lambda *_: False)
+    assert "while a thread uses its disk" in run_case(trial(0, Trial.interrupted_snapshot)).violation.detail
+
+
+def test_leader_that_sleeps_with_committed_entries_is_rejected(monkeypatch):
+    pump = Driver.pump
+    monkeypatch.setattr(Driver, "pump", lambda driver, **_: pump(driver, may_defer=driver.replica.is_leader))
+    assert "sleeps before it has applied" in run_case(trial(0, Trial.low_disk)).violation.detail
 
 
 def fault(kind, length, **more):

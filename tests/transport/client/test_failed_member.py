@@ -187,3 +187,16 @@ async def test_client_without_a_load_balancer_dials_each_silent_address_once(aut
             client.route.give_up()
             await trio.sleep(4)
             assert dialled == expected
+
+
+async def test_worker_whose_renewals_are_in_time_follows_a_new_leader(autojump_clock):
+    async with virtual_members() as (members, _):
+        announce_leader(members, 1)
+        async with (
+            open_client(members.addresses, follows_leader=True) as client,
+            client.worker(["default"], 1, lambda *_: None),
+        ):
+            await client.submit(KeepAlive())
+            announce_leader(members, 2)
+            await trio.sleep(120)
+            assert client.route.remote.node_id == 2

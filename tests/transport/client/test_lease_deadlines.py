@@ -179,3 +179,14 @@ async def test_lease_counts_from_when_another_thread_sent_its_command(autojump_c
 @pytest.mark.linux  # only Linux has a clock that would stop
 async def test_clock_of_leases_counts_while_the_machine_is_suspended():
     assert REAL.monotonic_ns.args == (time.CLOCK_BOOTTIME,)
+
+
+async def test_job_continues_until_the_deadline_that_another_process_has_extended(autojump_clock):
+    async with holding() as holder, holder.job():
+        until_ms = await holder.renew() + 20_000
+        holder.client.driver.extended_deadline_ms = lambda: until_ms
+        holder.member.mood = Mood.DEAF
+        await trio.sleep(19.9)
+        assert not holder.lost_ms
+        await trio.sleep(1)
+        assert holder.lost_ms

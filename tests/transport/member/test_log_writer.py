@@ -6,6 +6,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
+import trio.testing
 
 from quorker_core.disk.filesystem import DiskFull
 from quorker_core.errors import StorageFailed
@@ -172,3 +173,17 @@ async def test_member_that_has_failed_saves_no_snapshot_when_it_stops(tmp_path):
     async with open_node(NodeConfig(data_dir=tmp_path, listen="127.0.0.1:0")) as node:
         node.faulted, node.snapshots.save_before_stop = "fsync failed", AsyncMock()
     node.snapshots.save_before_stop.assert_not_called()
+
+
+async def test_command_that_arrives_while_the_driver_yields_needs_no_timer(driver, autojump_clock):
+    """After it has answered callers, the driver's task is neither asleep nor about to pump."""
+    driver.eager_followers = Mock(until_ms=now_ms() + 1_000)
+    driver.owner.take_answered = lambda: True
+    submit(driver, 1)
+    driver.wake()
+    while not driver.owner.replies:
+        await trio.lowlevel.checkpoint()
+    submit(driver, 2)
+    driver.pump_now()
+    await trio.testing.wait_all_tasks_blocked()
+    assert driver.owner.replies == 2

@@ -37,6 +37,7 @@ from quorker_sim.real.application.calls import (
     TaskCall,
 )  # fmt: skip
 from quorker_sim.real.application.connections import recall_slowly
+from quorker_sim.real.application.fetch_lines import fetch_in_line
 from quorker_sim.real.application.filling import fill
 from quorker_sim.real.application.ledger import UNLIMITED_BYTES
 from quorker_sim.real.application.locks import LOCKS, LockUser, hold_eventful_lock
@@ -294,6 +295,9 @@ class Actions:
     async def fetch(self) -> None:
         with self._program.holder.fetching(FETCH_QUEUE):
             await hold_fetched_job(self._program, self._draw)
+
+    async def fetch_line(self) -> None:
+        await fetch_in_line(self._program, self._name, self._draw)
 
     async def renewed_fetch(self) -> None:
         with self._program.holder.fetching(FETCH_QUEUE):

@@ -240,9 +240,10 @@ async def _work(program: Program, slots: int, until: trio.CancelScope) -> None:
     app, nothing = program.app, SimpleNamespace(run=None)
     gateway: Any = app.gateway()
     executor = _ReportingExecutor(nothing, nothing, nothing, result_limit(app), app.large_values, gateway)  # type: ignore[arg-type]
+    settings = WorkerSettings(slots, QUEUES, program.grace_seconds)
     async with (
         app.during_worker(),
-        serve_jobs(gateway, app, executor, WorkerSettings(slots, QUEUES, program.grace_seconds)),
+        serve_jobs(gateway, app, executor, settings) as program.holder.worker,
         declaring(app, program.connection),
     ):
         with until:

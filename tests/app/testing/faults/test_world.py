@@ -17,7 +17,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from flask import Flask
 
-from quorker import NO_RETRY, App
+from quorker import NO_RETRY, App, Filter
 from quorker.testing import TestingStopped, faults
 from quorker_core.errors import ConfigurationError, InvalidInput
 from tests.app.testing.faults.corpus import Bank, charge, charge_with_key, charged_once
@@ -485,3 +485,20 @@ def test_exception_of_a_web_request_fails_the_test_if_no_fault_was_injected(app)
 
     with pytest.raises(ZeroDivisionError):
         try_faults(app, scenario)
+
+
+def test_async_hook_of_a_filter_runs_in_an_asyncio_app():
+    app, seen = App("world", runs_in="asyncio"), []
+
+    class Noting(Filter):
+        async def performing(self, attempt):
+            seen.append(attempt.job.task)
+
+    task = app.task(name="work", filters=[Noting()], retry=NO_RETRY)(lambda: None)
+
+    def scenario(world):
+        task.enqueue()
+        world.run()
+
+    try_faults(app, scenario)
+    assert set(seen) == {"work"}

@@ -28,6 +28,7 @@ from quorker_sim.selftest.model.collections import ModelCollections
 from quorker_sim.selftest.model.reference_model import ReferenceModel
 from quorker_sim.selftest.model.state import ENDED, ModelState
 from quorker_sim.stories.story import LOG
+from quorker_sim.stories.subjects import JOB
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.randomness import Stream
 
@@ -148,6 +149,7 @@ class Survey:
                 f"the store answers a query wrongly: {what}{found}",
                 blames=LOG,
                 entry=self._store.applied_index,
+                job=JOB.findall(f"{what}{found}"),
             )
 
     def _expect_page(self, query: str, rows: Sequence[object], /, **arguments: object) -> None:

@@ -28,6 +28,7 @@ _CALL: Final = re.compile(r"\bcall \d+ of session (\d+)")
 _SESSION: Final = re.compile(r"\b(its |the )?session(?:_ids)? (\d+)")
 _TOKEN: Final = re.compile(r"(\btoken )?(?<![\w.])(\d{5,})\b(?![.]\d| (?:ms|bytes)\b)")
 _JOB: Final = re.compile(rf"(?:\bjob(?:_id)? )?({JOB.pattern})|\bjob(?:_id)? ([\w-]+)")
+_LONG: Final = re.compile(r"\b\d{11,}(\d{4})\b")  # such as the random number that opens a session
 _TIME: Final = re.compile(r"[\d.]+ m?s\b")
 _NO_STEPS: Final = (K.TIMER, K.APPLY, K.TERM, K.DECISION, K.PAUSE, K.CRASH, K.VIOLATION)
 
@@ -60,7 +61,7 @@ class Breach:
             ),
         ]
         chosen = [*{(each.event, each.text): each for each in chosen}.values()]
-        texts = [self._named(each.text) for each in chosen]
+        texts = [self._named(self._with_entry(each)) for each in chosen]
         self.sentences = [
             each._replace(text=text[0].upper() + text[1:]) for each, text in zip(chosen, texts, strict=True)
         ]
@@ -203,6 +204,10 @@ class Breach:
             else self._usual[event.number]
         )
 
+    def _with_entry(self, sentence: Sentence) -> str:
+        entries = [f"entry {value}" for kind, value in sentence.about & self._subjects if kind == "entry"]
+        return " ".join([sentence.text, *(f"({each})" for each in entries if each not in sentence.text)])
+
     def _named(self, text: str) -> str:
         """Replace the ids in a text of the trace by the story's names."""
         narration = self._narration
@@ -233,6 +238,7 @@ class Breach:
             (_SESSION, session),
         ):
             text = pattern.sub(name, text)
+        text = _LONG.sub(r"…\1", text)
         return in_full_names(re.sub(r"\bbatch(?:_id)? job\b", "batch", text))
 
 

@@ -18,7 +18,7 @@ from quorker_sim.world.phrases import clipped
 from quorker_sim.world.violation import Subject, call_of, subjects_of
 
 K = EventKind
-_CONTENTS: Final = re.compile(r" \(\d+: .*?\)(?=,| after|;|$)|; it holds back .*|, commit \d+")
+_CONTENTS: Final = re.compile(r" \(\d+: .*?\)(?=,| after|;|$)|; it holds back .*|, commit \d+| of term 0")
 _RANGE: Final = re.compile(r"\bentries (\d+)(?:\.\.(\d+))?")
 _REQUEST: Final = re.compile(r"\b([A-Z]\w+) (\d+)([^,]*)")
 _LOCK: Final = re.compile(r"\block (\S+(?: \d+\b)?)")

@@ -13,7 +13,7 @@ from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.cases.case import Case
 from quorker_sim.experiments.narration.sentences import Narration, Sentence
 from quorker_sim.stories.ledger import Answered, Changes, Ending, commands_in
-from quorker_sim.stories.story import Story
+from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import JOB, keys_in
 from quorker_sim.stories.words import fields_words, record_words
 from quorker_sim.world.kernel import MS
@@ -67,6 +67,9 @@ class FailureNarration(Narration):
             text = sentence.text.replace(".", " for the last time." if is_missed else ".", 1)
             yield sentence._replace(text=text, is_minor=not is_missed)
 
+    def _is_news(self, event: StoryEvent) -> bool:
+        return event.kind in (EventKind.FAULT, EventKind.CRASH) or super()._is_news(event)
+
     def _follow_entry(self) -> None:
         first, entry = len(self.sentences), self._story.facts.committed[self.ledger.position].entry
         changes = None
@@ -97,7 +100,10 @@ class FailureNarration(Narration):
         self._follow_sessions(changes)
         for lease in changes.lost:
             is_early = self._ends_lt.get(lease.token, 0) > self.ledger.store.lt
-            if lease.ending is None or (lease.ending is Ending.NOT_RENEWED and is_early):
+            is_reported = any(getattr(each.command, "token", 0) == lease.token for each in changes.commands)
+            if (lease.ending is None and not is_reported) or (
+                lease.ending is Ending.NOT_RENEWED and is_early
+            ):
                 lease.ending, what = None, "the lock on" if lease.kind == "lock" else "job"
                 self.board.tell(
                     lease, f"The store takes {what} {{name}} from worker {{worker}} before its lease is over."

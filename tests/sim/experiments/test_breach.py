@@ -1,0 +1,133 @@
+"""The story of a failure follows the subjects of its violation, and ends with the breach."""
+
+import pickle
+import re
+
+import pytest
+
+from quorker_sim.cases.blame import breach_label
+from quorker_sim.experiments.narration.breach import LINES_MAX
+from quorker_sim.experiments.narration.summary import failure_lines, narrated, tell_failure
+from quorker_sim.mutants.catalogue import MUTANTS, _cost
+from quorker_sim.mutants.hunt import hunt
+from quorker_sim.mutants.mutant import planted
+from quorker_sim.stories.diagram import content_of
+from quorker_sim.stories.story import Story
+from quorker_sim.stories.subjects import JOB
+from quorker_sim.world.violation import Violation
+
+RAW = re.compile(rf"{JOB.pattern}|\b(?:token \d{{5}}|session \d|[nc]\d+\b|1152921\d{{12}})")
+COST_MAX = 300
+SLOW_TO_FIND = {
+    "absent-members-do-not-delay-the-raise",
+    "debounced-calls-overtake",
+    "lost-connections-are-called-refusals",
+    "refused-batches-are-half-made",
+    "requeues-skip-the-history",
+    "snapshots-leave-the-configuration-alone",
+    "stale-tokens-write-steps",
+    "unique-keys-are-not-looked-up",
+    "upkeep-waits-for-silence",
+    "wall-time-never-goes-back",
+    "weights-are-ignored",
+    "weights-are-limits",
+}
+
+
+def one_bug_for_each_oracle():
+    """Prefer a cheap bug that no other oracle may report. CI leaves out the costly ones."""
+    bugs = sorted(MUTANTS.values(), key=lambda each: (len(each.oracles) > 1, _cost(each)))
+    names = {oracle: each.name for each in reversed(bugs) for oracle in each.oracles}
+    for name in sorted({*names.values()}):
+        is_costly = name in SLOW_TO_FIND or _cost(MUTANTS[name]) > COST_MAX
+        yield pytest.param(name, marks=pytest.mark.sim_self_test if is_costly else ())
+
+
+def failure_of(name):
+    found, story = hunt(MUTANTS[name]).report, Story()
+    with planted(MUTANTS[name]):
+        report, narration = narrated(found.case, story)
+    assert report.digest == found.digest
+    return report.violation, story, failure_lines(story, report, narration)
+
+
+def names_of(violation, story):
+    """Return how a story may name the subjects of a violation. A call has its command in backticks."""
+    names = []
+    for kind, value in violation.subjects:
+        if kind == "job":
+            names.append(f"job {story.names.job(value)}")
+        elif kind == "token":
+            names.append(f"token {story.names.token(value)}")
+        elif kind in ("file", "read", "who"):
+            names.append(f"{'member' if value[0] == 'n' else 'worker'} {value[1:]}")
+        else:
+            names.append(
+                {
+                    "entry": f"entry {value}",
+                    "term": f"term {value}",
+                    "session": "session",
+                    "call": "`",
+                }.get(kind, value)
+            )
+    return names
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", [*one_bug_for_each_oracle()])
+def test_story_names_its_subject_and_ends_with_the_breach(name):
+    violation, story, lines = failure_of(name)
+    text = "\n".join(lines)
+    print(text)
+    assert 1 < len(lines) <= LINES_MAX
+    assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
+    assert text.count("   <- ") == 1
+    assert RAW.findall(text) == []
+    if names := names_of(violation, story):
+        assert any(each.lower() in text.lower() for each in names)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("name", "steps"),
+    [
+        (
+            "real-storage-lock-is-never-lost",
+            [
+                r"gets the lock on (\w+)",
+                r"starts using the lock on \1",
+                r"last time.* must stop by (\d+ ms)",
+                r"\2  Worker \d keeps using",
+            ],
+        ),
+        ("real-fetch-is-renewed-too-late", [r"fetches (job \w+) .* must stop by", r"loses the fetch of \1"]),
+        (
+            "stale-reports-are-accepted",
+            [r"Job (\w+) is leased", r"loses job \1", r"accepts .* job \1 with the old token"],
+        ),
+    ],
+)
+def test_story_of_a_lease_leads_from_its_grant_to_the_breach(name, steps):
+    text = "\n".join(failure_of(name)[2])
+    assert re.search("(?s:.*)".join(steps), text), text
+
+
+def test_story_and_timeline_have_only_the_election_that_went_wrong():
+    violation, story, lines = failure_of("stale-votes-count")
+    terms = re.findall(r"wins the election, and leads term (\d+)", "\n".join(lines))
+    assert [("term", int(each)) for each in terms] == 2 * [*violation.subjects]
+    page = content_of(story)
+    assert {*story.key_events} <= {*page["subject"]}
+    assert all(text in line for (_, text), line in zip(page["sentences"][1:], lines, strict=True))
+
+
+@pytest.mark.parametrize("name", ["stale-votes-count", "fsync-skipped"])
+def test_same_case_tells_no_breach_without_its_bug(name):
+    report, breach, lines = tell_failure(hunt(MUTANTS[name]).report.case)
+    assert (report.violation, breach, lines) == (None, "", [])
+
+
+def test_subjects_reach_another_process():
+    violation = Violation("oracle", "detail", blames="c1", job="a", token=(7, 0, 8)).about(entry=3)
+    copy = pickle.loads(pickle.dumps(violation))
+    assert (copy.blames, copy.subjects) == ("c1", {("job", "a"), ("token", 7), ("token", 8), ("entry", 3)})

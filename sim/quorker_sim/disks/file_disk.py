@@ -290,8 +290,10 @@ class FileDisk(SimDisk):
         left = self.fs.image()
         lost = [path for path, (_, written) in unsynced.items() if left.get(path) != written]
         if lost:
-            when = "while its member starts" if self.storage is None else "while its member runs"
+            when = "during a start" if self.storage is None else "while it runs"
             self.tell(f"loses power {when}, and with it writes that had no fsync, in {listed(sorted(lost))}")
+        elif self.storage is None:
+            self.tell("is interrupted during a start, and loses no write")
 
     def _may_die(self, calls: int) -> int:
         """Return a random number below 16. If it is 0 and faults have not ended, the process will

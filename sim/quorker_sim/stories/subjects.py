@@ -16,7 +16,7 @@ from typing import Final
 
 from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
 from quorker_sim.stories.words import fields_words
-from quorker_sim.world.violation import Subject, subjects_of
+from quorker_sim.world.violation import Subject
 
 IDENTIFIER: Final = re.compile(r"(?<![\w.])(?=\w*\d)\w{5,}\b(?![.]\d| [mn]s\b)")
 """Matches the id of a job, a token or a session. Terms and log indexes are shorter."""
@@ -113,11 +113,23 @@ def _life_of_files(events: Sequence[StoryEvent], member: str) -> list[int]:
 
 
 def _named_by(story: Story, number: int) -> list[int]:
-    text = story[number].text
-    if pattern := pattern_for(text):
-        return [event.number for event in story.events[: number - 1] if pattern.search(event.text)]
-    named = subjects_of(entry=map(int, ENTRY.findall(text)), term=map(int, TERM.findall(text)))
-    return events_of_members(story, number, named) or _life_of_cause(story, number)
+    text, earlier = story[number].text, story.events[: number - 1]
+    if subjects := pattern_for(text):
+        return [event.number for event in earlier if subjects.search(event.text)]
+    found = {each for index in ENTRY.findall(text) for each in _life_of_entry(earlier, int(index))}
+    terms = [] if " commits " in text else TERM.findall(text)
+    for term in map(int, terms):  # A later term counts only if nothing else was found.
+        found |= {event.number for event in earlier if event.details.get("term") == term and _elects(event)}
+        if found:
+            break
+    lane = story[number].lane
+    if "voters" in text:
+        found |= {event.number for event in earlier if (event.kind, event.lane) == (EventKind.CONFIG, lane)}
+    if "crash" in text:
+        found |= {
+            event.number for event in earlier if (event.kind, event.lane) == (EventKind.NOTE, f"d{lane[1:]}")
+        }
+    return sorted(found) or _life_of_cause(story, number)
 
 
 def events_around(story: Story, numbers: Sequence[int]) -> list[int]:

@@ -7,7 +7,7 @@ import pytest
 
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.experiments.narration.breach import LINES_MAX
-from quorker_sim.experiments.narration.summary import failure_lines, narrated, tell_failure
+from quorker_sim.experiments.narration.summary import failure_lines, narrated
 from quorker_sim.mutants.catalogue import MUTANTS, _cost
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import planted
@@ -21,8 +21,10 @@ COST_MAX = 300
 SLOW_TO_FIND = {
     "absent-members-do-not-delay-the-raise",
     "debounced-calls-overtake",
+    "full-leaders-keep-leading",
     "lost-connections-are-called-refusals",
     "refused-batches-are-half-made",
+    "removed-members-keep-their-address",
     "requeues-skip-the-history",
     "snapshots-leave-the-configuration-alone",
     "stale-tokens-write-steps",
@@ -52,7 +54,7 @@ def failure_of(name):
 
 
 def names_of(violation, story):
-    """Return how a story may name the subjects of a violation. A call has its command in backticks."""
+    """Return how a story may name the subjects. A call has its command in backticks."""
     names = []
     for kind, value in violation.subjects:
         if kind == "job":
@@ -78,13 +80,12 @@ def names_of(violation, story):
 def test_story_names_its_subject_and_ends_with_the_breach(name):
     violation, story, lines = failure_of(name)
     text = "\n".join(lines)
-    print(text)
-    assert 1 < len(lines) <= LINES_MAX
+    assert 1 < len(lines) <= LINES_MAX, text
     assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
     assert text.count("   <- ") == 1
     assert RAW.findall(text) == []
     if names := names_of(violation, story):
-        assert any(each.lower() in text.lower() for each in names)
+        assert any(each.lower() in text.lower() for each in names), text
 
 
 @pytest.mark.slow
@@ -123,8 +124,10 @@ def test_story_and_timeline_have_only_the_election_that_went_wrong():
 
 @pytest.mark.parametrize("name", ["stale-votes-count", "fsync-skipped"])
 def test_same_case_tells_no_breach_without_its_bug(name):
-    report, breach, lines = tell_failure(hunt(MUTANTS[name]).report.case)
-    assert (report.violation, breach, lines) == (None, "", [])
+    story = Story()
+    report, narration = narrated(hunt(MUTANTS[name]).report.case, story)
+    assert (report.violation, story.breach, failure_lines(story, report, narration)) == (None, "", [])
+    assert "bad" not in {each.tone for each in narration.sentences}
 
 
 def test_subjects_reach_another_process():

@@ -12,7 +12,7 @@ from typing import Final
 
 from quorker_sim.experiments.narration.sentences import Sentence
 from quorker_sim.experiments.narration.store_steps import FailureNarration
-from quorker_sim.stories.calls import FAILED, UNKNOWN
+from quorker_sim.stories.calls import FAILED, UNKNOWN, CallRecord
 from quorker_sim.stories.story import LOG, EventKind, Story, StoryEvent
 from quorker_sim.world.phrases import clipped
 from quorker_sim.world.violation import Subject, call_of, subjects_of
@@ -76,24 +76,21 @@ def _message_words(event: StoryEvent, text: str) -> str:
 
 def steps_of_clients(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
     """Yield what clients do and hear about jobs, leases and calls. A store alone has none."""
-    for event in story.events if story.facts.log_changes else ():
-        is_notice = event.kind is K.DELIVER and event.details.get("message") == "notice"
-        is_act = event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or event.text.startswith("logs:")
-        if (is_notice or is_act) and (
-            things := narration.things_in(event.text) | subjects_of(lock=_LOCK.findall(event.text))
-        ):
-            leases = filter(
-                None, (narration.ledger.leases.get(int(value)) for kind, value in things if kind == "token")
-            )
+    if not (story.facts.log_changes and story.facts.stores):
+        return
+    told, leases = {each.event for each in narration.sentences if each.about}, narration.ledger.leases
+    for event in filter(_is_of_client, story.events):
+        things = narration.things_in(event.text) | subjects_of(lock=_LOCK.findall(event.text))
+        if things and not (event.kind is K.LET_GO and event.number in told):
+            about = things.union(*(leases[int(value)].about for _, value in things if value in leases))
             is_minor = "is yours" in event.text or event.text.startswith("starts ")  # A `HOLD` follows.
-            yield step_of(
-                story,
-                event,
-                things.union(*(each.about for each in leases)),
-            )._replace(is_minor=is_minor)
-    committed = {*narration.calls}
-    for call, events in _messages_by_call(story, narration).items():
-        yield from _steps_of_call(story, call, events, *narration.calls[call], is_committed=call in committed)
+            yield step_of(story, event, about)._replace(is_minor=is_minor)
+    yield from _steps_of_calls(story, narration)
+
+
+def _is_of_client(event: StoryEvent) -> bool:
+    is_notice = event.kind is K.DELIVER and event.details.get("message") == "notice"
+    return is_notice or event.kind in (K.HOLD, K.LET_GO, K.OPERATION) or event.text.startswith("logs:")
 
 
 def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, list[StoryEvent]]:
@@ -119,38 +116,36 @@ def _messages_by_call(story: Story, narration: FailureNarration) -> dict[str, li
     return found
 
 
-def _steps_of_call(
-    story: Story,
-    call: str,
-    events: Sequence[StoryEvent],
-    name: str,
-    things: frozenset[Subject],
-    *,
-    is_committed: bool,
-) -> Iterator[Sentence]:
-    """Yield the messages of a call and its failure. They are minor if the call succeeds."""
-    first, about, who = events[0], things | subjects_of(call=call), _client_in(story, events[0].lane)
-    failures = [
-        each
-        for each in story.calls
-        if (each.lane, each.request) == (who, name)
-        and each.outcome in (FAILED, UNKNOWN)
-        and each.called_ns <= first.at_ns <= (each.returned_ns or 0)
-    ]
-    is_minor = is_committed and not failures
-    for event in events:
-        peer, reply = event.text.split()[1], _REPLY.search(event.text)
-        if event.kind is K.SEND:
-            words = f"sends {'' if event is first else 'the same '}`{name}` to {peer}{'' if is_committed else '; the store has not got it'}"
-        else:
-            words = f"hears from {peer} that `{name}` is {reply[1] if reply else 'not taken this time'}"
-        yield Sentence(event.at_ns, f"{who} {words}.", "", is_minor, event.number, about=about)
-    for each in failures[-1:]:
-        how = "has failed without any effect" if each.outcome == FAILED else "has an unknown outcome"
-        at_ns, text = each.returned_ns or 0, f"{who} tells its caller that `{name}` {how}: “{each.result}”."
-        yield Sentence(
-            at_ns, text, "", event=bisect_right(story.events, at_ns, key=attrgetter("at_ns")), about=about
-        )
+def _steps_of_calls(story: Story, narration: FailureNarration) -> Iterator[Sentence]:
+    """Yield the messages of each call and its failure. They are minor if the call succeeds."""
+    committed, records = {*narration.calls}, defaultdict[tuple[str, str], list[CallRecord]](list)
+    for record in story.calls:
+        records[record.lane, record.request].append(record)
+    for call, events in _messages_by_call(story, narration).items():
+        name, things = narration.calls[call]
+        about, who = things | subjects_of(call=call), _client_in(story, events[0].lane)
+        failure = _failure_of(records[who, name], events[0].at_ns)
+        for event in events:
+            peer, reply = event.text.split()[1], _REPLY.search(event.text)
+            if event.kind is K.SEND:
+                words = f"sends {'' if event is events[0] else 'the same '}`{name}` to {peer}"
+                words += "" if call in committed else ", and the store has not applied it by the end"
+            else:
+                words = f"hears from {peer} that `{name}` is {reply[1] if reply else 'not taken this time'}"
+            is_minor = call in committed and not failure
+            yield Sentence(event.at_ns, f"{who} {words}.", "", is_minor, event.number, about=about)
+        if failure and (at_ns := failure.returned_ns):
+            how = "has failed without any effect" if failure.outcome == FAILED else "has an unknown outcome"
+            text = f"{who} tells its caller that `{name}` {how}: “{failure.result}”."
+            number = bisect_right(story.events, at_ns, key=attrgetter("at_ns"))
+            yield Sentence(at_ns, text, "", event=number, about=about)
+
+
+def _failure_of(records: Sequence[CallRecord], sent_ns: int) -> CallRecord | None:
+    """Return the last call that began before a command was first sent, if it failed afterwards."""
+    count = bisect_right(records, sent_ns, key=attrgetter("called_ns"))
+    last = records[count - 1] if count else None
+    return last if last and last.outcome in (FAILED, UNKNOWN) and (last.returned_ns or 0) >= sent_ns else None
 
 
 def _client_in(story: Story, lane: str) -> str:

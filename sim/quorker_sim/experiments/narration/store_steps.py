@@ -181,7 +181,9 @@ class FailureNarration(Narration):
     def _lasts(self, lease: int, end_lt: int) -> str:
         """Tell the end of a lease in true time, from which the clocks of a run differ a little."""
         left_ns = (end_lt - self.ledger.store.lt) * MS
-        usual_ns = self._at_ns + int(left_ns * LEASE_SHARE)
-        stop_ns = self._story.facts.deadlines.get((lease, self.ledger.store.applied_index), usual_ns)
-        end, stop = instant_words(self._at_ns + left_ns), instant_words(stop_ns)
-        return f"It lasts until about {end}{'' if self._case.store else f', and work must stop by {stop}'}."
+        end = instant_words(self._at_ns + left_ns)
+        if checked_ns := self._story.facts.deadlines.get((lease, self.ledger.store.applied_index)):
+            stop = f"by {instant_words(checked_ns)}"
+        else:
+            stop = f"within {time_words(int(left_ns * LEASE_SHARE))} on the holder's clock"
+        return f"It lasts until about {end}{'' if self._case.store else f', and work must stop {stop}'}."

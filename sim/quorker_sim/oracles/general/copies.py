@@ -46,6 +46,7 @@ from quorker_sim.cases.units import is_list
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
 from quorker_sim.stories.story import LOG
+from quorker_sim.stories.subjects import JOB
 from quorker_sim.stories.words import record_words
 
 # ---------------------------------------------------------------------- loaded from a snapshot
@@ -311,7 +312,7 @@ def check_drains(running: JobStore) -> None:
                 f"the store should be empty after everything has expired, "
                 f"but its table `{type(table).__name__}` counts {table.size()} bytes and has {record_words(rows[:3])}",
                 blames=LOG,
-                entry=running.applied_index,
+                job=JOB.findall(record_words(rows[:1])),
             )
 
 

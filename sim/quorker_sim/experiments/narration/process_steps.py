@@ -55,6 +55,8 @@ def _words(story: Story, event: StoryEvent) -> str:
             what = re.sub("^lock ", "the lock on ", str(event.details["what"]))
             verb = f"{'starts' if event.kind is K.HOLD else 'stops'}{' using' * what.startswith('the ')}"
             return f"{who} {verb} {what} with token {event.details['token']}"
+        case K.OPERATION if text[:1].isupper():  # It begins with the name of a command.
+            return f"{who} sees that {text}"
         case K.COMMIT:
             return f"{who} commits its log up to entry {event.details['last']}"
         case _:

@@ -294,6 +294,16 @@ def test_dead_member_gets_no_new_job_and_keeps_its_running_jobs(workers: Any) ->
     assert set(takers(workers, 2, 10)) == {1, 2, 3}
 
 
+def test_dead_member_gets_no_new_job_after_a_transfer_has_failed(workers: Any) -> None:
+    workers.cut = {3}
+    workers.replicas[1].transfer(3)
+    workers.advance(ELECTION_MS // 2)
+    workers.members[1].peer_unreachable(3)
+    while workers.replicas[1].raft.acting_as.transfer_to:
+        workers.advance(10)
+    assert set(takers(workers, 2, 10)) == {1, 2}
+
+
 def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers: Any) -> None:
     workers.members[3].detach(0)
     workers.settle()

@@ -81,6 +81,10 @@ class Violation(Exception):
     job's id, "token 7", "session 7" and the result of `call_of`.
     """
 
+    # The constructor sets these only on request, because a user's subclass may use the names.
+    at_ns = 0  # of a breach that the oracle foresees, because nothing runs until then
+    subjects: frozenset[Subject] = frozenset()
+
     def __init__(
         self, oracle: str, detail: str, *, blames: str = "", at_ns: int = 0, **about: Unpack[About]
     ) -> None:
@@ -88,8 +92,12 @@ class Violation(Exception):
         self.oracle = oracle
         self.detail = detail
         self.blames = blames
-        self.at_ns = at_ns  # of a breach that the oracle foresees, because nothing runs until then
-        self.subjects = subjects_of(**about)
+        if unknown := about.keys() - About.__optional_keys__:
+            raise TypeError(f"Violation() got an unexpected keyword argument {min(unknown)!r}")
+        if at_ns:
+            self.at_ns = at_ns
+        if about:
+            self.subjects = subjects_of(**about)
 
     def about(self, **about: Unpack[About]) -> Self:
         """Add subjects that only a caller of the check knows."""

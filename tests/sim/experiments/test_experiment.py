@@ -174,6 +174,21 @@ def test_violation_is_raised_with_its_replay_command(
     run(expected).check()
 
 
+def test_check_keeps_the_notes_and_the_traceback_of_a_users_violation() -> None:
+    def users_oracle() -> None:
+        raise Violation("mine", "an order is lost")
+
+    with pytest.raises(Violation) as first:
+        users_oracle()
+    first.value.add_note("order 7")
+    r = run(CASE)
+    r.report = replace(r.report, case=replace(CASE, simulation="shop:simulation"), violation=first.value)
+    with pytest.raises(Violation) as raised:
+        r.check()
+    assert raised.value.__notes__ == ["order 7", f"repeat it: {r.replay}"]
+    assert raised.traceback[-1].name == "users_oracle"
+
+
 def test_check_names_a_file_only_if_it_replays_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(RaftState, "hold", RaftState.send)
     r = run("partition-leader", seed=2)

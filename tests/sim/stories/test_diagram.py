@@ -267,6 +267,11 @@ def test_long_run_opens_as_a_summary_with_its_faults_and_leaders(jobs: Story) ->
     )
 
 
+def test_page_of_a_failed_run_opens_with_its_story(broken: Story, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(broken, "sentences", [(1, "The promise."), (len(broken.events), "The breach.")])
+    assert "The promise." in shown_in_node(page_of(broken, "broken"))["shown"]["details"]
+
+
 def test_page_of_a_failed_run_opens_at_the_violation_and_its_causes(broken: Story) -> None:
     found = shown_in_node(page_of(broken, "broken"))
     assert "breaks D1" in found["shown"]["details"]

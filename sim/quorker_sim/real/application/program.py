@@ -237,7 +237,7 @@ async def attempt_of(name: str, key: str, parcel: Parcel) -> AsyncGenerator[Atte
     program = this_program.get()
     await program.live()
     attempt = Attempt(program, program.ledger.intents.calls[name])
-    program.tell(f"starts {attempt.job_id} ({name}) as {attempt.token}")
+    program.tell(f"starts {attempt.job_id} ({name}) with token {attempt.token}")
     program.running[attempt.token] = attempt.job_id
     try:
         with program.process.judging():

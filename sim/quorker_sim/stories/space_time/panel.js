@@ -33,7 +33,9 @@ function showDetails(scene, act) {
   }
   const event = scene.selected, said = describe(scene, event), details = scene.story.events.details[event];
   panel.append(element("div", { className: "what" }, said.text), element("div", { className: "where" }, said.where));
-  for (const each of scene.story.sentences) if (each.event === event && each.text !== said.text) panel.append(element("div", {}, each.text));
+  const { sentences, kinds, events } = scene.story;
+  if (sentences.length && kinds[events.kind[event]] === "violation") panel.append(element("h2", {}, "What happened"), outlineOf(scene.story, sentences, act));
+  else for (const each of sentences) if (each.event === event && each.text !== said.text) panel.append(element("div", {}, each.text));
   const pairs = element("dl", { className: "pairs" });
   const traced = scene.story.trace[event];
   if (traced !== scene.story.events.text[event]) pairs.append(element("dt", {}, "with ids"), element("dd", {}, traced));

@@ -54,7 +54,7 @@ class Beliefs:
         self._held: dict[str, dict[int, Belief]] = {}
         self._revoked: set[int] = set()
         self._begun: set[int] = set()
-        self._expired: set[int] = set()
+        self._ended: dict[int, str] = {}  # how each lease has ended
 
     def revoke(self, what: str, token: int) -> None:
         """Record that the store has revoked a job or lock on purpose. Its holder may not know
@@ -62,9 +62,9 @@ class Beliefs:
         self._revoked.add(token)
         self.let_go(what, token)
 
-    def expire(self, token: int) -> None:
+    def expire(self, token: int, how: str = "its lease has expired") -> None:
         """Record that the store has ended a lease whose holder must have stopped by now."""
-        self._expired.add(token)
+        self._ended[token] = how
 
     def job_holder(self) -> int:
         """Return the client that holds the newest lease of a job, or else of a lock, or 0."""
@@ -79,11 +79,11 @@ class Beliefs:
         """Check that no running process holds an expired lease. This also finds a holder that was
         excused as frozen, and continues after it has resumed."""
         for what, held in self._held.items():
-            for token in self._expired.intersection(held):
+            for token in self._ended.keys() & held.keys():
                 holder = held[token].holder
                 if not (holder.paused or holder.waking or held[token].may_overlap):
                     problem = (
-                        f"c{holder.id} still holds {what} with token {token}, although its lease has expired"
+                        f"c{holder.id} still holds {what} with token {token}, although {self._ended[token]}"
                     )
                     raise Violation("no overlap [T3]", problem, token=token)
 

@@ -107,7 +107,7 @@ class LeaseChecks:
                 self.beliefs.expire(token)
                 self.situations.on_expired(token)
             elif self._site.case.application and token not in cancelled:
-                self.beliefs.expire(token)
+                self.beliefs.expire(token, "the store has ended its lease early")
 
     def _check_overdue(self, store: JobStore) -> None:
         late = [what for what, end_lt in lease_ends(store) if end_lt + OVERDUE_MS < store.lt]

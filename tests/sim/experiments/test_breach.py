@@ -5,8 +5,12 @@ import re
 
 import pytest
 
+from quorker_core.jobs.commands.outcome import done
+from quorker_core.jobs.locks import handlers as locks
+from quorker_sim import run
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.experiments.narration.breach import LINES_MAX
+from quorker_sim.experiments.narration.sentences import in_full_names
 from quorker_sim.experiments.narration.summary import failure_lines, narrated
 from quorker_sim.mutants.catalogue import MUTANTS, _cost
 from quorker_sim.mutants.hunt import hunt
@@ -111,6 +115,7 @@ def test_story_names_its_subject_and_ends_with_the_breach(name):
 def test_story_of_a_lease_leads_from_its_grant_to_the_breach(name, steps):
     text = "\n".join(failure_of(name)[2])
     assert re.search("(?s:.*)".join(steps), text), text
+    assert not re.search(r" 0 ms  Worker \d logs", text)
 
 
 def test_story_and_timeline_have_only_the_election_that_went_wrong():
@@ -134,3 +139,56 @@ def test_subjects_reach_another_process():
     violation = Violation("oracle", "detail", blames="c1", job="a", token=(7, 0, 8)).about(entry=3)
     copy = pickle.loads(pickle.dumps(violation))
     assert (copy.blames, copy.subjects) == ("c1", {("job", "a"), ("token", 7), ("token", 8), ("entry", 3)})
+
+
+def test_subclass_of_violation_keeps_its_own_attributes():
+    class Late(Violation):
+        subjects = property(lambda _: ["maths"])
+
+        def __init__(self, at_ns):
+            self.at_ns = at_ns
+            super().__init__("on time", "the lesson is late")
+
+    assert (Late(3).at_ns, Late(3).subjects) == (3, ["maths"])
+
+
+def test_violation_refuses_a_misspelled_keyword():
+    with pytest.raises(TypeError, match="'blame'"):
+        Violation("oracle", "detail", blame="n1")
+
+
+def story_of_two_lockers():
+    ops = [{"at": f"{500 + 10 * each}ms", "kind": "lock", "node": each, "hold": "50ms"} for each in (1, 2)]
+    return run({"name": "lockers", "chaos": "1s", "ops": ops, "jobs": {"clients": 2, "colocated": 0}}).tell()
+
+
+def test_story_survives_a_malformed_answer_of_the_store(monkeypatch):
+    monkeypatch.setattr(locks, "done", lambda value: done(value[1]))
+    assert story_of_two_lockers().endswith("<- fails an internal check")
+
+
+def test_story_invents_no_worker_for_a_lock_without_a_holder(monkeypatch):
+    monkeypatch.setattr(locks, "_hold", lambda *_: 1 / 0)
+    assert "An unknown client gets the lock" in story_of_two_lockers()
+
+
+def test_story_names_the_command_that_takes_a_lease_away(monkeypatch):
+    def release_first(tables, resource):
+        if lock := tables.locks.get(resource):
+            locks.pass_on(tables, lock)
+
+    monkeypatch.setattr(locks, "current_lock", release_first)
+    taken = r"from worker 1 before its lease is over, while it applies .*`AcquireLock` of worker 2"
+    assert re.search(taken, story_of_two_lockers())
+
+
+def test_story_tells_each_call_that_is_merged_into_a_new_job():
+    *lines, last = failure_of("debounce-keeps-the-first-arguments")[2]
+    used, given = re.findall(r"'\w+'", last)
+    assert re.search(f"args {used}.*args {given}", " ".join(lines))
+
+
+def test_counter_keeps_a_name_that_looks_like_a_lane():
+    assert in_full_names("c1 asks n2 for counter c1, key n2 and `c3`") == (
+        "worker 1 asks member 2 for counter c1, key n2 and `c3`"
+    )

@@ -87,3 +87,11 @@ def test_oracle_rejects_starting_a_job_twice_under_one_grant(world: SimWorld) ->
     beliefs.let_go("job", 1)
     with pytest.raises(Violation, match="started once"):
         beliefs.hold("job", 1, holder)
+
+
+def test_lease_that_the_store_ends_early_is_not_called_expired(world: SimWorld) -> None:
+    beliefs = Beliefs(world)
+    beliefs.hold("job", 1, Process(1))
+    beliefs.expire(1, "the store has ended its lease early")
+    with pytest.raises(Violation, match="token 1, although the store has ended its lease early"):
+        beliefs.check()

@@ -57,7 +57,7 @@ class Breach:
             (self._faults({blamed}, since_ns), 2),
             (faults, 2),
             (related, 4),
-            (self._last_steps(is_alone=len(own) < LINES_FEW), 6 if len(own) < LINES_FEW else 2),
+            (self._last_steps(since_ns, is_alone=len(own) < LINES_FEW), 6 if len(own) < LINES_FEW else 2),
             (leaders, 2),
             (own[:8], 8),  # From here on, the groups fill spare lines.
             (own, LINES_MAX),
@@ -135,7 +135,7 @@ class Breach:
             [self._sentence(each) for each in events if len(events) <= LINES_FEW or touches(each)]
         )
 
-    def _last_steps(self, *, is_alone: bool) -> list[Sentence]:
+    def _last_steps(self, since_ns: int, *, is_alone: bool) -> list[Sentence]:
         """Return what the blamed process has last done or heard: a program's own operations, or
         else the direct cause. If these steps stand alone, they include messages and writes."""
         story, end = self._story, self._end
@@ -145,7 +145,7 @@ class Breach:
             return [] if self._subjects else [each for each in self._steps if not each.is_minor]
         lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
         events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
-        operations = [] if end.lane[0] == "n" else [*filter(_is_of_program, events)]
+        operations = [] if end.lane[0] == "n" else [each for each in events if _is_of_program(each, since_ns)]
         if end.lane[0] != "n" and _only(self._subjects, *OF_STORE):  # Other jobs and locks would distract.
             of_things = {each.event for each in self._steps}
             events = [
@@ -180,8 +180,9 @@ def _only(subjects: Iterable[Subject], *kinds: str) -> set[Subject]:
     return {each for each in subjects if each[0] in kinds}
 
 
-def _is_of_program(event: StoryEvent) -> bool:
-    return event.text.startswith("logs:") or (event.kind is K.OPERATION and "is asked to" not in event.text)
+def _is_of_program(event: StoryEvent, since_ns: int) -> bool:
+    is_logged = event.text.startswith("logs:") and event.at_ns > since_ns
+    return is_logged or (event.kind is K.OPERATION and "is asked to" not in event.text)
 
 
 def _is_news(event: StoryEvent) -> bool:

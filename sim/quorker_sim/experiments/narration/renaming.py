@@ -38,4 +38,5 @@ def in_story_names(text: str, narration: FailureNarration) -> str:
 
     text = _SESSION.sub(session, _JOB.sub(job, _CALL.sub(call, text)))
     text = _LONG.sub(r"…\1", _TOKEN.sub(token, text))
+    text = re.sub(r"\b[Ww]orker 0\b", "an unknown client", text)  # See `Ledger.worker`.
     return in_full_names(re.sub(r"\bbatch(?:_id)? job\b", "batch", text))

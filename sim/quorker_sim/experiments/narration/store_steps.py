@@ -4,11 +4,12 @@ answer, each session, and until when each lease lasts."""
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterator
-from contextlib import suppress
 from typing import Final
 
 from quorker_core.jobs.commands import catalogue as c
+from quorker_core.raft.messages import Entry
 from quorker_core.session_terms import LEASE_SHARE
 from quorker_sim.cases.case import Case
 from quorker_sim.experiments.narration.sentences import Narration, Sentence
@@ -17,7 +18,7 @@ from quorker_sim.stories.story import EventKind, Story, StoryEvent
 from quorker_sim.stories.subjects import JOB, keys_in
 from quorker_sim.stories.words import fields_words, record_words
 from quorker_sim.world.kernel import MS
-from quorker_sim.world.phrases import clipped, instant_words, time_words
+from quorker_sim.world.phrases import clipped, instant_words, listed, time_words
 from quorker_sim.world.violation import Subject, call_of, subjects_of
 
 _NUMBER: Final = re.compile(r"\b\d{5,}\b")
@@ -72,22 +73,41 @@ class FailureNarration(Narration):
 
     def _follow_entry(self) -> None:
         first, entry = len(self.sentences), self._story.facts.committed[self.ledger.position].entry
-        changes = None
-        with suppress(Exception):  # A store with a bug may raise.
+        try:
             changes = self.ledger.apply_next()
-        for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
-            if changes is None or not (session or seq):
-                self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
-        if changes is not None:
+            self._on_unanswered(entry, of_clients=False)
             self._on_changes(changes)
+        except Exception:  # noqa: BLE001  # A store with a bug may raise, or give a malformed answer.
+            del self.sentences[first:]
+            self._on_unanswered(entry, of_clients=True)
         of_entry = subjects_of(entry=entry.index)
         self.sentences[first:] = [
             each._replace(about=each.about | of_entry) for each in self.sentences[first:]
         ]
 
+    def _on_unanswered(self, entry: Entry, *, of_clients: bool) -> None:
+        """Tell the members' own commands, which have no answer, and on request those of clients."""
+        for session, seq, command in commands_in(entry) if self._story.facts.stores else ():
+            if of_clients or not (session or seq):
+                self._on_command(Answered(session, command, None, "", seq), "gets", is_minor=True)
+
+    def _sender(self, session: int, seq: int) -> str:
+        return self.who(session) if session or seq else "a member"
+
+    def _occasion(self, changes: Changes) -> str:
+        """Name the commands of an entry that has ended a lease or a session early."""
+        commands = commands_in(changes.committed.entry)
+        names = {
+            f"`{type(each).__name__}` of {self._sender(session, seq)}": None
+            for session, seq, each in commands
+        }
+        return f"while it applies {clipped(listed([*names]))}"
+
     def _on_changes(self, changes: Changes) -> None:
-        told = subjects_of(
-            job=(job.id for job in changes.jobs if job.id not in self.board.by_id),
+        enqueues = (each for each in changes.commands if isinstance(each.command, c.EnqueueJobs))
+        calls = Counter(job for each in enqueues for job in JOB.findall(str(each.value)))
+        told = subjects_of(  # The creation of a job does not tell that several calls were merged into it.
+            job=(job.id for job in changes.jobs if job.id not in self.board.by_id and calls[job.id] <= 1),
             token=(each.token for each in (*changes.granted, *(lease for lease, _ in changes.reports))),
         )
         for each in changes.commands:
@@ -105,9 +125,8 @@ class FailureNarration(Narration):
                 lease.ending is Ending.NOT_RENEWED and is_early
             ):
                 lease.ending, what = None, "the lock on" if lease.kind == "lock" else "job"
-                self.board.tell(
-                    lease, f"The store takes {what} {{name}} from worker {{worker}} before its lease is over."
-                )
+                words = f"The store takes {what} {{name}} from worker {{worker}} before its lease is over"
+                self.board.tell(lease, f"{words}, {self._occasion(changes)}.")
         first = len(self.sentences)
         self.board.follow(changes)
         self.clients.follow(changes)
@@ -128,7 +147,7 @@ class FailureNarration(Narration):
         session, command, value, refusal, seq = answered
         name, call, things = type(command).__name__, call_of(session, seq), self._things_of(answered)
         self.calls.setdefault(call, (name, things))
-        whose = self.who(session) if session or seq else "the leader"
+        whose = self._sender(session, seq)
         if isinstance(command, c.OpenSession) and value:
             lease = time_words(command.ttl_ms * MS)
             text = f"{self.who(value)} opens a session, which ends {lease} after its last renewal."
@@ -151,8 +170,8 @@ class FailureNarration(Narration):
         store, before = self.ledger.store, self._sessions
         self._sessions = self.ledger.sessions.keys() & store.sessions
         for session in sorted(before - self._sessions):
-            how = " as expired" * (session in self.ledger.expired)
-            self._say(f"The store ends session {session}{how}.", about=subjects_of(session=session))
+            how = "as expired" if session in self.ledger.expired else self._occasion(changes)
+            self._say(f"The store ends session {session} {how}.", about=subjects_of(session=session))
         for session in sorted(
             self._sessions & {each.session for each in (*changes.commands, *changes.repeats)}
         ):

@@ -312,7 +312,8 @@ class ReferenceModel(ModelCommands):
 
     def _wrong_expiry(self, what: str, actual: int, expected: int, job: str = "") -> Violation:
         found, right = (deadline_words(each, self.state.lt) for each in (actual, expected))
-        return self.wrong(f"lets {what} expire {found}", f"let it expire {right}", job=job)
+        does = f"lets {what} expire {found}" if actual else f"keeps {what} for ever"
+        return self.wrong(does, f"let it expire {right}" if expected else "keep it", job=job)
 
     def _compare_recurring(self, store: JobStore) -> None:
         rows: Decoded = store.query("recurring:list", {"limit": 1000})

@@ -22,6 +22,7 @@ from quorker_sim.cases.case import FaultKind
 from quorker_sim.disks.crash_states import UNLIMITED
 from quorker_sim.disks.file_disk import FINAL_FSYNC, SERVED
 from quorker_sim.oracles.checks import Violation, has_a_say
+from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.member_process import MemberProcess
 from quorker_sim.real.small_limits import CLAIM_ENTRIES
 from quorker_sim.stories.words import message_words
@@ -76,7 +77,7 @@ class DiskChecks:
         if former and former.process.stopping.is_set() and former.has_diverged:
             self.watches[process.name].differed_at = former.node.replica.store.applied_index
         with process.judging():
-            self._check_start(process, node, former.node.replica.raft.applied_index if former else 0)
+            self._check_start(process, node, former.applied if former else 0)
 
     def _check_start(self, process: MemberProcess, node: Node, applied: int) -> None:
         name, harm, raft = process.name, process.computer.harm, node.replica.raft
@@ -114,6 +115,7 @@ class MemberWatch:
 
     def __init__(self, checks: DiskChecks, process: MemberProcess, node: Node) -> None:
         self.process, self.node = process, node
+        self.applied = 0  # at its last I/O, because a task that is killed in a sync runs on for a moment
         self.differed_at = 0  # the index at which the former process shut down with a diverged state
         self._checks, self._site, self._name = checks, process.site, process.name
         self._full_at = 0  # the last index of a leader that knew of its full disk at its last I/O
@@ -124,6 +126,7 @@ class MemberWatch:
         process.on_io = self._observe
         process.spawn(self._check_duties)
         self._write, vars(node.disk)["write"] = node.disk.write, self._checked_write
+        assert isinstance(self._site.clock, JumpingClock)
         self._site.clock.before_jump.append(self._check_sleep)
 
     @property
@@ -133,6 +136,8 @@ class MemberWatch:
 
     def _observe(self) -> None:
         replica, raft = self.node.replica, self.node.replica.raft
+        if not self.process.is_dead:
+            self.applied = raft.applied_index
         is_full = replica.is_leader and not replica.has_space
         if is_full and self._full_at:
             made = range(self._full_at + 1, raft.last_index + 1)

@@ -8,6 +8,7 @@ from hypothesis import given
 from quorker import App
 from quorker_core.jobs import maintenance
 from quorker_sim import Simulation, Workload, run
+from quorker_sim.cases.case import FaultKind, Target
 from quorker_sim.cases.coverage import NOTED, never_seen
 from quorker_sim.cases.disk_trials import TROUBLES, Trial, trial
 from quorker_sim.cases.expansion import DISKS, expand
@@ -30,6 +31,16 @@ def test_one_round_of_trials_reaches_every_situation_and_breaks_nothing():
     seen = {what for each in reports for what in each.sometimes}
     assert never_seen([DISKS.name], seen) == {}
     assert seen <= NOTED
+
+
+def test_member_that_is_killed_in_a_sync_is_not_blamed_for_the_entry_of_that_sync():
+    """A restarted follower gets entries that are committed, so it applies them after one sync."""
+
+    def killed_while_catching_up(plan):
+        plan._fault(FaultKind.CRASH, 0, 400, Target.FOLLOWER)
+        plan._fault(FaultKind.CRASH, 402, 50, Target.FOLLOWER)
+
+    assert [run_case(trial(seed, killed_while_catching_up)).violation for seed in range(8)] == [None] * 8
 
 
 def test_default_verify_has_every_trouble():

@@ -226,6 +226,10 @@ class _Shrinker:
         self.has_stopped = isinstance(report.violation, Hang)
         return report
 
+    def _must_stop(self) -> bool:
+        self.has_stopped = self.has_stopped or self.is_stopped()
+        return self.has_stopped
+
     def _first_of(self, candidates: Iterable[tuple[Case, str]], reseeds: int) -> None:
         any(self._try(candidate, what, reseeds) for candidate, what in candidates)
 
@@ -242,15 +246,14 @@ class _Shrinker:
         for attempt in range(reseeds + 1):
             if self.runs >= self.runs_until:
                 return False
-            self.has_stopped = self.has_stopped or self.is_stopped()
-            if self.has_stopped:
+            if self._must_stop():
                 return False
             seed = candidate.seed if not attempt else key(candidate.seed, "shrink", attempt) >> 16
             report = self._run(replace(candidate, seed=seed))
             if (
                 report.violation is not None
                 and report.violation.oracle == self.oracle
-                and not self.has_stopped
+                and not isinstance(report.violation, Hang)
             ):
                 self._take(report, what)
                 return True

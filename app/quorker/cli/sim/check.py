@@ -102,19 +102,19 @@ def run_tests(
     with printed_warnings() as warnings, closing(_Results(output)) as results:
         tested, races = searches_at(simulation)
         jobs, code = process_count(jobs), EXIT_OK
+        seconds = time / 2 if time and tested is not None and races is not None else time
         if tested is None:
             given = {"--seeds": seeds, "--first": first or None, "--runs": runs, "--shrink-time": shrink_time}
             refuse_options({name: value is not None for name, value in given.items()})
         else:
-            time = time / 2 if time and races is not None else time
-            wanted = seed_range(first, seeds, time, SEEDS if tested.case(first).real else CHEAP_SEEDS)
+            wanted = seed_range(first, seeds, seconds, SEEDS if tested.case(first).real else CHEAP_SEEDS)
             shrinking = _Shrinking(to or SHRUNK_FILE, runs, shrink_time)
             code = _search(
-                tested, Budget(wanted, time, jobs, is_of_command=True), shrinking, warnings, results.show
+                tested, Budget(wanted, seconds, jobs, is_of_command=True), shrinking, warnings, results.show
             )
             to = to.with_stem(f"{to.stem}-races") if to and to.suffix else None
         if races is not None:
-            code = search_races(races, time, jobs, to or RACES_FILE, results.show) or code
+            code = search_races(races, seconds, jobs, to or RACES_FILE, results.show) or code
         return code
 
 

@@ -20,14 +20,14 @@ def patch_registry(module: Any, patches: Patches, _: object) -> None:
         """Let the calling process change only its own entries. Return the shared collectors."""
         if (process := current()) is None or process.memory is None or registry is not module.REGISTRY:
             return {}
-        variables = vars(registry)
+        variables: dict[str, Any] = registry.__dict__
         shared = {name: process.memory.separate(variables, name) for name in ENTRIES.intersection(variables)}
         return dict(shared.get(BY_NAME, ()))
 
     def register(real: Any, registry: Any, /, collector: object) -> None:
         shared = separate(registry)
         for name in registry._get_names(collector) if shared else ():
-            if name in shared and vars(registry)[BY_NAME].get(name) is shared[name]:
+            if name in shared and getattr(registry, BY_NAME).get(name) is shared[name]:
                 registry.unregister(shared[name])  # The test has imported the same module.
         real(registry, collector)
 

@@ -225,7 +225,10 @@ def test_command_prints_the_evidence_in_lines(tmp_path, monkeypatch, capsys):
     file.write_text(f"from {__name__} import *\nsimulation = Simulation(HOSTS, Asks, faults=[])")
     monkeypatch.syspath_prepend(tmp_path)
     assert run_tests(str(file), seeds=1, to=tmp_path / "shrunk.toml") == 0
-    assert capsys.readouterr().out.splitlines()[1:] == ["faults that struck: none"]
+    assert capsys.readouterr().out.splitlines()[1:] == [
+        "faults that struck: none",
+        "this search is short, and may miss common bugs: run at least 20 seeds",
+    ]
 
 
 def test_requested_fault_that_never_strikes_is_named():

@@ -7,6 +7,7 @@ import time
 from itertools import count
 
 import pytest
+import trio
 
 from quorker_core.errors import ConfigurationError
 from quorker_core.raft.log import RaftLog
@@ -30,16 +31,19 @@ on_both_engines = pytest.mark.parametrize("case", [Case(), REAL], ids=["twins", 
 
 @pytest.fixture
 def impatient(monkeypatch):
-    for name, seconds in (("HANG", 0.5), ("UNWIND", 0.2), ("LOOK", 0.01)):
+    """The bugs lower the limit when they begin, so that no pause of the collector counts."""
+    for name, seconds in (("HANG", watchdog.HANG_SECONDS), ("UNWIND", 0.2), ("LOOK", 0.01)):
         monkeypatch.setattr(watchdog, f"{name}_SECONDS", seconds)
 
 
 def spin(*_):
+    watchdog.HANG_SECONDS = 0.5
     for _ in count():
         pass
 
 
 def sleep(*_):
+    watchdog.HANG_SECONDS = 0.5
     time.sleep(1000)
 
 
@@ -53,9 +57,20 @@ def test_hang_is_ended_and_its_place_is_named(impatient, monkeypatch, case, bug)
     assert signal.getitimer(signal.ITIMER_REAL) == (0, 0)
 
 
+def test_look_that_interrupts_another_one_does_not_blame_it(impatient, monkeypatch):
+    monkeypatch.setattr(watchdog, "is_in_debugger", lambda _: signal.raise_signal(signal.SIGALRM))
+    monkeypatch.setattr(RaftLog, "is_up_to_date", sleep)
+    assert run_case(Case()).violation.detail == "the run hangs in sleep (test_watchdog.py)"
+
+
 def test_thread_that_hangs_is_named_and_ended(impatient, monkeypatch):
+    async def chaos(_):
+        watchdog.HANG_SECONDS = 0.5
+        await trio.sleep(0.01)  # A new limit counts from the next progress.
+        await run_in_thread(spin)
+
     before = {*threading.enumerate()}
-    monkeypatch.setattr(RealCluster, "_chaos", lambda _: run_in_thread(spin))
+    monkeypatch.setattr(RealCluster, "_chaos", chaos)
     assert "hangs in spin" in run_case(REAL).violation.detail
     for thread in {*threading.enumerate()} - before:
         thread.join()

@@ -68,9 +68,9 @@ class TimedProcess(Process):
         if operation == "fdatasync" and not self._is_in_thread and not self.is_dead:
             self.blocked_until = self.site.seconds() + self.latency(self.site.case.disk)
             self.freeze()
-            Context().run(self.site.nursery.start_soon, self._thaw, self.blocked_until)
+            Context().run(self.site.nursery.start_soon, self._resume_at, self.blocked_until)
 
-    async def _thaw(self, at: float) -> None:
+    async def _resume_at(self, at: float) -> None:
         await trio.sleep_until(at)
         if at == self.blocked_until:
             self.resume()

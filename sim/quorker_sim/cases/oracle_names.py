@@ -49,7 +49,7 @@ OF_RAFT: Final = {
     "redundant copies are used": "a damaged member uses its second copy of the data, or starts and gets the data from other members",
     "damage is left as it is": "unreadable files are not changed",
     "incarnations grow": "each start of a member has a higher incarnation number than the one before",
-    "the mark survives": "a member that may have lost data remembers that across crashes, until it has rejoined",
+    "the mark survives": "a member that may have lost data marks that, and keeps the mark until it has rejoined",
     "undamaged disks lose nothing": "no member calls an undamaged disk outdated",
     "a failed fsync is final [D4]": "the storage neither retries nor ignores an fsync that has failed",
     "a full disk is not fatal [D5]": "the storage keeps working after a write that found no space",

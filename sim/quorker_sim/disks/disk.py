@@ -13,14 +13,18 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final, TypeAlias
 
+from quorker_core.disk.storage_open import Trust
 from quorker_core.errors import ConfigurationError
 from quorker_core.jobs.levels import NEWEST
 from quorker_core.raft.config import DurableState
 from quorker_core.raft.effects import Persist
 from quorker_core.raft.messages import NOBODY, DataLoss, Entry, HardState, SnapshotMeta
 from quorker_sim.cases.case import DiskKnobs
+from quorker_sim.disks.crash_states import Image
+from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
 from quorker_sim.world.kernel import SECOND, Callback, SimKernel
 from quorker_sim.world.randomness import LATENCIES, key, latency_ns, mix
+from quorker_sim.world.violation import Violation
 
 SnapshotState: TypeAlias = Any
 """The content of a snapshot: bytes for a member with a store, and a number for a member that runs
@@ -32,8 +36,8 @@ class DurableLog:
     """Holds the hard state, snapshot and log of a member that survive a crash."""
 
     __slots__ = (
-        "commit_synced", "entries", "first", "hard_state", "is_damaged", "level", "lost", "snapshot", "state",
-        "votes",
+        "commit_synced", "entries", "files", "first", "hard_state", "is_damaged", "level", "lost", "snapshot",
+        "state", "unmarked", "votes",
     )  # fmt: skip
 
     def __init__(self, hard_state: HardState, snapshot: SnapshotMeta, state: SnapshotState) -> None:
@@ -47,6 +51,9 @@ class DurableLog:
         self.lost: dict[int, int] = {}  # the term of each damaged entry, by index
         self.is_damaged = False  # true once this disk has been damaged in the run
         self.level = 0  # the format level that a build must support to open this disk, or 0
+        self.files: Image | None = None  # the damaged or empty directory that the next start finds
+        # The next start must mark this loss. Only checks and faults read it, never the member.
+        self.unmarked: DataLoss = DataLoss.NOTHING
 
     @property
     def last(self) -> int:
@@ -95,17 +102,11 @@ class DurableLog:
         self.lost |= {entry.index: entry.term for entry in self.entries[kept:]}
         del self.entries[kept:]
 
-    def forget(self, forgotten: DataLoss) -> None:
-        """Record in the hard state which data the member may have lost. The real storage detects
-        such a loss at the next start."""
-        known = max(forgotten, self.hard_state.forgotten)
-        self.hard_state = replace(self.hard_state, forgotten=known)
-
     def image(self) -> DurableLog:
         """Return a copy of the disk's contents, like a backup."""
         twin = DurableLog(self.hard_state, self.snapshot, self.state)
         twin.commit_synced, twin.first, twin.entries = self.commit_synced, self.first, list(self.entries)
-        twin.level = self.level
+        twin.level, twin.files, twin.unmarked = self.level, self.files, self.unmarked
         return twin
 
     def put_back(self, image: DurableLog) -> None:
@@ -115,7 +116,7 @@ class DurableLog:
         self.lose_from(self.first)
         self.hard_state, self.snapshot, self.state = image.hard_state, image.snapshot, image.state
         self.commit_synced, self.first, self.entries = image.commit_synced, image.first, list(image.entries)
-        self.level = image.level
+        self.level, self.files, self.unmarked = image.level, image.files, image.unmarked
 
     def lose_unsynced_commit(self) -> None:
         """Forget a commit index that was written without an fsync, as a crash may."""
@@ -154,6 +155,8 @@ class SimDisk:
         self._kernel = kernel
         self._key = key(seed, "disk", node_id)
         self._draws = 0
+        self.name = self.lane = f"n{node_id}"
+        self.trust = Trust(others_help=True)  # Records are damaged only if the others are a majority.
         self.knobs = knobs
         self.durable = durable
         self.supports = NEWEST  # the highest format level that the installed version can apply
@@ -182,7 +185,34 @@ class SimDisk:
         """
         if self.durable.level > self.supports:
             raise ConfigurationError(f"the data here is at level {self.durable.level}")
+        if self.durable.files is not None or self.trust.rejoin:
+            self._recover()
         return True
+
+    def _recover(self) -> None:
+        """Take the term, the vote and the mark of a loss from the real recovery."""
+        durable = self.durable
+        files = RecordFiles(durable.recovered()).intact if durable.files is None else durable.files
+        found = recover_hard_state(files, self.trust)
+        self._check_marked(found.forgotten)
+        durable.hard_state = replace(found, commit_index=durable.hard_state.commit_index)
+        durable.files = None
+        self.set_rejoin_flag(False)
+
+    def _check_marked(self, forgotten: DataLoss) -> None:
+        """Check that a recovery has marked the loss that a fault has caused."""
+        lost, self.durable.unmarked = self.durable.unmarked, DataLoss.NOTHING
+        if forgotten < lost:
+            what = "entries" if lost is DataLoss.ENTRIES else "its term and vote"
+            raise Violation(
+                "the mark survives",
+                f"{self.name} restarts without the mark that says that it may have lost {what}",
+                file=self.lane,
+            )
+
+    def set_rejoin_flag(self, rejoin: bool) -> None:
+        """Add or remove `--rejoin`, as an operator does. The flag stays until a start succeeds."""
+        self.trust = replace(self.trust, rejoin=rejoin)
 
     @property
     def level(self) -> int:

@@ -144,7 +144,6 @@ class FileDisk(SimDisk):
         # After each recovery without damage, this gets a copy of the disk as it was before.
         self.on_recovered: Callable[[FileDisk], None] = ignore
         self.fs.before = self.trouble = Trouble(self.fs, self.happened)
-        self.name = self.lane = f"n{node_id}"
         self._file_key = key(seed, "disk files", node_id)
         self._file_draws = 0
         self._empty = durable.state
@@ -328,6 +327,7 @@ class FileDisk(SimDisk):
                 file=self.lane,
             )
         found, promised = held_by(storage), storage.hard_state
+        self._check_marked(promised.forgotten)
         ledger = next((ledger for ledger in self._candidates() if self._explains(ledger, found)), None)
         if ledger is None and self._begins_anew(found, promised.forgotten):
             if self._has_substitute():
@@ -348,7 +348,7 @@ class FileDisk(SimDisk):
             self.happened.append("torn tail cut")
         ledger.hard_state = replace(ledger.hard_state, forgotten=promised.forgotten)
         self._acknowledged, self._doubtful, self._doubtful_snapshot = ledger, [], None
-        self.trust = replace(self.trust, rejoin=False)
+        self.set_rejoin_flag(False)
         self.durable.become(storage.durable, self._decode(found.state))
         self.storage = storage
 
@@ -473,7 +473,7 @@ class FileDisk(SimDisk):
                 file=self.lane,
             )
         self.happened.append("recovery refused")
-        self.trust = replace(self.trust, rejoin=True)
+        self.set_rejoin_flag(True)
 
     def _check_kept(self, before: Mapping[str, bytes]) -> None:
         """Check that the recovery deleted no unreadable file. It may rename files."""
@@ -510,17 +510,13 @@ class FileDisk(SimDisk):
     def nothing(self) -> DiskCopy:
         return DiskCopy({}, DurableLog(HardState(), NO_SNAPSHOT, self._empty), StorageLedger())
 
-    def put_back(self, backup: DiskCopy, why: str, *, rejoins: bool = True) -> None:
-        """Replace the data directory by a backup. With `rejoins`, an operator passes `--rejoin` at
-        the next start."""
+    def put_back(self, backup: DiskCopy, why: str) -> None:
+        """Replace the data directory by a backup."""
         self.damaged = why
         self.fs.restore(backup.image)
         self._acknowledged, self._opened = backup.acknowledged, backup.opened
         self._doubtful, self._doubtful_snapshot = list(backup.doubtful), backup.doubtful_snapshot
         self.durable.put_back(backup.durable)
-        if rejoins:
-            self.durable.forget(DataLoss.HARD_STATE)
-            self.trust = replace(self.trust, rejoin=True)
 
     # ------------------------------------------------------------------ writing
 

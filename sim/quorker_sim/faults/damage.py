@@ -1,17 +1,18 @@
 """Damages disks, but never so many of them that committed data could be lost for good.
 
-A disk of records loses the end of its log, its snapshot, everything, or all writes since a backup.
-It has no storage code, so it gets the mark that a recovery or an operator's `--rejoin` would write.
-Only Raft can detect a roll-back without `--rejoin`, so that leaves no mark.
+A fault changes only the disk, and the real recovery must notice the damage. No recovery can see a
+replaced directory, so a simulated operator then passes `--rejoin`. Without the flag, only Raft can
+detect a roll-back.
 
-On a disk of files the real recovery must notice the damage. The damage hits only bytes that the
-member's state file records as durable, because damage to later bytes may look like a torn write
-(docs/decisions/0004).
+A disk of records loses the end of its log, its snapshot, everything, or all writes since a backup.
+On a disk of files, damage hits only bytes that the member's state file records as durable, because
+damage to later bytes may look like a torn write (docs/decisions/0004).
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
 from typing import Final, Protocol
 
@@ -21,9 +22,10 @@ from quorker_core.disk.wal import parse_segment_name
 from quorker_core.raft.messages import DataLoss, HardState, NodeId, SnapshotMeta
 from quorker_sim.cases.case import Fault, FaultKind
 from quorker_sim.cases.fault_table import UNNOTICED
-from quorker_sim.disks.crash_states import UNLIMITED
-from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.crash_states import UNLIMITED, Image
+from quorker_sim.disks.disk import DurableLog, SimDisk
 from quorker_sim.disks.file_disk import DiskCopy, FileDisk
+from quorker_sim.disks.record_files import RecordFiles
 from quorker_sim.faults.damaged_copies import check_damaged_copy
 from quorker_sim.faults.network import End, Faults, missed
 from quorker_sim.members.host import MemberHost
@@ -46,24 +48,25 @@ class LogDamage(Faults):
 
     def lose_suffix(self, node: MemberHost, fault: Fault) -> End | None:
         def lose(durable: DurableLog) -> None:
+            _damage_files(durable, RecordFiles.with_damaged_log)
             durable.lose_from(durable.last + 1 - fault.amount)
-            durable.forget(DataLoss.ENTRIES)
 
         return self._damage(node, fault, lose)
 
     def spoil_snapshot(self, node: MemberHost, fault: Fault) -> End | None:
         def spoil(durable: DurableLog) -> None:
-            promised = durable.hard_state
-            kept = HardState(promised.term, promised.voted_for)
-            durable.put_back(DurableLog(kept, SnapshotMeta(), self._empty))
-            durable.forget(max(promised.forgotten, DataLoss.ENTRIES))
+            _damage_files(durable, RecordFiles.with_damaged_snapshot)
+            left = DurableLog(replace(durable.hard_state, commit_index=0), SnapshotMeta(), self._empty)
+            left.files, left.unmarked = durable.files, durable.unmarked
+            durable.put_back(left)
 
         return self._damage(node, fault, spoil)
 
     def wipe(self, node: MemberHost, fault: Fault) -> End | None:
         def wipe(durable: DurableLog) -> None:
             durable.put_back(DurableLog(HardState(), SnapshotMeta(), self._empty))
-            durable.forget(DataLoss.HARD_STATE)
+            durable.files = {}
+            _act_as_operator(node.disk, fault)
 
         return self._damage(node, fault, wipe)
 
@@ -72,8 +75,7 @@ class LogDamage(Faults):
 
         def put_back(durable: DurableLog) -> None:
             durable.put_back(image)
-            if fault.amount != UNNOTICED:
-                durable.forget(DataLoss.HARD_STATE)
+            _act_as_operator(node.disk, fault)
 
         def end() -> None:
             if self._damage(node, fault, put_back) is not missed:
@@ -101,8 +103,23 @@ class LogDamage(Faults):
 
 
 def _may_have_forgotten(node: MemberHost) -> bool:
-    is_marked = node.disk.durable.hard_state.forgotten is not DataLoss.NOTHING
-    return is_marked or (node.raft is not None and node.raft.rejoining is not None)
+    loss = max(node.disk.durable.hard_state.forgotten, node.disk.durable.unmarked)
+    return loss is not DataLoss.NOTHING or (node.raft is not None and node.raft.rejoining is not None)
+
+
+def _damage_files(durable: DurableLog, damage: Callable[[RecordFiles], Image]) -> None:
+    """Leave damaged files for the next start, unless the directory is already damaged or empty."""
+    if durable.files is None:
+        durable.files = damage(RecordFiles(durable.recovered()))
+    durable.unmarked = max(durable.unmarked, DataLoss.ENTRIES)
+
+
+def _act_as_operator(disk: SimDisk, fault: Fault) -> None:
+    """Pass `--rejoin` for a replaced directory. An unnoticed roll-back gets the flag only if the
+    directory already needed it when it was copied."""
+    if fault.kind is FaultKind.WIPE or fault.amount != UNNOTICED:
+        disk.durable.unmarked = DataLoss.HARD_STATE
+    disk.set_rejoin_flag(disk.durable.unmarked is DataLoss.HARD_STATE)
 
 
 class FileFaults(Faults):
@@ -190,9 +207,8 @@ class FileFaults(Faults):
 
     def _replace(self, node: MemberHost, backup: DiskCopy, fault: Fault, what: str) -> None:
         node.crash(fault.for_ns)
-        _files_of(node).put_back(
-            backup, what, rejoins=fault.kind is FaultKind.WIPE or fault.amount != UNNOTICED
-        )
+        _files_of(node).put_back(backup, what)
+        _act_as_operator(node.disk, fault)
         self._record_damage(node, what)
 
     def _record_damage(self, node: MemberHost, what: str) -> None:

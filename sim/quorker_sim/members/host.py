@@ -131,6 +131,7 @@ class MemberHost(ABC):
     def start(self) -> None:
         """Starts a process from the disk, if it is readable."""
         now = self._kernel.now
+        self.observer.on_starting()
         is_open = self.disk.open()
         self.observer.on_disk_used()
         if not is_open:

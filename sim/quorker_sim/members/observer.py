@@ -61,6 +61,10 @@ class Observer:
 
     # ------------------------------------------------------------------ the process
 
+    def on_starting(self) -> None:
+        if self._story is not None and self._disk.trust.rejoin:
+            self._story.add(self._lane, EventKind.NOTE, "is started with --rejoin by an operator")
+
     def on_disk_used(self) -> None:
         """Add to the story what the real storage has run into since the last call."""
         if self._story is not None and isinstance(self._disk, FileDisk):

@@ -60,7 +60,7 @@ def damage(cluster: Cluster, node: int, forgotten: DataLoss, keep: int = 2) -> R
     if forgotten is PROMISES:
         member.disk = DurableLog(HardState(), SnapshotMeta(), None)
     member.disk.entries = member.disk.entries[:keep]
-    member.disk.forget(forgotten)
+    member.disk.hard_state = replace(member.disk.hard_state, forgotten=forgotten)
     member.restart()
     return cluster[node]
 

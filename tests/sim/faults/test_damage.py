@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 from collections import Counter
+from contextlib import ExitStack
 from dataclasses import replace
+from itertools import product
 
 import pytest
 
+from quorker_core.disk import set_aside, storage_open
+from quorker_core.disk.snapshot_files import SnapshotStore
 from quorker_core.raft.messages import (
     ConfState,
     DataLoss,
@@ -20,6 +24,9 @@ from quorker_sim.cases.expansion_faults import DAMAGE_OF_LOGS
 from quorker_sim.cases.fault_table import UNNOTICED
 from quorker_sim.cases.replay import seed_line
 from quorker_sim.disks.disk import DurableLog
+from quorker_sim.disks.record_files import RecordFiles, recover_hard_state
+from quorker_sim.mutants.catalogue import MUTANTS
+from quorker_sim.mutants.mutant import always, around, instead
 from quorker_sim.runs.cluster import Cluster, run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS
@@ -57,13 +64,6 @@ def test_disk_can_be_rolled_back_to_an_earlier_image() -> None:
     assert durable.held(8, 4)
 
 
-def test_recorded_data_loss_never_becomes_less_severe() -> None:
-    durable = filled()
-    durable.forget(DataLoss.HARD_STATE)
-    durable.forget(DataLoss.ENTRIES)
-    assert durable.hard_state.forgotten is DataLoss.HARD_STATE
-
-
 def test_faults_never_wipe_half_of_the_members_at_once() -> None:
     plan = tuple(
         Fault(at_ms * MS, FaultKind.WIPE, 5 * MS, Target.ANY, 1 + at_ms % 3) for at_ms in range(100, 110)
@@ -87,6 +87,59 @@ def test_roll_back_fault_after_the_chaos_phase_has_no_effect() -> None:
     fault = Fault(100 * MS, FaultKind.ROLL_BACK, 200 * MS, Target.ANY, 2)
     assert "fault roll-back" in run_case(Case(1, plan=(fault,))).sometimes
     assert "fault roll-back" not in run_case(Case(1, plan=(fault,), chaos_ns=250 * MS)).sometimes
+
+
+# Detection
+
+
+@pytest.mark.parametrize("count", [0, 1, 15, 16, 500])
+def test_recovery_of_damaged_records_marks_the_entries_and_keeps_the_vote(count):
+    durable = filled()
+    durable.entries = [Entry(3, 2 + position) for position in range(count)]
+    files, trust = RecordFiles(durable.recovered()), storage_open.Trust(others_help=True)
+    assert recover_hard_state(files.intact, trust) == durable.hard_state
+    for damaged in (files.with_damaged_log(), files.with_damaged_snapshot()):
+        assert recover_hard_state(damaged, trust) == HardState(3, 2, 0, DataLoss.ENTRIES)
+
+
+def struck(*kinds, files=False):
+    plan = tuple(Fault((300 + at) * MS, kind, 20 * MS, node=2, amount=2) for at, kind in enumerate(kinds))
+    return Case(1, plan=plan, chaos_ns=400 * MS, disk=DiskKnobs(files=files))
+
+
+(TAKEN_FOR_TORN,) = MUTANTS["any-damage-passes-for-a-torn-tail"].changes
+UNCHECKED_SNAPSHOT = instead(SnapshotStore, "damage", always(None))
+UNMARKED_COPY = instead(set_aside, "mark_hard_state_uncertain", always(None))
+UNMARKED_DIRECTORY = around(storage_open, "make_directory", lambda make, *given: make(*given[:3]))
+
+
+@pytest.mark.parametrize(
+    ("kind", "files", "bug"),
+    [
+        (FaultKind.LOSE_SUFFIX, False, TAKEN_FOR_TORN),
+        (FaultKind.SPOIL_SNAPSHOT, False, UNCHECKED_SNAPSHOT),
+        (FaultKind.ROLL_BACK, False, UNMARKED_COPY),
+        (FaultKind.ROLL_BACK, True, UNMARKED_COPY),
+        (FaultKind.WIPE, False, UNMARKED_DIRECTORY),
+        (FaultKind.WIPE, True, UNMARKED_DIRECTORY),
+    ],
+)
+def test_twins_find_a_recovery_that_overlooks_a_loss(kind, files, bug):
+    case = struck(kind, files=files)
+    assert run_case(case).violation is None
+    with ExitStack() as undo:
+        bug.apply(undo)
+        assert run_case(case).violation.oracle == "the mark survives"
+
+
+@pytest.mark.parametrize("kinds", list(product(DAMAGE_OF_LOGS, repeat=2)), ids=" ".join)
+def test_member_rejoins_after_two_losses_and_gets_the_flag_only_for_a_replaced_disk(kinds):
+    said = []
+    report = run_case(struck(*kinds), said.append)
+    assert report.violation is None
+    assert "has its say again" in report.sometimes
+    is_replaced = FaultKind.WIPE in kinds or FaultKind.ROLL_BACK in kinds
+    assert any("with --rejoin" in line for line in said) == is_replaced
 
 
 # Runs

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import pytest
 
@@ -300,12 +300,12 @@ def test_oracle_rejects_a_member_that_restarts_in_an_older_term_than_it_voted_in
 )
 def test_vote_or_answer_of_a_rejoining_member_is_rejected(trial: Trial, message: Message) -> None:
     trial.oracles.on_send(2, message)
-    trial.disks[2].forget(DataLoss.ENTRIES)
+    trial.disks[2].hard_state = replace(trial.disks[2].hard_state, forgotten=DataLoss.ENTRIES)
     rejects("no say", lambda: trial.oracles.on_send(2, message))
 
 
 def test_rejoining_member_may_send_responses_that_do_not_count_for_a_majority(trial: Trial) -> None:
-    trial.disks[2].forget(DataLoss.HARD_STATE)
+    trial.disks[2].hard_state = replace(trial.disks[2].hard_state, forgotten=DataLoss.HARD_STATE)
     for message in (
         VoteResponse(2, 1, 1, granted=False),
         AppendResponse(2, 1, 1, 1, rejoin=7),
@@ -330,7 +330,7 @@ def test_member_that_lost_its_hard_state_may_restart_in_an_earlier_term(trial: T
     trial.oracles.on_send(2, VoteResponse(2, 1, 5, granted=True))
     trial.disks[2].hard_state = HardState(2, 0, 1)
     rejects("durability", lambda: trial.oracles.on_started(2, trial.members[2], 1))
-    trial.disks[2].forget(DataLoss.HARD_STATE)
+    trial.disks[2].hard_state = replace(trial.disks[2].hard_state, forgotten=DataLoss.HARD_STATE)
     trial.oracles.on_started(2, trial.members[2], 1)
 
 

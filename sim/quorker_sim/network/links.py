@@ -247,7 +247,8 @@ class Network:
         """Puts the message on the link's connection, and connects first if needed."""
         connection = link.connection
         if connection is None:
-            connection = link.connection = LinkConnection(Wire() if self.knobs.wire_bytes else None)
+            codec = Wire(*payload[:2]) if self.knobs.wire_bytes else None
+            connection = link.connection = LinkConnection(codec)
         data = connection.codec.write(payload[2]) if connection.codec is not None else b""
         return link, connection, payload, data
 

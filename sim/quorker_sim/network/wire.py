@@ -59,14 +59,19 @@ def _snapshot(message: InstallSnapshot, content: bytes) -> Iterator[PeerMessage]
 
 
 class Wire:
-    """Encodes, frames and decodes the messages of one direction of a connection."""
+    """Encodes, frames and decodes the messages of one direction of a connection between `nodes`."""
 
-    __slots__ = ("_encoder", "_reader", "_writer")
+    __slots__ = ("_encoder", "_nodes", "_reader", "_writer")
 
-    def __init__(self) -> None:
+    def __init__(self, *nodes: int) -> None:
+        self._nodes = nodes
         self._encoder = Encoder()
         self._writer = FrameWriter(LIMITS.frame_peer_bytes)
         self._reader = FrameReader(LIMITS.frame_peer_bytes)
+
+    @property
+    def _lanes(self) -> list[str]:
+        return [f"n{node}" for node in self._nodes]
 
     def write(self, item: tuple[object, object]) -> bytes:
         """Return the bytes of this message."""
@@ -80,15 +85,18 @@ class Wire:
             received = self._received(data, word)
         except ProtocolError as error:
             raise Violation(
-                ORACLE, f"the receiver refuses the valid message {record_words(expected)}: {error}"
+                ORACLE,
+                f"the receiver refuses the valid message {record_words(expected)}: {error}",
+                who=self._lanes,
             ) from error
         if received != expected:
             raise Violation(
                 ORACLE,
                 f"the receiver decodes {record_words(received)}, but the sender sent {record_words(expected)}",
+                who=self._lanes,
             )
         if word % FLIPPED_EVERY == 0:
-            _check_flip_is_noticed(data, len(expected), word // FLIPPED_EVERY)
+            self._check_flip_is_noticed(data, len(expected), word // FLIPPED_EVERY)
 
     def _received(self, data: bytes, word: int) -> list[object]:
         frames: list[Frame] = []
@@ -102,25 +110,28 @@ class Wire:
         torn = data[: word % len(data)]
         if len(self._reader.feed(torn)) >= whole:
             raise Violation(
-                ORACLE, f"the frame reader accepts a message after only {len(torn)} of its {len(data)} bytes"
+                ORACLE,
+                f"the frame reader accepts a message after only {len(torn)} of its {len(data)} bytes",
+                who=self._lanes,
             )
         try:
             # Replace the rest with garbage.
             self._reader.feed(bytes(byte ^ 0xFF for byte in data[len(torn) :]))
         except ProtocolError:
             return
-        raise Violation(ORACLE, "the frame reader accepts a frame whose end is garbage")
+        raise Violation(ORACLE, "the frame reader accepts a frame whose end is garbage", who=self._lanes)
 
-
-def _check_flip_is_noticed(data: bytes, frames: int, word: int) -> None:
-    """Check that a copy of the bytes, with one bit flipped, is not read as all of its frames."""
-    damaged, at = bytearray(data), (word >> 3) % len(data)
-    damaged[at] ^= 1 << (word & 7)
-    with suppress(ProtocolError):
-        if len(FrameReader(LIMITS.frame_peer_bytes).feed(bytes(damaged))) >= frames:
-            raise Violation(
-                ORACLE, f"the frame reader does not notice a flipped bit in byte {at} of {len(data)}"
-            )
+    def _check_flip_is_noticed(self, data: bytes, frames: int, word: int) -> None:
+        """Check that the bytes, with one bit flipped, are not read as all of their frames."""
+        damaged, at = bytearray(data), (word >> 3) % len(data)
+        damaged[at] ^= 1 << (word & 7)
+        with suppress(ProtocolError):
+            if len(FrameReader(LIMITS.frame_peer_bytes).feed(bytes(damaged))) >= frames:
+                raise Violation(
+                    ORACLE,
+                    f"the frame reader does not notice a flipped bit in byte {at} of {len(data)}",
+                    who=self._lanes,
+                )
 
 
 def pieces(data: bytes, word: int) -> Iterator[bytes]:

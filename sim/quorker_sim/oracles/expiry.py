@@ -28,6 +28,7 @@ LATE_MS: Final = (0, 0, 1_000, 3_600_000)
 
 def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
     """Run maintenance until nothing is due any more. Recurring jobs do not fire meanwhile."""
+    last_index = store.applied_index  # of the run
     for _ in range(ENTRIES_MAX):
         due = zip(store.next_due(has_space=False), (store.lt, store.wt), strict=True)
         waits = [max(0, at - now) for at, now in due if at is not None]
@@ -37,7 +38,10 @@ def expire_all(store: JobStore, model: ReferenceModel, draw: Stream) -> None:
             return
         _maintain(store, model, min(waits) + draw.choice(LATE_MS))
     raise Violation(
-        EXPIRES, f"maintenance is still due after {ENTRIES_MAX} entries without clients", blames=LOG
+        EXPIRES,
+        f"maintenance is still due after {ENTRIES_MAX} entries without clients",
+        blames=LOG,
+        entry=last_index,
     )
 
 

@@ -266,7 +266,7 @@ class ScheduleChecks:
         """Return the schedules whose next slot after `since_wt` is overdue at `wall_ms`, the
         correct wall time."""
         return [
-            f"{name} after {schedule.last}"
+            name
             for name, schedule in self._entries.items()
             if _must_fire(schedule) and _next_slot(schedule, wall_ms, since_wt) + lag_ms < wall_ms
         ]

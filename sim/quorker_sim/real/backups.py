@@ -48,12 +48,12 @@ def open_bytes(content: bytes) -> Backup:
 def _open(backup: TakenBackup) -> Backup:
     source = open_bytes(backup.content)
     if backup.history_file is not None:
-        source.saved = read_history_file(backup.history_file, source, _refuse_warning)
+        source.saved = read_history_file(backup.history_file, source, partial(_refuse_warning, backup))
     return source
 
 
-def _refuse_warning(text: str) -> None:
-    raise Violation(LOST, f"the restore of a matching history warns: {text}")
+def _refuse_warning(backup: TakenBackup, text: str) -> None:
+    raise Violation(LOST, f"the restore of a matching history warns: {text}", entry=backup.index)
 
 
 def restore_history(source: Backup, path: Path) -> BackupContents:
@@ -65,17 +65,22 @@ def restore_history(source: Backup, path: Path) -> BackupContents:
         source.restore_history(archive := Archive(database))
         if lost := [each.number for each in source.replayed if not contains(archive.covered, each.number)]:
             problem = f"a restored history lacks the records {listed(lost)}, which its log has made"
-            raise Violation(LOST, problem)
+            raise Violation(LOST, problem, entry=source.store.applied_index)
         records = [record for part in parts_of(archive) for record in part.records if record.job_id]
         return BackupContents(source.store, records, source.count_missing(archive.covered))
 
 
-def _check_damage_is_noticed(content: bytes, draw: Stream) -> None:
+def _check_damage_is_noticed(backup: TakenBackup, draw: Stream) -> None:
+    content = backup.content
     at = draw.choice((draw.below(len(content)), len(content) - draw.between(1, 40)))
     damaged = content[:at] + draw.choice((b"", bytes([content[at] ^ 4]) + content[at + 1 :]))
     with suppress(QuorkerError):
         read_backup(lambda size, offset: damaged[offset : offset + size], "backup")
-        raise Violation(LOST, f"a restore accepts a backup that is damaged at byte {at} of {len(content)}")
+        raise Violation(
+            LOST,
+            f"a restore accepts a backup that is damaged at byte {at} of {len(content)}",
+            entry=backup.index,
+        )
 
 
 def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> None:
@@ -100,7 +105,12 @@ def _check_founder(backup: JobStore, founder: JobStore, *, is_paused: bool) -> N
         ("takes over the pauses of", taken_over),
     ):
         if found:
-            raise Violation(LOST, f"a restored store {problem} {record_words(found)}", job=lost)
+            raise Violation(
+                LOST,
+                f"a restored store {problem} {record_words(found)}",
+                job=lost,
+                entry=backup.applied_index,
+            )
 
 
 def _check_later_restores(backup: JobStore) -> None:
@@ -111,7 +121,7 @@ def _check_later_restores(backup: JobStore) -> None:
         second = restore.first_position(backup, CLOCK_ORIGIN_WT, CLOCK_ORIGIN_WT + 61_000, epoch)
         if second <= first:
             problem = "the later of two restores of one backup does not issue higher tokens than the earlier"
-            raise Violation("tokens grow [C6]", problem)
+            raise Violation("tokens grow [C6]", problem, entry=backup.applied_index)
 
 
 async def _store(archive: Archive, part: Copy) -> None:
@@ -149,7 +159,7 @@ async def take_backup(deployment: Deployment, client: Client) -> TakenBackup:
     founder.begin_anew(restore.first_position(founder.store, 0, 0, founder.store.epoch + 1))
     _check_founder(contents.store, founder.store, is_paused=True)
     _check_later_restores(contents.store)
-    _check_damage_is_noticed(backup.content, Stream(len(content), "damage"))
+    _check_damage_is_noticed(backup, Stream(len(content), "damage"))
     return backup
 
 

@@ -17,6 +17,7 @@ from trio.lowlevel import Task
 from quorker_sim.real.devices import Process, Site
 from quorker_sim.real.hangs import HangDetector, RunAbandoned
 from quorker_sim.stories.story import EventKind
+from quorker_sim.world.violation import violation_of
 from quorker_transport import side_work
 from quorker_transport.machine import this_machine
 from quorker_transport.task_order import tasks_ordered_by
@@ -89,7 +90,8 @@ class _StoryHandler(logging.Handler):
         if isinstance(process, Process) and not process.is_dead:
             process.site.tell(process.name, EventKind.NOTE, f"logs: {record.getMessage()}")
             if record.name == side_work.log.name and record.exc_info:
-                process.site.fail(cast("Exception", record.exc_info[1]))  # It survived, but has a bug.
+                error = cast("Exception", record.exc_info[1])  # The process survived, but has a bug.
+                process.site.fail(violation_of(error).about(who=process.name))
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:

@@ -18,7 +18,7 @@ from quorker_sim.cases.case import Case, Fault, JobsKnobs, by_time
 from quorker_sim.cases.long_work import waiting_ns
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.store_invariants import require_invariants
-from quorker_sim.real.deployment import Deployment
+from quorker_sim.real.deployment import RECORDING_MEMBER, Deployment
 from quorker_sim.real.devices import Site
 from quorker_sim.real.faults import Strike
 from quorker_sim.real.loop import JumpingClock, run_loop
@@ -68,7 +68,9 @@ class RealStack(ABC):
         for path in filter(Path.exists, self.deployment.recordings):
             if difference := replay(read_recording(path.read_bytes(), path.name)):
                 return Violation(
-                    "replicas are equal [C5]", f"the replay of {path.name} differs: {difference}"
+                    "replicas are equal [C5]",
+                    f"the replay of {path.name} differs: {difference}",
+                    who=RECORDING_MEMBER,
                 )
         return None
 
@@ -114,7 +116,7 @@ class RealStack(ABC):
         self._set_wall_clocks()
         while missing := self._missing():
             if site.now_ns() > deadline_ns:
-                about = missing.about if isinstance(missing, Phrase) else About()
+                about = missing.about if isinstance(missing, Phrase) else About(who=deployment.members)
                 raise Violation("liveness", f"{text}, but {missing}", **about)
             await trio.sleep(POLL_SECONDS)
             if deployment.workload.latest_wt() > self._wall_ms() + 1_000:

@@ -216,7 +216,7 @@ class JobsRecovery:
         self._read: set[NodeId] = set()
         self._contexts = 1 << 40
         self._why = "a leader"
-        self._stuck = About()  # the jobs or locks that `_why` names
+        self._stuck = About()  # what `_why` names
         self._since_wt = self._wall_ms()
         self._judged_until_ns = self._world.kernel.now + JUDGED_NS if cluster.judges_lateness else 0
         self._at_rest_ns = self._world.kernel.now + self._resend_ns()
@@ -242,13 +242,19 @@ class JobsRecovery:
 
     def verdict(self) -> Violation:
         problem = f"the cluster does not recover after all faults ended, and still waits for {self._why}"
-        if self._stuck:
+        if self._stuck and "who" not in self._stuck:
             return Violation("liveness", problem, **self._stuck)
         shown = ", ".join(
             f"n{node.id} is {f'{node.raft.role.value} at entry {node.applied_index}' if node.raft else 'down'}"
             for node in self._nodes.values()
         )
-        return Violation("liveness", f"{problem}; {shown}", who=[f"n{node}" for node in self._nodes])
+        about = self._stuck or About(who=[f"n{node}" for node in self._nodes])
+        return Violation("liveness", f"{problem}; {shown}", **about)
+
+    def _blame(self, nodes: list[NodeId]) -> str:
+        """Note that the recovery waits for these members, and return their names."""
+        self._stuck = About(who=[f"n{node}" for node in nodes])
+        return members_words(nodes)
 
     def _wall_ms(self) -> int:
         return max(node.clock.wall_ms(self._world.kernel.now) for node in self._nodes.values())
@@ -292,10 +298,10 @@ class JobsRecovery:
             self._contexts += 1
             node.read(self._contexts)
         if unread:
-            return f"reads through {members_words([node.id for node in unread])}"
+            return f"reads through {self._blame([node.id for node in unread])}"
         unserved = [node.id for node in members if not self._is_served(node)]
         if unserved:
-            return f"answers to the clients of {members_words(unserved)}"
+            return f"answers to the clients of {self._blame(unserved)}"
         recurring = self._recurring(leader)
         if recurring:
             return recurring
@@ -314,23 +320,24 @@ class JobsRecovery:
             self._stuck = About(lock=locks[:5])
             return f"the release of the lock on {listed(locks[:5])}, which no client wants any more"
         if fetching := [f"c{client.id}" for client in self._cluster.clients.values() if client.fetches]:
+            self._stuck = About(who=fetching)
             return f"the fetches of {listed(fetching)} to end"
         behind = [node.id for node in members if node.applied_index != self._world.oracles.commit_index]
         if behind or any(node.replica.loading for node in members):
-            return f"{members_words(behind) if behind else 'a member'} to catch up"
+            return f"{self._blame(behind) if behind else 'a member'} to catch up"
         learners = [node.id for node in members if node.id in leader.awaiting_vote]
         if learners and not self._world.case.dead_in_calm:  # a dead voter may prevent the promotion
-            return f"the promotion of {members_words(learners)} to voters"
+            return f"the promotion of {self._blame(learners)} to voters"
         if not self._world.case.dead_in_calm and (owed := owed_raise(leader)):
             return owed
         silent = [node.id for node in members if node.raft is not None and node.raft.rejoining is not None]
         if silent:
-            return f"{members_words(silent)} to rejoin"
+            return f"{self._blame(silent)} to rejoin"
         owing = [node.id for node in members if node.owes_an_answer]
         # Only cases with `compare_entries` wait for this, so that the digests of other runs stay
         # the same.
         if owing and self._cluster.jobs.compares_entries:
-            return f"answers to callers that wait at {members_words(owing)}"
+            return f"answers to callers that wait at {self._blame(owing)}"
         sessions = [client.session for client in self._clients.values()]
         is_at_rest = self._world.kernel.now >= self._at_rest_ns
         if not is_at_rest and has_backlog([node.replica for node in members], sessions):
@@ -349,11 +356,13 @@ class JobsRecovery:
         wall_ms = leader.clock.wall_ms(self._world.kernel.now)
         owed = self._cluster.jobs.schedules.owed(wall_ms, self._since_wt)
         if owed:
+            self._stuck = About(key=[each.partition(" after ")[0] for each in owed])
             return f"the recurring jobs {listed(owed)} to fire"
         client = next(iter(self._clients.values()))
         left = list(leader.replica.store.recurring)
         for name in left:
             client.submit(RemoveRecurring(name), POLL_MS)
+            self._stuck = About(key=left)
         return f"the recurring jobs {listed(left)} to be removed" if left else ""
 
     def _open_queues(self, leader: ReplicaNode) -> None:

@@ -10,6 +10,9 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol, runtime_checkable
 
 from quorker_core.errors import InvalidInput
+from quorker_core.jobs.records.jobs import Job
+from quorker_core.jobs.store import JobStore
+from quorker_core.raft.core import Raft
 from quorker_sim.cases.blame import breach_label, verdict_lines
 from quorker_sim.cases.case import Case, RunReport
 from quorker_sim.cases.oracle_names import consequences_of
@@ -19,7 +22,7 @@ from quorker_sim.runs.phases import AnyPhases
 from quorker_sim.stories.story import RUN, Story
 from quorker_sim.stories.trace import Trace, What
 from quorker_sim.stories.words import lanes_named, subject_of
-from quorker_sim.world.violation import violation_of
+from quorker_sim.world.violation import About, violation_of
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -84,8 +87,8 @@ def end_story(story: Story, violation: Violation, case: Case | None = None) -> N
         consequences = "\n".join(consequences_in(case, violation) if case else ())
         story.violation(oracle, detail, lanes_named(detail), blames, consequences=consequences)
     else:
-        story.subjects, (verdict, *more) = violation.subjects, verdict_lines(oracle, detail)
-        story.violation(
+        verdict, *more = verdict_lines(oracle, detail)
+        end = story.violation(
             oracle,
             detail,
             lanes_named(detail),
@@ -94,6 +97,26 @@ def end_story(story: Story, violation: Violation, case: Case | None = None) -> N
             verdict=verdict,
             consequences="\n".join(more),
         )
+        if oracle == "exception":
+            violation.about(**_worked_on(violation.__cause__)).about(who=lanes_named(story[end].lane))
+        story.subjects = violation.subjects
+
+
+def _worked_on(error: BaseException | None) -> About:
+    """Return the innermost member, entry and job in the frames that an error has passed."""
+    about = About()
+    for frame, _ in traceback.walk_tb(error.__traceback__ if error else None):
+        for value in frame.f_locals.values():
+            match value:
+                case Raft(node_id=node):
+                    about["who"] = f"n{node}"
+                case JobStore(applied_index=index):
+                    about["entry"] = index
+                case Job(id=job_id):
+                    about["job"] = job_id
+                case _:
+                    pass
+    return about
 
 
 def report_of(cluster: AnyPhases) -> RunReport:

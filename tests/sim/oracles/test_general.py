@@ -154,11 +154,11 @@ def test_checks_can_start_from_a_restored_store_and_allow_commands_that_wait_for
     store.remove_job(store.jobs[finished])
     store.history.last = 1
     log = Log(store, keeps_history=True)
-    assert not log.checks.calls.has_deferred()
+    assert not log.checks.calls.deferred()
     assert log.do(c.RequeueJob(finished)) is None
-    assert log.checks.calls.has_deferred()
+    assert log.checks.calls.deferred()
     log.do(c.CloseSession())
-    assert not log.checks.calls.has_deferred()
+    assert not log.checks.calls.deferred()
     log.checks.finish()
 
 

@@ -139,10 +139,10 @@ class Breach:
         """Return what the blamed process has last done or heard: a program's own operations, or
         else the direct cause. If these steps stand alone, they include messages and writes."""
         story, end = self._story, self._end
-        clients = [str(lane) for _, lane in _only(self._subjects, "who") if str(lane)[0] == "c"]
-        lanes = {*clients, *lanes_named(end.lane)}
+        named = {str(lane) for _, lane in _only(self._subjects, "who")}
+        lanes = {*(lane for lane in named if lane[0] == "c"), *lanes_named(end.lane)} or named
         if not lanes:
-            return [] if self._subjects else [each for each in self._steps if not each.is_minor]
+            return [each for each in self._steps if not each.is_minor and not since_ns]
         lanes |= {story.facts.hosts.get(lane, lane.replace("n", "d")) for lane in lanes}  # process or disk
         events = [each for each in story.events if each.lane in lanes and each.kind not in _NO_STEPS]
         operations = [] if end.lane[0] == "n" else [each for each in events if _is_of_program(each, since_ns)]

@@ -25,8 +25,8 @@ from quorker_core.jobs.records.jobs import number_of
 from quorker_core.jobs.records.lifecycle import DELETED, ENDED, FAILURES, QUARANTINED
 from quorker_core.jobs.store import JobStore
 from quorker_core.packing import Decoded
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.stories.words import record_words
+from quorker_sim.world.violation import Violation, call_of
 
 ACCOUNTED: Final = "acknowledged calls are accounted for"
 IN_ORDER: Final = "calls keep their order [F3]"
@@ -112,10 +112,14 @@ class Calls:
                     job=job_id,
                 )
 
-    def has_deferred(self) -> bool:
-        """Return whether a command that waits for a job from the history can still take effect."""
+    def deferred(self) -> list[str]:
+        """Return the calls that wait for a job from the history and can still take effect."""
         sessions = self._store.sessions
-        return any(each in sessions and awaits_reply(sessions[each], seq) for each, seq in self._unanswered)
+        return [
+            call_of(each, seq)
+            for each, seq in self._unanswered
+            if each in sessions and awaits_reply(sessions[each], seq)
+        ]
 
     # ------------------------------------------------------------------ what clients ask for
 

@@ -301,7 +301,12 @@ def check_drains(running: JobStore) -> None:
         after_ms = min(waits) + LATE_MS
         _apply(store, after_ms, store.due(store.lt + after_ms, store.wt + after_ms))
     else:
-        raise Violation(DRAINED, f"maintenance is still due after {ENTRIES_MAX} entries", blames=LOG)
+        raise Violation(
+            DRAINED,
+            f"maintenance is still due after {ENTRIES_MAX} entries",
+            blames=LOG,
+            entry=running.applied_index,
+        )
     _apply(store, 0, [c.encode(c.Maintain(0))])  # This maintenance command drops the unused queues.
     require_invariants("the drained store", store)
     for table in store.all_tables:
@@ -313,6 +318,7 @@ def check_drains(running: JobStore) -> None:
                 f"but its table `{type(table).__name__}` counts {table.size()} bytes and has {record_words(rows[:3])}",
                 blames=LOG,
                 job=JOB.findall(record_words(rows[:1])),
+                entry=running.applied_index,
             )
 
 
@@ -342,4 +348,6 @@ def _apply(store: JobStore, after_ms: int, commands: Sequence[c.Wire]) -> None:
             "entries make sense",
             f"the store cannot apply the commands that empty it: {record_words(faults)}",
             blames=LOG,
+            job=JOB.findall(record_words(faults)),
+            entry=store.applied_index,
         )

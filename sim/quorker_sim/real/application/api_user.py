@@ -147,19 +147,34 @@ class ApiUser:
             return page
         items, limit = list[object](), use["limit"]
         for number in range(1, 10 * PAGES_MAX):
-            require(len(page) <= limit, RIGHT, f"{use} returns {len(page)} items, with a limit of {limit}")
+            require(
+                len(page) <= limit,
+                RIGHT,
+                f"{use} returns {len(page)} items, with a limit of {limit}",
+                who=use.caller,
+            )
             items += page
             if not page.after:
                 return items
             limit = limit if number < PAGES_MAX else 700
             page = await call(after=page.after, limit=limit)
-        raise Violation(RIGHT, f"the pages of {use} do not end")
+        raise Violation(RIGHT, f"the pages of {use} do not end", who=use.caller)
 
     def _judge(self, use: Use, answers: Sequence[tuple[float, object]], began: float) -> None:
-        require(not isinstance(use.outcome, InvalidInput), AS_ASKED, f"{use} raises {use.outcome!r}")
+        require(
+            not isinstance(use.outcome, InvalidInput),
+            AS_ASKED,
+            f"{use} raises {use.outcome!r}",
+            who=use.caller,
+        )
         if use.operation.owner == "JobHandle" and isinstance(use.outcome, JobNotFound):
             must_exist = use.target.id in use.before and self._program.timeline.must_exist(use.target.id)
-            require(not must_exist or self._ledger.may_have_gaps, KEPT, f"{use} does not find its job")
+            require(
+                not must_exist or self._ledger.may_have_gaps,
+                KEPT,
+                f"{use} does not find its job",
+                who=use.caller,
+            )
         if not answers:
             CHECKS[use.operation.name](use)
             return
@@ -169,7 +184,7 @@ class ApiUser:
             return
         self._ledger.site.note("answer of the API judged")
         problems = [disagreement(use.outcome, each) for each in expected]
-        require(not all(problems), RIGHT, f"{use} returns {problems[-1]}")
+        require(not all(problems), RIGHT, f"{use} returns {problems[-1]}", who=use.caller)
         if "timeout" in use.given:
             self._check_wait(use, began, answers[-1][0] if has_finished and not problems[-1] else None)
 
@@ -186,7 +201,7 @@ class ApiUser:
             due if finished is None or use.operation.method == "results" else min(due, max(began, finished))
         )
         problem = f"{use} ends too {'early' if is_early else 'late'}, after {now - began:.3f} s"
-        require(not is_early and now <= reason + LATE_SECONDS, RIGHT, problem)
+        require(not is_early and now <= reason + LATE_SECONDS, RIGHT, problem, who=use.caller)
 
 
 def _has_failed(use: Use) -> bool:

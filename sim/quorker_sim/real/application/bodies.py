@@ -233,20 +233,22 @@ class DrawnBody:
                 path, failures, work_ms, "new" if is_changed else detail
             )
         except StepFailed:
-            with process.judging(job=job_id):
+            with process.judging():
                 may_fail = failures > STEP_RETRY.max or (step is look_up and (is_slow or not is_quiet))
-                require(may_fail, RECORDED, f"{job_id} fails in step {path} without a reason")
+                require(may_fail, RECORDED, f"{job_id} fails in step {path} without a reason", job=job_id)
             self._follow(lambda flow: flow.on_outcome(path, STEP_FAILED))
             if key or draw.below(2):
                 return STEP_FAILED
             self._attempt.record(lambda timeline: timeline.on_raised(self._attempt.job_id))
             raise
-        with process.judging(job=job_id):
-            require(not is_changed, MATCHED, f"{job_id} replays step {path} despite changed arguments")
+        with process.judging():
+            require(
+                not is_changed, MATCHED, f"{job_id} replays step {path} despite changed arguments", job=job_id
+            )
             problem = f"step {path} of {job_id} returns the result of another step: {result}"
-            require(result.content.split()[0] == path.encode(), RECORDED, problem)
+            require(result.content.split()[0] == path.encode(), RECORDED, problem, job=job_id)
             problem = f"step {path} of {job_id} outlasts its timeout"
-            require(not (step is look_up and is_slow and is_quiet), RECORDED, problem)
+            require(not (step is look_up and is_slow and is_quiet), RECORDED, problem, job=job_id)
         return str(result.content.decode())
 
     def _has_changed_code(self) -> bool:

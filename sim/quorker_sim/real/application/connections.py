@@ -55,9 +55,9 @@ async def broadcast(program: Program, name: str, draw: Stream) -> None:
         await trio.sleep(0.2)
     wanted = (f"{name}/wanted", b"wanted")
     problem = f"the listener of {name} hears {record_words(heard)}, but listens only to {wanted[0]}"
-    require({*heard} <= {wanted}, AS_SENT, problem)
+    require({*heard} <= {wanted}, AS_SENT, problem, who=program.process.name)
     problem = f"the listener of {name} does not hear the broadcast to its topic"
-    require(heard or not program.ledger.intents.is_quiet, AS_SENT, problem)
+    require(heard or not program.ledger.intents.is_quiet, AS_SENT, problem, who=program.process.name)
 
 
 async def recall_slowly(program: Program, job_id: str, draw: Stream) -> None:
@@ -93,8 +93,13 @@ async def misconnect(program: Program, name: str, draw: Stream) -> None:
             status = await client.status()
     is_right = (secret, cluster) == (SECRET, "default")
     problem = f"a member serves a client with a wrong {'cluster name' if secret == SECRET else 'secret'}"
-    require(is_right or status is None, RIGHT, problem)
-    require(status or not is_right or not program.ledger.intents.is_quiet, RIGHT, "a valid client is refused")
+    require(is_right or status is None, RIGHT, problem, who=program.process.name)
+    require(
+        status or not is_right or not program.ledger.intents.is_quiet,
+        RIGHT,
+        "a valid client is refused",
+        who=program.process.name,
+    )
     with suppress(OSError, ConnectionLost, ConnectionRefused):
         await _dial_as_wrong_members(_address(program, draw), draw)
 
@@ -116,7 +121,7 @@ async def _dial_as_wrong_members(address: str, draw: Stream) -> None:
         if reason is not expected:
             has_changed = await _dial(address, asking) != member
             problem = f"a member gives {mismatch(['reason'], [reason], [expected])} to refuse a wrong member"
-            require(has_changed, RIGHT, problem)
+            require(has_changed, RIGHT, problem, who=f"n{member.node_id}")
             return
 
 

@@ -45,9 +45,9 @@ def _changes(use: Use) -> list[Sent]:
 
 def _require_outcome(use: Use, expected: object, *, is_audited: object) -> None:
     why = disagreement(use.outcome, expected)
-    require(not why, AS_ASKED, f"{use} returns {why}")
+    require(not why, AS_ASKED, f"{use} returns {why}", who=use.caller)
     entries = sum(isinstance(each.command, c.AppendAudit) for each in use.sent)
-    require(entries or not is_audited, AS_ASKED, f"{use} is not in the audit trail")
+    require(entries or not is_audited, AS_ASKED, f"{use} is not in the audit trail", who=use.caller)
 
 
 def _require_reply(use: Use, reply: object, expected: object) -> None:
@@ -130,7 +130,9 @@ def _check_command(use: Use) -> None:
     sent = _changes(use)
     commands = [each.command for each in sent]
     is_right = bool(sent) and commands == [COMMANDS[use.operation.name](use)]
-    require(is_right, AS_ASKED, f"{use} sends the wrong commands: {record_words(commands):.400}")
+    require(
+        is_right, AS_ASKED, f"{use} sends the wrong commands: {record_words(commands):.400}", who=use.caller
+    )
     command, reply = sent[0]
     if isinstance(command, schedules.TriggerRecurring):
         _require_reply(use, reply, Having({"id": reply}))
@@ -168,7 +170,10 @@ def _check_enqueue(use: Use) -> None:
         parent_id = use.calls[0].options.get("after")
         may_be_gone = parent_id and not (use.program.ledger.is_history_whole and stored_job(use, parent_id))
         require(
-            may_be_gone and isinstance(use.outcome, JobNotFound), AS_ASKED, f"{use} raises {use.outcome!r}"
+            may_be_gone and isinstance(use.outcome, JobNotFound),
+            AS_ASKED,
+            f"{use} raises {use.outcome!r}",
+            who=use.caller,
         )
         return
     handles: list[Any] = use.outcome if use.operation.method == "enqueue_many" else [use.outcome]
@@ -197,7 +202,7 @@ def _is_accepted(reply: object) -> bool:
 def _check_restore(use: Use) -> None:
     sent = _changes(use)
     problem = f"{use} does not begin with a `RestoreJob` command for its job"
-    require(sent and sent[0].command == c.RestoreJob(use.target.id), AS_ASKED, problem)
+    require(sent and sent[0].command == c.RestoreJob(use.target.id), AS_ASKED, problem, who=use.caller)
     _checked_continuations(use)
     _require_reply(use, sent[0].reply, expected=True)
 
@@ -205,7 +210,7 @@ def _check_restore(use: Use) -> None:
 def _check_batch_cancel(use: Use) -> None:
     sent = _changes(use)
     problem = f"{use} sends no command for its batch, or one for another batch"
-    require({each.command.batch_id for each in sent} == {use.target.id}, AS_ASKED, problem)
+    require({each.command.batch_id for each in sent} == {use.target.id}, AS_ASKED, problem, who=use.caller)
     deleted = sum(reply[0] for _, reply in sent if _is_accepted(reply))
     _require_reply(use, sent[-1].reply, deleted)
     members = (job for job in _unchanged(use) if job.spec.batch_id == use.target.id)
@@ -237,7 +242,12 @@ def _check_purge(use: Use) -> None:
     states, sent = states_of(use["state"]), _changes(use)
     if not all(isinstance(each.command, c.DeleteJobs) for each in sent):
         refusals = [each for each in sent if isinstance(each.reply, Rejected)]
-        require(refusals, AS_ASKED, f"{use} deletes jobs one by one, although no command was refused")
+        require(
+            refusals,
+            AS_ASKED,
+            f"{use} deletes jobs one by one, although no command was refused",
+            who=use.caller,
+        )
         return
     for command, _ in sent:
         wrong = [job_id for job_id in command.job_ids if not _may_be_in_queue(use, job_id)]
@@ -301,7 +311,7 @@ CRITERIA: Final[Mapping[str, Callable[[Use, Job, Any], object]]] = {
 
 
 def _check_search(use: Use) -> None:
-    require(not isinstance(use.outcome, Exception), RIGHT, f"{use} raises {use.outcome!r}")
+    require(not isinstance(use.outcome, Exception), RIGHT, f"{use} raises {use.outcome!r}", who=use.caller)
     found, counts = {each.id: each for each in use.outcome}, Counter(each.id for each in use.outcome)
     criteria = [(CRITERIA[name], use[name]) for name in use.operation.options if name in use.given]
     for job in _unchanged(use) if use.program.ledger.is_history_whole else ():

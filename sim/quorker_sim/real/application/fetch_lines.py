@@ -55,7 +55,7 @@ async def fetch_in_line(program: Program, queue: str, draw: Stream) -> None:
         await trio.sleep(POLLS * POLL_S)
         most = QUERIES_PER_POLL * POLLS + QUERIES_PER_CALLER * (staying + leaving)
         problem = f"the callers that wait for {queue} send {counting.queries} queries, not at most {most}"
-        require(counting.queries <= most or not intents.is_quiet, AS_ASKED, problem)
+        require(counting.queries <= most or not intents.is_quiet, AS_ASKED, problem, key=queue)
         try:
             for _ in range(staying):
                 await offer_job(storage, queue)

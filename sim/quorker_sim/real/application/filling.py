@@ -47,7 +47,7 @@ async def fill(program: Program, user: ApiUser, name: str, draw: Stream) -> None
     if era != ledger.era:
         return
     names = [job and name_of(job) for job in (program.timeline.jobs.get(each.id) for each in handles)]
-    require(names == [*chains], AS_ASKED, f"the handles of {name} are not those of its calls")
+    require(names == [*chains], AS_ASKED, f"the handles of {name} are not those of its calls", key=IDLE)
     await user.use("Monitoring.enqueued_jobs", queue=IDLE, limit=draw.between(400, 900))
     if batch is not None:
         await user.use("BatchHandle.members", batch)

@@ -232,11 +232,7 @@ class JobTimeline:
             self.on_disk = {key: each for key, each in self.on_disk.items() if each.number not in replaced}
         self.excused.update(job_id for job_id in applied.evicted if job_id not in self.on_disk)
         for job in applied.changed:
-            try:
-                self._check_change(before[job.id], job, self.call_of(job))
-            except Violation as violation:
-                violation.about(job=job.id)
-                raise
+            self._check_change(before[job.id], job, self.call_of(job))
 
     def on_delays_derived(self, log_index: int, due_lts: Mapping[str, int]) -> None:
         """Add a missing `due_lt` to the current state of these jobs, and change nothing else."""
@@ -269,7 +265,7 @@ class JobTimeline:
 
     def _check_change(self, old: Job | None, job: Job, call: TaskCall) -> None:
         problem = f"the call {call.name} was reported as refused, but creates {job.id}"
-        require(call.name not in self._refused, "honest refusal [C3]", problem)
+        require(call.name not in self._refused, "honest refusal [C3]", problem, job=job.id)
         if old is None and not call.name.startswith("schedule"):
             self._check_options(job, call)
         if old is None and "debounce" in call.options and not (job.spec.start and job.spec.start.limit):
@@ -285,14 +281,15 @@ class JobTimeline:
         if "timeout" not in call.options and "deadline" not in call.of_body and not call.is_vetoed:
             raised = self._raised[job.id]
             problem = f"{job.id} counts {job.failures} failures, but its task has raised {raised} times"
-            require(job.failures <= raised, AS_DECLARED, problem)
+            require(job.failures <= raised, AS_DECLARED, problem, job=job.id)
         is_final = not call.is_retried and "timeout" not in call.options and not call.is_durable
         problem = f"{job.id} has failed {job.failures} times, more often than its retry policy allows"
-        require(job.failures <= (1 if is_final else call.retry.max + 1), AS_DECLARED, problem)
+        require(job.failures <= (1 if is_final else call.retry.max + 1), AS_DECLARED, problem, job=job.id)
         require(
             not (job.lost and self._intents.is_quiet),
             AS_DECLARED,
             f"{job.id} lost its worker without a fault",
+            job=job.id,
         )
         if job.state in ENDED and (old is None or old.state != job.state):
             self._check_end(job, call)
@@ -304,11 +301,11 @@ class JobTimeline:
             merged = self._intents.calls.values() if "debounce" in call.options else ()
             alike = (each for each in merged if (each.task, each.key) == (call.task, call.key))
             is_merged = any(not difference(each, job.spec) for each in alike)
-            require(is_merged, AS_SENT, f"{job.id} of {call.name} has the {problem}")
+            require(is_merged, AS_SENT, f"{job.id} of {call.name} has the {problem}", job=job.id)
         if behind := call.options.get("behind"):
             is_linked = job.spec.parent_id in self._ids[behind]
             detail = f"{job.id} waits for {job.spec.parent_id or 'nothing'} instead of the call {behind}"
-            require(is_linked, AS_SENT, detail)
+            require(is_linked, AS_SENT, detail, job=job.id)
 
     def has_started(self, token: int) -> bool:
         return token in self._tokens
@@ -337,7 +334,7 @@ class JobTimeline:
                 if other.state == PROCESSING and its.limit == call.limit and not its.waits_for_child
             ]
             problem = f"{job.id} starts beside {listed(running)}, beyond their limit of {limit[1]}"
-            require(len(running) < limit[1], "within its limit [J21]", problem, job=running)
+            require(len(running) < limit[1], "within its limit [J21]", problem, job=(job.id, *running))
 
     def _keeps_its_place(self, job_id: str) -> bool:
         job = self.jobs[job_id]
@@ -352,12 +349,12 @@ class JobTimeline:
                 is_in_line = its.limit == call.limit and (other.state not in ENDED or _holds_its_key(its))
                 is_ahead = is_in_line and other.created < job.created and self._keeps_its_place(other.id)
                 problem = f"{job.id} starts while {other.id}, which is ahead of it, is {other.state}"
-                require(not is_ahead, IN_ORDER, problem, job=other.id)
+                require(not is_ahead, IN_ORDER, problem, job=(job.id, other.id))
         if call.name in self._asked and "delay" in call.options:
             waited_ms = self.clock_ms - self._asked[call.name][1] + ROUNDING_MS
             is_due = waited_ms >= call.options["delay"] * 1000
             problem = f"{job.id} starts after {waited_ms} ms, despite a delay of {call.options['delay']} s"
-            require(is_due, "not before it is due [T6]", problem)
+            require(is_due, "not before it is due [T6]", problem, job=job.id)
         parents = self.parents_of(job)
         if parents and self.revived.isdisjoint(each.id for each in parents):
             ends = [
@@ -367,7 +364,7 @@ class JobTimeline:
             is_released = all(ends) and (on == "any" or has_failed == (on != "success"))
             states = listed([end or "unfinished" for end in ends])
             problem = f"{job.id} starts despite `on={on}`, while its parents are {states}"
-            require(is_released, AS_DECLARED, problem, job=(each.id for each in parents))
+            require(is_released, AS_DECLARED, problem, job=(each.id for each in (job, *parents)))
 
     def _check_end(self, job: Job, call: TaskCall) -> None:
         intents = self._intents
@@ -381,25 +378,33 @@ class JobTimeline:
                 or job.id in intents.moved
                 or "timeout" in call.options
             )
-            require(is_once, AS_DECLARED, f"{job.id} has returned {len(runs)} times without a fault")
+            require(
+                is_once, AS_DECLARED, f"{job.id} has returned {len(runs)} times without a fault", job=job.id
+            )
         elif job.state == FAILED:
             gives_up = job.failures > call.retry.max or not call.is_retried or call.is_durable
             gives_up = gives_up or bool(call.retry.on and "timeout" in call.options)
             kind, message = last_error(job) or ("", "")
             is_own = call.is_durable or "Planned" not in kind or message == call.name
-            require(is_own, AS_SENT, f"{job.id} fails with the message {message!r} instead of {call.name!r}")
+            require(
+                is_own,
+                AS_SENT,
+                f"{job.id} fails with the message {message!r} instead of {call.name!r}",
+                job=job.id,
+            )
             problem = f"{job.id} fails after {job.failures} of {call.retry.max + 1} allowed attempts"
-            require(gives_up, AS_DECLARED, problem)
+            require(gives_up, AS_DECLARED, problem, job=job.id)
         elif job.state == DELETED:
             has_cause = is_deleted or job.id in intents.cancelled or _may_be_deleted(job, call)
             problem = f"{job.id} is deleted without a request: {job.current and job.current.reason}"
-            require(has_cause, AS_DECLARED, problem)
+            require(has_cause, AS_DECLARED, problem, job=job.id)
         else:
             problem = f"{job.id} is {job.state} without a cause: {job.current and job.current.reason}"
             require(
                 job.id in intents.may_quarantine or job.lost > 3 or "timeout" in call.options,
                 AS_DECLARED,
                 problem,
+                job=job.id,
             )
         if call.is_durable and not (is_deleted and job.state == DELETED):
             self.workflows[job.id].on_ended(job.state, self.running_children(job.id))
@@ -413,11 +418,11 @@ class JobTimeline:
             waited_ms = self.clock_ms - self._asked.get(call.name, (0, 0))[1] + ROUNDING_MS
             is_due = waited_ms >= call.of_body.get("deadline", math.inf) * 1000
             problem = f"{job.id} is told too early, after {waited_ms} ms, that its deadline has passed"
-            require(is_due, UNDONE, problem)
+            require(is_due, UNDONE, problem, job=job.id)
         if parent := self.jobs.get(job.current.reason.removeprefix("cancelled with job ")):
             policy = self.call_of(parent).of_body.get("children", "cancel")
             problem = f"{parent.id} cancels {job.id} despite children={policy}"
-            require(policy == "cancel", UNDONE, problem, job=parent.id)
+            require(policy == "cancel", UNDONE, problem, job=(job.id, parent.id))
 
     def running_children(self, job_id: str) -> list[str]:
         """Return the unfinished children of a durable job that must end before its undos."""
@@ -449,7 +454,7 @@ def _check_fence(old: Job, job: Job) -> None:
     for state in (each for each in job.states if each.name != PROCESSING and each.log_index > known):
         token = int(dict(state.data).get("token") or old.token)
         problem = f"{job.id} becomes {state.name} by the old token {token}"
-        require(token == old.token, "fenced [T4]", problem, token=token)
+        require(token == old.token, "fenced [T4]", problem, job=job.id, token=token)
 
 
 def _holds_its_key(failed: TaskCall) -> bool:

@@ -54,6 +54,10 @@ class Use:
         of_handle = f" of {self.target.id}" if self.operation.owner.endswith("Handle") else ""
         return f"{self.operation.name}({arguments}){of_handle}"
 
+    @property
+    def caller(self) -> str:
+        return self.program.process.name
+
     def query(self, query: str, /, **args: object) -> Any:
         """Ask the store of the committed log."""
         return self.program.ledger.store.query(query, args)

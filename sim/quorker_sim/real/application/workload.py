@@ -314,7 +314,11 @@ class AppWorkload(RealWorkload):
         newest = max([self._token_max, *map(number_of, self._ledger.changed_at)])
         restored = self._deployment.log.store
         require(
-            restored.first_future_token > newest, "tokens grow [C6]", "a restored cluster would reuse job ids"
+            restored.first_future_token > newest,
+            "tokens grow [C6]",
+            "a restored cluster would reuse job ids",
+            token=newest,
+            entry=backup.index,
         )
         self._recipes.jobs.clear()
         self._ledger.go_back(facts, store, restored)
@@ -350,13 +354,13 @@ class AppWorkload(RealWorkload):
         for number, client in self._clients.items():
             if client.open_calls or client not in self._probed:
                 return Phrase(f"a call of c{number} does not end, or fails", who=f"c{number}")
-        if self._deployment.log.general.calls.has_deferred():  # Its caller may have given up.
-            return "a command waits for a job from the history"
+        if deferred := self._deployment.log.general.calls.deferred():  # Their callers may have given up.
+            return Phrase("a command waits for a job from the history", call=deferred)
         if unfinished := self._unfinished()[:3]:
             states = listed([f"{job.id} is still {job.state}" for job in unfinished])
             return Phrase(states, job=[job.id for job in unfinished])
         if chores:
-            return f"{chores[0]} has no effect"
+            return Phrase(f"{chores[0]} has no effect", who="c1")
         if held := [name for name in LOCKS if name in store.locks]:
             return Phrase(f"the lock on {held[0]} is not released", lock=held[0])
         if kept := [token for token in store.leases.fetched if store.leases[token].queue == FETCH_QUEUE]:

@@ -84,8 +84,8 @@ def _apply(store: JobStore, entry: bytes) -> None:
         )
 
 
-def check_spoiled_snapshot(content: bytes, draw: Stream) -> None:
-    """Check that a snapshot is refused if it is cut off, or if a byte is changed or added."""
+def check_spoiled_snapshot(content: bytes, index: int, draw: Stream) -> None:
+    """Check that the snapshot at `index` is refused if it is cut off, changed or extended."""
     at = draw.choice((draw.below(20), draw.below(len(content)), len(content) - 1 - draw.below(FOOTER_BYTES)))
     flipped = content[:at] + bytes([content[at] ^ 1 << draw.below(8)]) + content[at + 1 :]
     try:
@@ -96,4 +96,5 @@ def check_spoiled_snapshot(content: bytes, draw: Stream) -> None:
         "a loaded store continues identically",
         f"the store loads a snapshot with damage at byte {at}, but should refuse it",
         blames=LOG,
+        entry=index,
     )

@@ -166,7 +166,7 @@ class StoreRun:
         drawn.wt, drawn.disk = self.traffic.drawn.wt, self.traffic.drawn.disk
         check_drawn_queries(self.store, loaded, drawn)
         check_spoiled_entries(drawn)
-        check_spoiled_snapshot(content, draw)
+        check_spoiled_snapshot(content, self.store.applied_index, draw)
 
     def _finish(self) -> None:
         self._tell(LOG, EventKind.PHASE, "all jobs are deleted or expire")

@@ -183,6 +183,8 @@ def run(arguments: Sequence[str], *, is_first: bool = False) -> int:
     def act() -> object:
         if is_first and arguments and arguments[0] in PARTS and gc.isenabled():
             _import_and_freeze(PARTS[arguments[0]][0])
+        if is_first and arguments and arguments[0] == "sim":
+            sim.take_process()
         return program(arguments, exit_on_error=False, print_error=False, backend="trio")
 
     return exit_code_of(act)

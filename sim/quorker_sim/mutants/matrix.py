@@ -6,15 +6,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from dataclasses import dataclass
 from functools import partial
 from statistics import median
 from typing import Final
 
-from quorker_core.errors import QuorkerError
 from quorker_sim.campaign.interpreter import Interpreter
-from quorker_sim.campaign.processes import Died, Pool
+from quorker_sim.campaign.processes import map_names
 from quorker_sim.campaign.shrink import shrink
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import HuntResult, digests_in, hunt, run_fingerprint
@@ -75,16 +73,7 @@ def _shrunk_faults(mutant: Mutant, seed: int) -> int:
 
 def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = measure) -> Iterator[Row]:
     """Yield the rows in order of `names`, measured in several processes."""
-    if jobs <= 1:
-        yield from map(measure_one, names)
-        return
-    tasks = [*names]
-    with closing(Pool(measure_one, iter(tasks))) as pool:
-        pool.start(min(jobs, len(tasks)))
-        for name, row in pool.answers(lambda _: None):
-            if isinstance(row, Died):
-                raise QuorkerError(f"the process that ran {name} ended with exit code {row.exit_code}")
-            yield row
+    return map_names(measure_one, [*names], jobs)
 
 
 def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 from traceback import walk_stack
 from types import FrameType, TracebackType
@@ -38,3 +39,7 @@ def hang_in(frame: FrameType) -> Hang:
 
 def is_in_debugger(frame: FrameType) -> bool:
     return any(each.f_globals.get("__name__", "").startswith(DEBUGGERS) for each, _ in walk_stack(frame))
+
+
+def is_debugged() -> bool:
+    return any(map(is_in_debugger, sys._current_frames().values()))  # pyright: ignore[reportPrivateUsage]

@@ -1,11 +1,15 @@
-"""The processes of a campaign end with it, even if it is killed."""
+"""The processes of a pool report deaths and errors, and end with their parent."""
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
 import pytest
+
+from quorker_core.errors import InvalidInput
+from quorker_sim.campaign.processes import Died, Start, answers_to
 
 SCRIPT = """
 import os, signal, time
@@ -25,3 +29,18 @@ def test_processes_end_when_the_campaign_is_killed() -> None:
     campaign = subprocess.Popen([sys.executable, "-c", SCRIPT], stdout=subprocess.PIPE, text=True)
     told, _ = campaign.communicate(timeout=60)
     assert len(told.split()) == 2, "one of them had begun"
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")  # Other tests may have left threads.
+def test_each_task_gets_a_new_fork_also_after_a_death_and_an_error_reaches_the_parent():
+    def work(task):
+        seen.append(task)
+        if task == "refuse":
+            raise InvalidInput("refused")
+        return os._exit(3) if task == "die" else seen
+
+    seen = []
+    answers = answers_to(work, ["a", "die", "b", "c", "refuse"], 2, Start.FORK_PER_TASK)
+    assert [next(answers)[1] for _ in range(4)] == [["a"], Died(3), ["b"], ["c"]]
+    with pytest.raises(InvalidInput, match="refused"):
+        next(answers)

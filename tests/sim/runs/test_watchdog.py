@@ -16,7 +16,7 @@ from quorker_sim.cases.case import Case, JobsKnobs, RunReport
 from quorker_sim.cases.expansion import expand
 from quorker_sim.real.cluster import RealCluster
 from quorker_sim.real.threads import run_in_thread
-from quorker_sim.runs import watchdog
+from quorker_sim.runs import real_process, watchdog
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.runs.reports import traceback_of
 from quorker_sim.stories.trace import Trace
@@ -58,7 +58,7 @@ def test_hang_is_ended_and_its_place_is_named(impatient, monkeypatch, case, bug)
 
 
 def test_look_that_interrupts_another_one_does_not_blame_it(impatient, monkeypatch):
-    monkeypatch.setattr(watchdog, "is_in_debugger", lambda _: signal.raise_signal(signal.SIGALRM))
+    monkeypatch.setattr(watchdog, "is_debugged", lambda: signal.raise_signal(signal.SIGALRM))
     monkeypatch.setattr(RaftLog, "is_up_to_date", sleep)
     assert run_case(Case()).violation.detail == "the run hangs in sleep (test_watchdog.py)"
 
@@ -105,7 +105,7 @@ def test_only_time_that_the_process_could_use_counts(monkeypatch, cpu_s, preempt
             signal.raise_signal(signal.SIGALRM)
         return RunReport(Case(), "", None, 0, 0, 0)
 
-    monkeypatch.setattr(watchdog, "_usage", zip(count(0, cpu_s), count(0, preemptions)).__next__)
+    monkeypatch.setattr(real_process, "_usage", zip(count(0, cpu_s), count(0, preemptions)).__next__)
     assert isinstance(watchdog.guarded_report(run, Case(), Trace()).violation, Hang) == hangs
 
 

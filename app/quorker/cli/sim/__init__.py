@@ -24,6 +24,14 @@ def register(program: Program) -> None:
         program.command("quorker.cli.sim.program:sim_program", name="sim", help=HELP)
 
 
+def take_process() -> None:
+    """Tell the simulator that this process was started for its command."""
+    if importlib.util.find_spec("simpy") is not None:
+        from quorker_sim.runs.real_process import OWN_PROCESS
+
+        OWN_PROCESS.set()
+
+
 def missing(*_: Annotated[str, Parameter(allow_leading_hyphen=True)]) -> int:
     """Run, replay and search simulated clusters. Needs `pip install "quorker[sim]"`."""
     raise ConfigurationError('the simulator needs an extra: pip install "quorker[sim]"')

@@ -46,8 +46,8 @@ def verify(
     the profiles of `quorker sim fuzz`. It stops at the first failure, shrinks it and tells its
     story instead of the table. Ctrl-C stops after the current runs.
 
-    A run also fails if it makes no progress for 20 seconds (not on Windows), or if it ends one of
-    several processes. Such a run is saved, but not shrunk.
+    Except on Windows, a run also fails if it makes no progress for 20 seconds, or ends its
+    process. Such a run is saved, but not shrunk.
 
     Exit code 1 means a failure, or that a guarantee was at stake in no run. A guarantee that only
     another command can test causes that code only if nothing else was tested.

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Iterator, Mapping, Sequence
-from concurrent.futures import ProcessPoolExecutor
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, partial
 from importlib import import_module
 from pathlib import Path
 from types import CodeType
 from typing import Final, TypeAlias
 
+from quorker_sim.campaign.processes import map_names
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.selftest.score.instrument import PLACEHOLDER, Place, compile_files, installed
@@ -123,7 +123,4 @@ def shares_of(executed: Sequence[Lines]) -> list[LineCoverage]:
 
 def measure_lines(profiles: Sequence[str], seeds: int, jobs: int) -> list[LineCoverage]:
     """Run the seeds of each profile in up to `jobs` processes, and return the line coverage."""
-    if jobs == 1:
-        return shares_of([executed_lines(profile, seeds) for profile in profiles])
-    with ProcessPoolExecutor(jobs) as pool:
-        return shares_of([*pool.map(executed_lines, profiles, [seeds] * len(profiles))])
+    return shares_of([*map_names(partial(executed_lines, seeds=seeds), profiles, jobs)])

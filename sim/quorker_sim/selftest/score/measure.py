@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import signal
 import time
 from collections import Counter
@@ -10,14 +9,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from importlib import import_module
-from itertools import islice
-from multiprocessing import get_context
-from multiprocessing.connection import Connection, wait
-from multiprocessing.process import BaseProcess
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.campaign.processes import Died, Start, answers_to
 from quorker_sim.cases.case import Case
 from quorker_sim.cases.expansion import PROFILES, expand
 from quorker_sim.cases.replay import replay_line, seed_line
@@ -170,46 +166,12 @@ def _try(
     )
 
 
-def in_forks(work: Callable[[T], R], items: Iterable[T], jobs: int) -> Iterator[tuple[T, R | None]]:
+def in_forks(work: Callable[[T], R], items: Sequence[T], jobs: int) -> Iterator[tuple[T, R | None]]:
     """Call `work` for each item in a new forked process, `jobs` at a time.
 
-    Yield each item with its result, or with None if its process died. A pool would not do, because
-    a mutant can damage the caches of its process, or never return.
+    Yield each item with its result, or with None if its process died. No process is used again,
+    because a mutant can damage its caches.
     """
     refuse_windows("measuring the simulator")
-    context, waiting = get_context("fork"), iter(items)
-    running: dict[Any, tuple[T, BaseProcess]] = {}
-    try:
-        while True:
-            for item in islice(waiting, jobs - len(running)):
-                reader, writer = context.Pipe(duplex=False)
-                child = context.Process(target=_send_result, args=(partial(work, item), reader, writer))
-                child.start()
-                writer.close()
-                running[reader] = item, child
-            if not running:
-                return
-            ready = wait(running)[0]
-            item, process = running.pop(ready)
-            yield item, _receive_result(ready, process)
-    finally:
-        for _, process in running.values():
-            process.kill()
-            process.join()
-
-
-def _send_result(work: Callable[[], object], reader: Connection, writer: Connection) -> None:
-    reader.close()  # Otherwise the write could block forever if the parent is killed.
-    signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent handles Ctrl-C.
-    gc.freeze()  # A collection would copy all inherited pages.
-    writer.send(work())
-
-
-def _receive_result(reader: Any, process: BaseProcess) -> Any:
-    try:
-        return reader.recv()
-    except EOFError:
-        return None
-    finally:
-        reader.close()
-        process.join()
+    for item, answer in answers_to(work, items, jobs, Start.FORK_PER_TASK):
+        yield item, None if isinstance(answer, Died) else answer

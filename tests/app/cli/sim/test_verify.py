@@ -104,11 +104,34 @@ def report_of(run, usual=cluster.report_of):
         {}
     return usual(run)
 
-cluster.report_of, watchdog.HANG_SECONDS, fuzz.RUN_CPU_SECONDS_MAX = report_of, 1, 2
+cluster.report_of, watchdog.HANG_SECONDS = report_of, 1
 schedule.Schedule.chunks = lambda *_, **__: iter([fuzz.Chunk("short", 0, 5)])
 if __name__ == "__main__":
     sys.exit(main())
 """
+
+
+def verify_with(bug, folder, jobs=1, program=("buggy.py",), typed=""):
+    (folder / "buggy.py").write_text(WITH_BUG_IN_SEED_2.format(bug))
+    command = [sys.executable, *program, *f"sim verify D1 --jobs {jobs}".split()]
+    return subprocess.run(command, cwd=folder, input=typed, capture_output=True, text=True, check=False)
+
+
+def test_one_job_keeps_the_patches_and_breakpoints_of_its_program(tmp_path):
+    program = "-c", "exec(open('buggy.py').read())"  # A spawned process could not import it.
+    ran = verify_with("breakpoint()", tmp_path, program=program, typed="p run.case.seed\nc\n")
+    assert "(Pdb) 2\n" in ran.stdout
+    assert "5 runs in" in ran.stdout
+
+
+def test_profiler_sees_the_runs_of_one_job(tmp_path):
+    assert "(run_case)" in verify_with("pass", tmp_path, program=("-m", "cProfile", "buggy.py")).stdout
+
+
+def test_run_that_makes_progress_may_outlast_every_limit(tmp_path):
+    slow = "sys._getframe(1).f_locals['watchdog'].clock = time.time_ns\n"
+    slow += "        while time.process_time() < 2: sum(range(10_000))"
+    assert "5 runs in" in verify_with(slow, tmp_path).stdout
 
 
 @pytest.mark.parametrize(
@@ -117,13 +140,14 @@ if __name__ == "__main__":
         ("time.sleep(1000)", 1, "hangs in report_of"),
         ("time.sleep(1000)", 2, "hangs in report_of"),
         ("os._exit(0)", 2, "exit code 0"),
-        ("sum(iter(int, 1))", 2, "its process ended"),
+        ("os._exit(0)", 1, "exit code 0"),
+        ("os.kill(os.getpid(), 9)", 1, "exit code -9"),
+        ("sum(iter(int, 1))", 1, "hung in C code"),
+        ("sum(iter(int, 1))", 2, "hung in C code"),
     ],
 )
 def test_run_that_hangs_or_dies_is_saved_and_never_repeated(tmp_path, bug, jobs, words):
-    (tmp_path / "buggy.py").write_text(WITH_BUG_IN_SEED_2.format(bug))
-    command = [sys.executable, *f"buggy.py sim verify D1 --jobs {jobs}".split()]
-    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    ran = verify_with(bug, tmp_path, jobs)
     assert (ran.returncode, ran.stdout.count("reached the bug")) == (EXIT_REFUSED, 1)
     assert re.search(f"(?s)internal check failed.*{words}.*seed 2 of profile short", ran.stdout), ran.stderr
     assert [load(path).case.seed for path in (tmp_path / "failures").iterdir()] == [2]

@@ -435,7 +435,8 @@ class ChildPool:
             "--max-memory-per-process is %d%s",
             *(used_mib, child.jobs, memory_mib),
             ". If the app needs that much to start, every job waits for a new process: raise the limit"
-            * is_first,
+            if is_first
+            else "",
         )
         return True
 

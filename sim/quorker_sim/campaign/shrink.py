@@ -556,10 +556,12 @@ def _put(case: Case, name: str, place: int, item: object) -> Case:
 def describe(case: Case) -> str:
     """Return one line with the case's faults, its traps and the number of its operations."""
     if case.store:
-        return f"{len(case.moves)} move{'s' * (len(case.moves) != 1)} of a store at level {case.store.level}"
+        moves = "move" if len(case.moves) == 1 else "moves"
+        return f"{len(case.moves)} {moves} of a store at level {case.store.level}"
     steps = [f"{count} of {name}" for name, count in Counter(step.name for step in case.custom).items()]
     network = _troubles(case.network) if case.simulation else []
-    operations = [f"{len(case.ops)} operation{'s' * (len(case.ops) != 1)}"] if case.ops or not steps else []
+    noun = "operation" if len(case.ops) == 1 else "operations"
+    operations = [f"{len(case.ops)} {noun}"] if case.ops or not steps else []
     return ", ".join(
         [*map(_description, case.plan), *map(_description, case.traps), *network, *operations, *steps]
     )

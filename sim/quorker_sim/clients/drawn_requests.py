@@ -64,8 +64,11 @@ class ClientCommands(DrawnCommands):
         self._client, knobs = client, case.jobs or JobsKnobs()
         # A cluster runs fewer seeds than a store alone, so each seed turns more options on.
         self._share_ppm = self.draw.choice((250_000, 500_000, 900_000))
-        tasks = [*9 * ["task"], *3 * [DURABLE] * bool(knobs.durable_jobs)]
-        tasks += [POISON] * (knobs.max_lost_deliveries <= 2)
+        tasks = 9 * ["task"]
+        if knobs.durable_jobs:
+            tasks += 3 * [DURABLE]
+        if knobs.max_lost_deliveries <= 2:
+            tasks.append(POISON)
         self.sources |= {
             "NewJob.task": lambda: self.draw.choice(tasks),
             "NewJob.queue": lambda: self.draw.choice(QUEUES),

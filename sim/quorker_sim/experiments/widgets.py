@@ -93,7 +93,7 @@ def _controls(case: Case) -> dict[str, Widget]:
         **_timeouts(case),
         "fault": _menu("Fault", fault.kind.value, FAULTS + (OF_WORKERS if case.jobs else ())),
         "target": _menu(
-            "Fault strikes", fault.target.value, ("leader", "follower", *["holder"] * bool(case.jobs))
+            "Fault strikes", fault.target.value, ("leader", "follower") + (("holder",) if case.jobs else ())
         ),
         "at_ms": _slider("Fault starts at, ms", fault.at_ns // MS, 0, end_ms - 1),
         "for_ms": _slider("Fault lasts, ms", fault.for_ns // MS, 1, end_ms),

@@ -129,9 +129,8 @@ def _first_event(story: Story) -> int:
 def _with_count(poll: StoryEvent, others: Sequence[StoryEvent]) -> StoryEvent:
     stamps = {tuple(found[0] for found in TIMESTAMP.finditer(each.text)) for each in (poll, *others)}
     until = f"until {max(each.at_ns for each in others) / 1e6:.1f} ms"
-    again = (
-        f"  (and {counted(len(others), 'more time')} {until}{', with other timestamps' * (len(stamps) > 1)})"
-    )
+    remark = ", with other timestamps" if len(stamps) > 1 else ""
+    again = f"  (and {counted(len(others), 'more time')} {until}{remark})"
     return replace(poll, details={**poll.details, "again": again})
 
 

@@ -53,7 +53,9 @@ def _words(story: Story, event: StoryEvent) -> str:
             )
         case K.HOLD | K.LET_GO:
             what = re.sub("^lock ", "the lock on ", str(event.details["what"]))
-            verb = f"{'starts' if event.kind is K.HOLD else 'stops'}{' using' * what.startswith('the ')}"
+            verb = "starts" if event.kind is K.HOLD else "stops"
+            if what.startswith("the "):
+                verb += " using"
             return f"{who} {verb} {what} with token {event.details['token']}"
         case K.OPERATION if text[:1].isupper():  # It begins with the name of a command.
             return f"{who} sees that {text}"
@@ -68,7 +70,7 @@ def _message_words(event: StoryEvent, text: str) -> str:
     said, details = said.partition("  (")[0], event.details
     if event.kind is K.DELIVER:
         return f"hears from {peer}: “{said.removeprefix('notice: ')}”"
-    lost = ", but the message is lost" * ("lost" in details)
+    lost = ", but the message is lost" if "lost" in details else ""
     if "votes_for" in details:
         return f"votes for {peer} in term {details['term']}{lost}"
     if "holds" in details:

@@ -157,7 +157,7 @@ def _contents(entry: Entry, narration: Narration) -> tuple[str, str]:
     ids = [each.job_id for each in commands if isinstance(each, c.CompleteJob)]
     done = [board.by_id[job_id].name for job_id in ids if job_id in board.by_id]
     if made:
-        return made[0] + "+" * (len(made) > 1), f"enqueues job {shortened(made)}"
+        return made[0] + ("+" if len(made) > 1 else ""), f"enqueues job {shortened(made)}"
     if done:
         return f"{done[0]}✓", f"reports the result of job {shortened(done)}"
     names = ", ".join(dict.fromkeys(type(command).__name__ for command in commands))

@@ -130,7 +130,7 @@ class _Table:
             yield from self._cell_differences(row, serial)
         if count := got.growth - wanted.growth:
             rows, excess = (extra, "too many") if count > 0 else (missing, "too few")
-            words = f" has {abs(count)} row{'s' * (abs(count) > 1)} {excess}: {_row_words(rows[0])}"
+            words = f" has {abs(count)} {'rows' if abs(count) > 1 else 'row'} {excess}: {_row_words(rows[0])}"
             place = f"{self._name}.<{excess}>"  # In `accept`, the table itself would hide its columns too.
             yield place, self._name + (words if rows[0] else f": {abs(count)} {excess}")
 
@@ -166,7 +166,8 @@ class _Table:
         for column in sorted({column for column, _ in (mine - theirs) + (theirs - mine)}):
             place, values = place_of(self._name, column), [_value_at(each, column) for each in (row, serial)]
             skipped = max(_common_length(*values) - VALUE_CHARS_MAX * 3 // 4, 0)
-            value, wanted = ("…" * bool(skipped) + _cut(each[skipped:], VALUE_CHARS_MAX) for each in values)
+            dots = "…" if skipped else ""
+            value, wanted = (dots + _cut(each[skipped:], VALUE_CHARS_MAX) for each in values)
             where = f" (where {_row_words(row[:1])})" if row[0][0] != column else ""
             yield place, f"{place} is {value}, not {wanted}{where}"
 

@@ -50,7 +50,7 @@ class RaceReport:
         yield from _difference_lines(first)
         width = max(len(line.who) for line in first.story)
         for who, text, code, _ in first.story:
-            yield f"  {who:{width}} | {text}{f'  ({code})' * bool(code)}"
+            yield f"  {who:{width}} | {text}" + (f"  ({code})" if code else "")
         yield f"  answers: {', '.join(first.answers)}"
         if first.errors:
             yield f"  errors: {', '.join(first.errors)}"

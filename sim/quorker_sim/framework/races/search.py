@@ -61,7 +61,7 @@ class RaceSearch:
         )
         finished = {*tally.tried, *tally.skipped} - {*tally.unfinished}
         self.not_reached = [title_of(each) for each in topics if each not in finished]
-        self._left = ["the rest of " * (each in self.tried) + each for each in self.not_reached]
+        self._left = [f"the rest of {each}" if each in self.tried else each for each in self.not_reached]
         self.warnings = [*map(harmless, [*tally.warnings.values(), *self._doubts(is_whole=is_whole)])]
 
     def _doubts(self, *, is_whole: bool) -> Iterator[str]:
@@ -118,7 +118,7 @@ class RaceSearch:
         ):
             lines += _wrapped(f"{title} ({len(names)}): {shortened(names, NAMES_MAX)}") if names else ()
         if hosts := sorted(tally.servers):
-            servers = f"one process{' each' * (len(hosts) > 1)} ({shortened(hosts, NAMES_MAX)})"
+            servers = f"one process{' each' if len(hosts) > 1 else ''} ({shortened(hosts, NAMES_MAX)})"
             lines += _wrapped(f"served by {servers}, so a lock in memory can hide a race between processes")
         return "\n".join([*lines, *_wrapped(f"cannot see: {'; '.join(UNSEEN)}")])
 

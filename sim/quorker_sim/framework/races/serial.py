@@ -90,7 +90,7 @@ class SerialRuns:
         if not alone and first.answer.has_failed:
             details = "; ".join(filter(None, [f"{first.answer.detail:.250}", *trial.errors]))
             return (
-                f"{first.name} fails even alone, with {first.answer}{f' ({details})' * bool(details)}: "
+                f"{first.name} fails even alone, with {first.answer}{f' ({details})' if details else ''}: "
                 "correct the call, or let `setup` create what it needs"
             )
         words = self.disagreement((self.of[order] or alone or [trial])[0], trial)

@@ -111,7 +111,7 @@ class ApiUser:
             yield answers
 
     async def _perform(self, use: Use, *, is_sync: bool) -> None:
-        self._program.tell(f"calls {use}{' in a thread' * is_sync}")
+        self._program.tell(f"calls {use} in a thread" if is_sync else f"calls {use}")
         use.began_wt, token = wall_ms(), this_use.set(use)
         try:
             use.outcome = await self._all_pages(use, partial(self._call, use, is_sync=is_sync))

@@ -27,7 +27,7 @@ KEPT_BYTES, TITLE_CHARS, BODY_BYTES = 16 << 10, 120, 80
 class _Message:
     def __init__(self, event: StoryEvent, start: re.Match[bytes], *, answers_head: bool) -> None:
         title = (start[1] or start[2]).decode().strip()
-        self.title = title[:TITLE_CHARS] + "…" * (len(title) > TITLE_CHARS)
+        self.title = title[:TITLE_CHARS] + ("…" if len(title) > TITLE_CHARS else "")
         self.event, self.last_ns = event, event.at_ns
         self.is_complete, self.words = False, ""
         self._is_request, self._has_body = (
@@ -57,7 +57,7 @@ class _Message:
 
 
 def _quoted(body: bytes) -> str:
-    return repr(body[:BODY_BYTES])[1:] + "…" * (len(body) > BODY_BYTES)
+    return repr(body[:BODY_BYTES])[1:] + ("…" if len(body) > BODY_BYTES else "")
 
 
 class HttpStory:

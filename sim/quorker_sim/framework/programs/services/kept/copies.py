@@ -72,7 +72,8 @@ def image_of(path: Path) -> Image:
             if parent + slash not in folders or not PLAIN_NAME.fullmatch(last) or name in image:
                 raise ValueError(f"it has the path {name!r}")
             image[name] = None if entry.is_dir() else archive.read(entry)
-            folders.update([entry.filename] * entry.is_dir())
+            if entry.is_dir():
+                folders.add(entry.filename)
     with suppress(OSError):  # The folder may be read-only.
         os.utime(path)
     return image

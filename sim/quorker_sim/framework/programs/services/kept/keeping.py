@@ -90,7 +90,7 @@ def _changes(manifest: copies.Manifest, now: Circumstances, survey: Survey) -> l
 
 def _words_for(changes: list[Input]) -> str:
     names = [*dict.fromkeys(map(str, changes))]
-    more = f" and {len(names) - CHANGES_SHOWN} more" * (len(names) > CHANGES_SHOWN)
+    more = f" and {len(names) - CHANGES_SHOWN} more" if len(names) > CHANGES_SHOWN else ""
     return f"of a change in {', '.join(names[:CHANGES_SHOWN])}{more}"
 
 

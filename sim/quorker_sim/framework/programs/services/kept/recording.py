@@ -130,7 +130,8 @@ class Recording:
         if threading.get_ident() in self._busy:
             return
         if isinstance(args[0], int):
-            self._obstacles += [STANDARD_INPUT] * (args[0] == 0)
+            if args[0] == 0:
+                self._obstacles.append(STANDARD_INPUT)
             return
         reader, functions = _reader()
         path = _path_of(event, os.fsdecode(args[0] or ""))

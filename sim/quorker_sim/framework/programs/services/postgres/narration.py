@@ -132,7 +132,8 @@ def sql_words(call: Call) -> str:
     needless = _needless(tokens, names)
     for at, token in enumerate(tokens):
         text = "" if at in needless else literals.get(token.text, names[at])
-        pieces += " " * (token.start > end), _cut(text, VALUE_CHARS_MAX) if token.kind == "string" else text
+        space = " " if token.start > end else ""
+        pieces += space, _cut(text, VALUE_CHARS_MAX) if token.kind == "string" else text
         end = token.end
     text = "".join(pieces).strip(" ;")
     columns, separator, rest = text.partition(" FROM ")

@@ -117,7 +117,7 @@ def reply_text(reply: Reply) -> str:
             return _cut(repr(text)[2:-1], TEXT_MAX)
         case bytes():
             value = _with_short_ids(reply)
-            start = repr(value[:VALUE_BYTES_MAX])[1:] + "..." * (len(value) > VALUE_BYTES_MAX)
+            start = repr(value[:VALUE_BYTES_MAX])[1:] + ("..." if len(value) > VALUE_BYTES_MAX else "")
             return _cut(_celery_task(reply), TEXT_MAX) or start
         case dict():
             pairs = (f"{reply_text(key)}: {reply_text(value)}" for key, value in reply.items())
@@ -130,7 +130,7 @@ def reply_text(reply: Reply) -> str:
 
 def _joined(separator: str, texts: Iterable[str]) -> str:
     shown = [*islice(texts, ITEMS_MAX + 1)]
-    return _cut(separator.join(shown[:ITEMS_MAX] + ["..."] * (len(shown) > ITEMS_MAX)), TEXT_MAX)
+    return _cut(separator.join([*shown[:ITEMS_MAX], "..."] if len(shown) > ITEMS_MAX else shown), TEXT_MAX)
 
 
 def _cut(text: str, length: int) -> str:

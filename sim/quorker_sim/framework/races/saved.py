@@ -11,9 +11,10 @@ at nothing. A replay tries every step that these calls have today.
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
-from typing import Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple, cast
+
+import tomli_w
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.scenario import read_table
@@ -33,13 +34,11 @@ class SavedRaces(NamedTuple):
         values = {
             "name": self.name,
             "simulation": moved(self.simulation, Path(), path.parent),
-            "pairs": [topic for topic in self.topics if len(topic) > 1],
+            "pairs": [list(topic) for topic in self.topics if len(topic) > 1],
             "interrupted": [topic[0] for topic in self.topics if len(topic) == 1],
         }
-        lines = (
-            f"{key} = {json.dumps(value, ensure_ascii=False)}\n" for key, value in values.items() if value
-        )
-        path.write_text("".join(["[races]\n", *lines]), encoding="utf-8")
+        table = {key: value for key, value in values.items() if value}
+        path.write_text(tomli_w.dumps({"races": table}), encoding="utf-8")
 
 
 def read_saved(path: Path) -> SavedRaces:
@@ -54,7 +53,7 @@ def read_saved(path: Path) -> SavedRaces:
         if type(value) is not type(DEFAULTS[key]):
             raise InvalidInput(f"{path}: {key} is {value!r:.80}: it must be a {type(DEFAULTS[key]).__name__}")
     topics = [*table["pairs"], *([name] for name in table["interrupted"])]
-    are_pairs = all(type(each) in (list,) and len(each) == 2 for each in table["pairs"])
+    are_pairs = all(isinstance(each, list) and len(cast("list[object]", each)) == 2 for each in table["pairs"])
     if not (topics and are_pairs and all(type(name) is str for each in topics for name in each)):
         raise InvalidInput(
             f'{path} must name calls, as in pairs = [["pay", "cancel"]] or interrupted = ["pay"]'

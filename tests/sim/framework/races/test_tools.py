@@ -6,6 +6,7 @@ import shlex
 import subprocess
 import sys
 from contextvars import Context
+import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -80,9 +81,9 @@ def test_entries_of_accept():
 def test_format_of_a_saved_report(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (file := Path("saved/races.toml")).parent.mkdir()
-    (saved := SavedRaces((("a", 'b "🙂"'), ("c",)), "sim.py:races")).write(file)
-    text = '[races]\nsimulation = "../sim.py:races"\npairs = [["a", "b \\"🙂\\""]]\ninterrupted = ["c"]\n'
-    assert (file.read_text("utf-8"), read_saved(file)) == (text, saved)
+    (saved := SavedRaces((("a", 'b "🙂"'), ("c\x7f",)), "sim.py:races")).write(file)
+    table = {"simulation": "../sim.py:races", "pairs": [["a", 'b "🙂"']], "interrupted": ["c\x7f"]}
+    assert (tomllib.loads(file.read_text("utf-8")), read_saved(file)) == ({"races": table}, saved)
 
 
 @pytest.mark.parametrize(

@@ -103,7 +103,7 @@ def failure_to_shrink(report: RunReport, saved: Scenario | None, mutant: str, pr
     any. Raises `InvalidInput` for a run that has passed."""
     if report.violation is None:
         raise InvalidInput(
-            f"the case of seed {report.case.seed} breaks no promise: only a run that fails can be shrunk"
+            f"the case of seed {report.case.seed} breaks no guarantee: only a run that fails can be shrunk"
         )
     if saved is not None:
         return CaseFailure(report, mutant, saved.found.profile, saved.expect)

@@ -151,7 +151,7 @@ class _Shrinker:
     def run(self, report: RunReport) -> Shrunk:
         self.report, self.has_stopped = report, isinstance(report.violation, Hang)
         if self.report.violation is None:
-            raise NothingToShrink(f"the case of seed {self.case.seed} breaks no promise")
+            raise NothingToShrink(f"the case of seed {self.case.seed} breaks no guarantee")
         self.oracle = self.report.violation.oracle
         if self.oracle != BUDGET_ORACLE:
             self._events_max = max(EVENTS_FACTOR * self.report.events, EVENTS_MIN)

@@ -250,7 +250,7 @@ def test_shrinking_tries_no_case_twice() -> None:
 
 
 def test_shrinking_is_refused_for_a_case_without_a_violation() -> None:
-    with pytest.raises(NothingToShrink, match="seed 7 breaks no promise"):
+    with pytest.raises(NothingToShrink, match="seed 7 breaks no guarantee"):
         shrink(expand(7))
 
 

@@ -235,7 +235,7 @@ def test_spare_lines_show_the_messages_of_a_protocol_but_not_its_heartbeats() ->
 @pytest.mark.parametrize(
     ("number", "limit", "why"),
     [
-        (None, 200, "this run broke no promise"),
+        (None, 200, "this run broke no guarantee"),
         (8, 200, "there is no event 8: this run has events 1 to 7"),
         (0, 200, "there is no event 0"),
         (7, 0, "the limit is 0 events"),

@@ -51,7 +51,7 @@ def _report(
         search = run()
     except Violation as violation:
         cause = traceback_lines(violation.__cause__) if violation.__cause__ else ()
-        verdict = f'the run breaks the rule "{plain_name(violation.oracle)}": {violation.detail}'
+        verdict = f'the run breaks the guarantee "{plain_name(violation.oracle)}": {violation.detail}'
         show({"wrong": str(violation), "reports": []}, verdict, *cause)
         return EXIT_REFUSED
     document = search.as_dict() | {"wrong": str(search.violation or ""), "interrupted": is_stopped()}

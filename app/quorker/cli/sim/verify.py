@@ -114,7 +114,8 @@ def _print_evidence(schedule: Schedule, totals: Totals) -> None:
     runs = _runs_by_source(schedule, totals)
     known = Counter(source.kind for source in schedule.sources)
     ran = Counter(source.kind for source in schedule.sources if runs[source.name])
-    kinds = ", ".join(f"{ran[kind]} of {counted(known[kind], kind)}" for kind in SourceKind if known[kind])
+    nouns = {kind: "aimed case" if kind is SourceKind.CASE else kind for kind in SourceKind if known[kind]}
+    kinds = ", ".join(f"{ran[kind]} of {counted(known[kind], noun)}" for kind, noun in nouns.items())
     print(f"{counted(totals.runs, 'run')} in {totals.cpu_s:.0f} CPU seconds, from {kinds}.")
     print(f"For new seeds, pass --first {schedule.next_first}")
 

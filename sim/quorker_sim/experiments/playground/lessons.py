@@ -98,7 +98,7 @@ PARTITION: Final = Lesson(
         ),
     ),
     decisive=1,
-    held="Member {leader} replaced its uncommitted entries with those of the new leader. That broke no promise, "
+    held="Member {leader} replaced its uncommitted entries with those of the new leader. That broke no guarantee, "
     "because job A had not been acknowledged. Its client sent the job again, and it ran once.",
     broken="Member {leader} acknowledged job A although only its own disk had it. The other two members then "
     "elected a leader that has never heard of the job. The cluster has two histories, and an acknowledged job "

@@ -58,7 +58,7 @@ def test_explain_accepts_the_number_of_any_event(capsys: Capture) -> None:
 @pytest.mark.parametrize(
     ("arguments", "why"),
     [
-        (["--seed", "3"], "this run broke no promise: give the number of an event"),
+        (["--seed", "3"], "this run broke no guarantee: give the number of an event"),
         (["--seed", "3", "--event", "1000000"], r"there is no event 1000000: this run has events 1 to \d+"),
         (["--seed", "3", "--profile", "tiny"], "--profile 'tiny' does not exist. Known: short"),
         ([], "give a replay token"),

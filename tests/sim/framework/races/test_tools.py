@@ -198,7 +198,7 @@ def test_command_names_the_rule_that_a_program_breaks(tmp_path):
     (tmp_path / "web.py").write_text("import subprocess\nsubprocess.run(['true'])")
     (tmp_path / "likes.py").write_text(FILE.replace('{"db"', '{"web": "web.py", "db"'))
     printed = python(tmp_path, "quorker sim test likes.py").stdout
-    assert printed.startswith('the run breaks the rule "programs stay in the simulation": ')
+    assert printed.startswith('the run breaks the guarantee "programs stay in the simulation": ')
 
 
 @pytest.mark.slow

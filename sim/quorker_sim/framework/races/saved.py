@@ -53,7 +53,9 @@ def read_saved(path: Path) -> SavedRaces:
         if type(value) is not type(DEFAULTS[key]):
             raise InvalidInput(f"{path}: {key} is {value!r:.80}: it must be a {type(DEFAULTS[key]).__name__}")
     topics = [*table["pairs"], *([name] for name in table["interrupted"])]
-    are_pairs = all(isinstance(each, list) and len(cast("list[object]", each)) == 2 for each in table["pairs"])
+    are_pairs = all(
+        isinstance(each, list) and len(cast("list[object]", each)) == 2 for each in table["pairs"]
+    )
     if not (topics and are_pairs and all(type(name) is str for each in topics for name in each)):
         raise InvalidInput(
             f'{path} must name calls, as in pairs = [["pay", "cancel"]] or interrupted = ["pay"]'

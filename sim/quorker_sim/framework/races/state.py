@@ -27,7 +27,9 @@ class State:
     def __init__(self, run: ProgramRun) -> None:
         self._run, deployment = run, run.deployment
         self._deployment, bridges = deployment, bridges_of(deployment)
-        self.logs = {each: ChangeLog(each, f"{each.process.name}." if len(bridges) > 1 else "") for each in bridges}
+        self.logs = {
+            each: ChangeLog(each, f"{each.process.name}." if len(bridges) > 1 else "") for each in bridges
+        }
         self._names = [*deployment.hosts, *deployment.hosts_of_clients]
         self._wall_ms = deployment.computers[self._names[0]].clock.wall_ms(deployment.site.now_ns())
         self._old_jobs: set[str] = set()

@@ -159,7 +159,9 @@ class StateValues(ABC):
             "tokens": lambda: self.pick([*self.store.leases], 1),
             "session": self.session_id,
             "session_ids": self.session_id,
-            "from_step": lambda: self.pick([*store.steps.of(self.job_id).records], "none" if self.is_rare() else ""),
+            "from_step": lambda: self.pick(
+                [*store.steps.of(self.job_id).records], "none" if self.is_rare() else ""
+            ),
             # The reference model numbers jobs differently from the store.
             "CancelBatch.after": lambda: 0 if has_model else self.draw.below(store.order),
             "SetRule.name": lambda: self.draw.choice((ALL_TENANTS, *NAMES, *KEYS)),

@@ -5,8 +5,8 @@ import os
 import shlex
 import subprocess
 import sys
-from contextvars import Context
 import tomllib
+from contextvars import Context
 from pathlib import Path
 from types import SimpleNamespace
 

@@ -313,7 +313,9 @@ class Bridge(Engine[SqlSession]):
     def _tell_wait(self, session: SqlSession, pids: Sequence[int]) -> None:
         self.process.site.note("PostgreSQL waits for a lock")
         holders = (each for each in self._living() if each.has_started and each.backend.pid in pids)
-        names = " and ".join(f"{each} (whose program has died)" if each.client.is_dead else str(each) for each in holders)
+        names = " and ".join(
+            f"{each} (whose program has died)" if each.client.is_dead else str(each) for each in holders
+        )
         self._tell_all(session, session.narrator.waits(session.backend.owed, names))
 
     def _tell_all(self, session: SqlSession, lines: Iterable[Line]) -> None:

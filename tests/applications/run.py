@@ -1,9 +1,9 @@
 """Installs real applications, and checks that each runs unchanged and without a false alarm.
 
 Each workload adds about six items. After the faults, the application must accept another item, and
-list all that it has confirmed. huey, django-tasks-db, RQ and Celery do not repeat the job of a
-crashed worker, so they must list only the last item. healthchecks and linkding are cloned with
-git.
+list all that it has confirmed. huey, django-tasks-db, RQ, Celery and APScheduler do not repeat the
+job of a crashed worker, so they must list only the last item. healthchecks and linkding are cloned
+with git.
 
 The CPU time per seed includes the imports, the seeds that a search repeats, and PostgreSQL's
 processes and migrations. docs/reference/simulator-limits.md names the refused applications.

@@ -4,7 +4,6 @@ import re
 import runpy
 import subprocess
 import sys
-import textwrap
 from pathlib import Path
 
 import pytest
@@ -37,11 +36,9 @@ def test_cluster_prints_what_its_guide_shows(tmp_path):
     assert [*tmp_path.iterdir()] == []
 
 
-def test_each_block_of_the_guide_is_a_part_of_the_example():
-    source = CLUSTER.read_text()
-    assert blocks("python")
-    for block in blocks("python"):
-        assert block in source or textwrap.indent(block, "    ") in source, block
+def test_guide_shows_the_whole_example():
+    _docstring, code = CLUSTER.read_text().split("\n\n", 1)
+    assert "\n\n".join(blocks("python")[:3]) == code
 
 
 def run_driver(driver):

@@ -1,0 +1,44 @@
+"""The tests that two guides print pass in an empty folder, and can also fail."""
+
+import os
+import re
+import subprocess
+import sys
+
+import pytest
+
+from tests.support.manual import DOCS
+
+pytestmark = pytest.mark.slow
+
+
+def blocks(page, language):
+    return re.findall(rf"^```{language}\n(.*?)^```$", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
+
+
+def run_pytest(folder, test):
+    """Save the test under the name in its first line, and run it without our configuration."""
+    (folder / test.partition("\n")[0].removeprefix("# ")).write_text(test)
+    return subprocess.run(
+        [sys.executable, "-P", "-m", "pytest", "--hypothesis-seed=0", f"--basetemp={folder / '.tmp'}"],
+        env={name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "QUORKER_"))},
+        cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False, timeout=300,
+    ).stdout  # fmt: skip
+
+
+def test_cluster_test_passes_and_notices_a_missing_job(tmp_path):
+    *parts, test = blocks("start/trio-cluster.md", "python")
+    (tmp_path / "cluster.py").write_text(program := "".join(parts))
+    assert "= 1 passed in " in run_pytest(tmp_path, test)
+
+    (tmp_path / "cluster.py").write_text(program.replace("await transaction.commit()", ""))
+    assert "AssertionError: assert None\n" in run_pytest(tmp_path, test)
+
+
+@pytest.mark.parametrize("test", blocks("simulate/scenarios.md", "python"), ids=["planned", "drawn"])
+def test_scenario_test_passes_and_notices_a_cluster_without_failover(test, tmp_path):
+    (tmp_path / "mine.toml").write_text(scenario := blocks("simulate/scenarios.md", "toml")[0])
+    assert "= 1 passed in " in run_pytest(tmp_path, test)
+
+    (tmp_path / "mine.toml").write_text(f"voters = 2\n{scenario}")
+    assert re.search(r"^E .*assert [\d.]+ < 4000$", run_pytest(tmp_path, test), re.MULTILINE)

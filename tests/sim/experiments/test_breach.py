@@ -2,16 +2,21 @@
 
 import pickle
 import re
+from dataclasses import replace
+from functools import cache
 
 import pytest
 
 from quorker_core.jobs.commands.outcome import done
 from quorker_core.jobs.locks import handlers as locks
+from quorker_core.raft.core import Raft
 from quorker_sim import run
 from quorker_sim.cases.blame import breach_label
+from quorker_sim.cases.case import Case, JobsKnobs
 from quorker_sim.experiments.narration.breach import LINES_MAX
 from quorker_sim.experiments.narration.sentences import in_full_names
 from quorker_sim.experiments.narration.summary import failure_lines, narrated
+from quorker_sim.mutants.cases import diverging, store_alone
 from quorker_sim.mutants.catalogue import MUTANTS, _cost
 from quorker_sim.mutants.hunt import hunt
 from quorker_sim.mutants.mutant import planted
@@ -19,38 +24,47 @@ from quorker_sim.stories.diagram import content_of
 from quorker_sim.stories.story import Story
 from quorker_sim.stories.subjects import JOB
 from quorker_sim.world.violation import Violation
+from tests.support.application_cases import using
 
 RAW = re.compile(rf"{JOB.pattern}|\b(?:token \d{{5}}|session \d|[nc]\d+\b|1152921\d{{12}})")
-COST_MAX = 300
-SLOW_TO_FIND = {
-    "absent-members-do-not-delay-the-raise",
-    "debounced-calls-overtake",
-    "full-leaders-keep-leading",
-    "lost-connections-are-called-refusals",
-    "refused-batches-are-half-made",
-    "removed-members-keep-their-address",
-    "requeues-skip-the-history",
-    "snapshots-leave-the-configuration-alone",
-    "stale-tokens-write-steps",
-    "unique-keys-are-not-looked-up",
-    "upkeep-waits-for-silence",
-    "wall-time-never-goes-back",
-    "weights-are-ignored",
-    "weights-are-limits",
+# For these oracles, the estimated cost would choose a bug that takes much longer to find.
+CHEAPEST = {
+    "calls keep their order [F3]": "places-are-lent-at-any-time",
+    "finished jobs are kept [D6]": "commands-ignore-the-history",
+    "honest refusal [C3]": "real-client-denies-its-doubts",
+    "members change as asked": "removal-leaves-no-majority",
+    "raised when all support it": "learners-do-not-delay-the-raise",
+    "readers get what was stored": "app-result-loses-its-type",
+}
+# The catalogue shows that a campaign finds these bugs. For a story, a narrower case is enough.
+NARROW_CASES = {
+    "anybody-releases-locks": store_alone("locks"),
+    "app-result-loses-its-type": lambda seed: using("burst", seed=seed),
+    "backup-loses-a-recalled-job": lambda seed: using("burst", *5 * ["read"], "back-up", seed=seed),
+    "commands-ignore-the-history": lambda seed: using("burst", *5 * ["read"], "recall", seed=seed),
+    "follower-commits-unverified": diverging,
+    "removal-leaves-no-majority": lambda seed: using(*3 * ["hand-over"], voters=3, seed=seed),
+    "stale-tokens-write-steps": lambda seed: Case(seed, voters=1, jobs=JobsKnobs(durable_jobs=8)),
+    "unique-keys-are-not-looked-up": store_alone("tenants"),
 }
 
 
 def one_bug_for_each_oracle():
-    """Prefer a cheap bug that no other oracle may report. CI leaves out the costly ones."""
+    """Prefer a cheap bug that no other oracle may report."""
     bugs = sorted(MUTANTS.values(), key=lambda each: (len(each.oracles) > 1, _cost(each)))
     names = {oracle: each.name for each in reversed(bugs) for oracle in each.oracles}
-    for name in sorted({*names.values()}):
-        is_costly = name in SLOW_TO_FIND or _cost(MUTANTS[name]) > COST_MAX
-        yield pytest.param(name, marks=pytest.mark.sim_self_test if is_costly else ())
+    return sorted({*(names | CHEAPEST).values()})
+
+
+@cache
+def failed_run(name):
+    search = hunt(replace(MUTANTS[name], case=NARROW_CASES.get(name, MUTANTS[name].case)))
+    assert search.is_right, search.violation
+    return search.report
 
 
 def failure_of(name):
-    found, story = hunt(MUTANTS[name]).report, Story()
+    found, story = failed_run(name), Story()
     with planted(MUTANTS[name]):
         report, narration = narrated(found.case, story)
     assert report.digest == found.digest
@@ -80,7 +94,7 @@ def names_of(violation, story):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", [*one_bug_for_each_oracle()])
+@pytest.mark.parametrize("name", one_bug_for_each_oracle())
 def test_story_names_its_subject_and_ends_with_the_breach(name):
     violation, story, lines = failure_of(name)
     text = "\n".join(lines)
@@ -88,8 +102,8 @@ def test_story_names_its_subject_and_ends_with_the_breach(name):
     assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
     assert text.count("   <- ") == 1
     assert RAW.findall(text) == []
-    if names := names_of(violation, story):
-        assert any(each.lower() in text.lower() for each in names), text
+    is_named = any(each.lower() in text.lower() for each in names_of(violation, story))
+    assert is_named or violation.oracle == "event budget", text
 
 
 @pytest.mark.slow
@@ -130,7 +144,7 @@ def test_story_and_timeline_have_only_the_election_that_went_wrong():
 @pytest.mark.parametrize("name", ["stale-votes-count", "fsync-skipped"])
 def test_same_case_tells_no_breach_without_its_bug(name):
     story = Story()
-    report, narration = narrated(hunt(MUTANTS[name]).report.case, story)
+    report, narration = narrated(failed_run(name).case, story)
     assert (report.violation, story.breach, failure_lines(story, report, narration)) == (None, "", [])
     assert "bad" not in {each.tone for each in narration.sentences}
 
@@ -165,6 +179,16 @@ def story_of_two_lockers():
 def test_story_survives_a_malformed_answer_of_the_store(monkeypatch):
     monkeypatch.setattr(locks, "done", lambda value: done(value[1]))
     assert story_of_two_lockers().endswith("<- fails an internal check")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_real", [False, True])
+def test_exception_is_about_the_member_that_raises_it(monkeypatch, is_real):
+    applied = Raft.applied
+    monkeypatch.setattr(Raft, "applied", lambda raft, *to: 1 / 0 if raft.node_id == 2 else applied(raft, *to))
+    report, _ = narrated(Case(jobs=JobsKnobs(), real=is_real), Story())
+    assert report.violation.oracle == "exception"
+    assert [lane for kind, lane in report.violation.subjects if kind == "who"] == ["n2"]
 
 
 def test_story_invents_no_worker_for_a_lock_without_a_holder(monkeypatch):

@@ -11,19 +11,16 @@ from quorker_core.jobs.kernel import leases
 from quorker_core.jobs.levels import NEWEST
 from quorker_sim.cases.case import (
     ACTIONS,
-    Case,
     Fault,
     FaultKind,
     JobsKnobs,
     MachineKnobs,
     Op,
     OpKind,
-    by_time,
 )
 from quorker_sim.cases.client_trials import ended_sessions, healthy_fetches, lock_lines, short_outage
 from quorker_sim.cases.expansion import HISTORY, LEASES, PRODUCT, expand, expand_plain
 from quorker_sim.cases.lease_situations import ROUND
-from quorker_sim.cases.limits import check_case
 from quorker_sim.cases.real_stack import with_troubled_clients
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.mutants.catalogue import MUTANTS
@@ -37,26 +34,12 @@ from quorker_sim.real.application.workload import SLOTS_MAX, AppWorkload, surplu
 from quorker_sim.runs.cluster import run_case
 from quorker_sim.world.kernel import MS
 from quorker_sim.world.randomness import Stream
+from tests.support.application_cases import using
 from tests.support.lone_store import LoneStore
 
 pytestmark = pytest.mark.slow
 
 GIVEN_BY_ACTIONS = {"after", "on", "batch"}  # They need another job: see `chain` and `batch`.
-
-
-def using(*actions, seed=0, voters=1, every_ms=60, **more):
-    """Return a case in which one client performs these actions in turn."""
-    ops = [
-        Op((1_100 + every_ms * at) * MS, OpKind.USE, 1, action=action, draw=at)
-        for at, action in enumerate(actions)
-    ]
-    case = Case(
-        seed, voters, chaos_ns=ops[-1].at_ns + 200 * MS, calm_ns=30_000 * MS,
-        jobs=JobsKnobs(clients=1, colocated=0, slots=4), real=True, application=True,
-    )  # fmt: skip
-    case = replace(case, **{**more, "ops": by_time([*ops, *more.get("ops", ())])})
-    check_case(case, "case")
-    return case
 
 
 def test_seeds_generate_every_option_of_tasks_and_calls():

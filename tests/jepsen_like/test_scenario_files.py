@@ -182,11 +182,3 @@ def test_example_of_the_manual_runs_on_real_processes_with_a_report(tmp_path, mo
     links = re.findall(r'(?:href|src)="([^"]*)"', page)
     assert {"history.jsonl", "n1.log", "simulated-timeline.html", "timeline.svg"} <= {*links}
     assert all(report.with_name(link).stat().st_size for link in links)
-
-
-@pytest.mark.slow
-def test_story_in_the_manual_is_what_its_command_prints(capsys):
-    command, *shown = PAGE.split("```console\n$ quorker ")[1].split("```")[0].splitlines()
-    assert main(command.split()) == EXIT_OK
-    printed = iter(capsys.readouterr().out.splitlines())
-    assert [line for line in shown if line != "..." and line not in printed] == []

@@ -1,4 +1,4 @@
-"""The code of the README and of some pages runs, and all command lines in the docs are valid.
+"""The code of the README and of some pages runs.
 
 Other pages: `tests/project/test_guide.py`, `test_command_guide.py`, `test_frameworks.py`.
 """
@@ -27,17 +27,10 @@ from tests.support.postgres import needs_postgres
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-PAGES = [ROOT / "README.md", *manual.PAGES]
 
 
 def blocks(page: Path, language: str) -> list[str]:
     return [code for name, code in BLOCK.findall(page.read_text()) if name == language]
-
-
-def command_lines() -> list[str]:
-    """Return the commands of code blocks that are not shell sessions, which another test runs."""
-    lines = [line for page in PAGES for block in blocks(page, "") for line in block.splitlines()]
-    return [line for line in lines if line.startswith("quorker ")]
 
 
 def test_first_job_of_the_readme_runs_as_printed(tmp_path):
@@ -141,10 +134,3 @@ def test_planted_bug_of_the_simulation_page_is_found() -> None:
         assert RaftLog.is_up_to_date is not honest
 
 
-@pytest.mark.parametrize("line", command_lines())
-def test_each_command_line_in_the_docs_is_accepted_by_the_parser(line: str) -> None:
-    program.parse_args(shlex.split(line, comments=True)[1:], exit_on_error=False, print_error=False)
-
-
-def test_at_least_20_command_lines_are_found_in_the_docs() -> None:
-    assert len(command_lines()) >= 20

@@ -240,7 +240,7 @@ def test_shell_session_in_the_docs_runs_as_printed(page, tmp_path):
 @pytest.mark.parametrize("page", SESSIONS, ids=lambda page: page.name)
 def test_every_code_block_of_the_shell_session_is_run(page):
     guide = page.read_text()
-    command_lists = guide.count("\n```\nquorker ")  # test_code_in_docs.py parses them
+    command_lists = guide.count("\n```\nquorker ")  # test_printed_blocks.py parses them
     assert len(BLOCK.findall(guide)) + command_lists == guide.count("\n```") / 2
 
 

@@ -1,4 +1,8 @@
-"""The files and commands of the simulation guides work as printed."""
+"""The files, commands and stories of the simulation guides work as printed.
+
+A `text` block shows some lines of what the command before it has printed. A `quorker` command must
+exit with 1 if the page shows a failure, and otherwise with 0.
+"""
 
 from __future__ import annotations
 
@@ -8,55 +12,105 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.test_command_guide import BLOCK, DOCS, PATIENCE_SECONDS, Session, play
+from tests.project.test_command_guide import PATIENCE_SECONDS, Session, play
+from tests.support.manual import EXCEPTIONS, ROOT, Block, assert_excerpt, blocks_of
 from tests.support.postgres import needs_postgres
 
+GUIDES = (
+    "internals/extend-the-simulator.md",
+    "internals/reading-guide.md",
+    "internals/testing.md",
+    "reference/guarantees.md",
+    "simulate/programs.md",
+    "simulate/protocols.md",
+    "simulate/scenarios.md",
+    "simulate/search.md",
+    "simulate/simulated-run.md",
+    "simulate/tutorial-raft.md",
+    "simulate/workloads.md",
+)
+PREPARED_GUIDES = (
+    ("../README.md", "Find the races of a web application"),
+    ("simulate/bugs-found.md", "A cancelled command answers the next caller"),  # campaign `published-bugs`
+    ("simulate/bugs-found.md", "A gallery of textbook bugs"),  # test_bug_gallery.py
+    ("simulate/databases.md", "Simulate Redis"),
+    ("simulate/races.md", ""),
+    ("simulate/tutorial-web.md", ""),  # test_database_bugs.py
+)
+"""These pages and sections need files or services, so each has its own test."""
 # Slower machines print more of these lines.
 PROGRESS = re.compile(r"^(no failure up to seed|\d+ of \d+ pairs and calls) .*\n", re.MULTILINE)
+FAILURE = re.compile(r"\bbreaks\b|unlike the nearest serial outcome")
 
 
 class FreshSession(Session):
     """Runs each `quorker` command in a new process, which sees the reader's edits."""
 
+    out = ""  # of the last command
+    code = None  # of the last command, if that was `quorker`
+
+    def run(self, command, printed, *, fails=False):
+        self.code = None
+        super().run(command, printed)
+        expected = 1 if fails or FAILURE.search(printed) else 0
+        assert self.code in (None, expected), f"$ {command}\n{self.out}\n--- exits with {self.code}"
+
     def call(self, command):
-        return PROGRESS.sub("", self.popen(command).communicate(timeout=PATIENCE_SECONDS)[0])
+        process = self.popen(command)
+        out = process.communicate(timeout=PATIENCE_SECONDS)[0]
+        self.code = process.returncode
+        return PROGRESS.sub("", out)
+
+    def compare(self, command, out, printed):
+        self.out = out
+        super().compare(command, out, printed)
 
 
-def play_in_project(session, language, block):
-    """Like `play`, but also write the files of a Django project, which are in its folders."""
-    path = session.directory / block.partition("\n")[0].removeprefix("# ")
-    if language == "python" and (session.directory / "manage.py").exists():
-        path.write_text(block)
-    return play(session, language, block)
+def is_played(block):
+    """Other listed commands are never run, because they could reach a cluster of this machine."""
+    is_sim = {line.startswith("quorker sim ") for line in block.listed_commands} == {True}
+    is_file = block.language in ("python", "toml") and re.match(r"# \S+\n", block.text)
+    return (is_sim or is_file or block.language in ("console", "text")) and not block.is_exception
+
+
+def play_block(session, block):
+    if block.language == "text":
+        assert_excerpt(block.text, session.out)
+    elif block.listed_commands:
+        for command in block.listed_commands:
+            exception = EXCEPTIONS["commands"].get(command, {})
+            failure = exception.get("fails", "")
+            session.run(exception.get("instead", command), f"...{failure}...", fails=bool(failure))
+    else:
+        if block.language == "python" and (session.directory / "manage.py").exists():
+            # The files of a Django project are in its folders, where `play` writes none.
+            (session.directory / block.text.partition("\n")[0].removeprefix("# ")).write_text(block.text)
+        play(session, block.language, block.text)
 
 
 def run_guide(page, folder, section=""):
     """Play a whole page, or only the section with the given heading."""
-    session, guide = FreshSession(folder), (DOCS / page).read_text()
-    if section:
-        guide = guide.split(f"\n## {section}\n")[1].partition("\n## ")[0]
+    session, blocks = FreshSession(folder), [*filter(is_played, blocks_of(page, section))]
+    assert blocks
     try:
-        counted = sum(play_in_project(session, language, block) for language, block in BLOCK.findall(guide))
+        for block in blocks:
+            play_block(session, block)
     finally:
         session.stop()
-    assert counted == guide.count("\n$ ")
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(
-    "page",
-    [
-        "simulate/tutorial-raft.md",
-        "simulate/workloads.md",
-        "simulate/search.md",
-        "simulate/programs.md",
-        "simulate/protocols.md",
-    ],
-)
+@pytest.mark.parametrize("page", GUIDES)
 def test_guide_runs_as_printed(page, tmp_path):
-    shutil.copy(DOCS.parent / "examples/key_value/key_value.py", tmp_path)
+    shutil.copy(ROOT / "examples/key_value/key_value.py", tmp_path)
     run_guide(page, tmp_path)
+
+
+@pytest.mark.slow
+def test_listed_command_that_is_parsed_but_refused_is_noticed(tmp_path):
+    with pytest.raises(AssertionError, match="exits with 2"):
+        play_block(FreshSession(tmp_path), Block("docs/new.md", "", "quorker sim explain --seed 42\n"))
 
 
 @pytest.mark.slow
@@ -75,6 +129,6 @@ def test_lost_update_of_django_jobs_on_sqlite_is_found_and_its_fix_passes(tmp_pa
 @pytest.mark.slow
 @needs_postgres
 def test_guide_to_races_and_its_part_of_the_readme_run_as_printed(tmp_path, tmp_path_factory):
-    (tmp_path / "shop.py").write_text(BLOCK.findall((DOCS / "simulate/races.md").read_text())[0][1])
+    (tmp_path / "shop.py").write_text(blocks_of("simulate/races.md")[0].text)
     run_guide("../README.md", tmp_path, "Find the races of a web application")
     run_guide("simulate/races.md", tmp_path_factory.mktemp("guide"))

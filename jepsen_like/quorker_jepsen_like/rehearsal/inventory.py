@@ -64,8 +64,8 @@ NOT_PROCEDURES: Final = {
 """These sections print no command, and the rehearsal has nothing to do for them."""
 FIRST_STARTS: Final = ("operate/plan.md#run-three-members", "operate/plan.md#choose-a-topology")
 """These sections start a new cluster, whereas the rehearsal operates an aged one.
-tests/project/test_code_in_docs.py runs the first one's script, and parses the second one's
-block."""
+tests/project/test_code_in_docs.py runs the first one's script, and test_printed_blocks.py parses
+the second one's block."""
 SERVICES: Final = ("quorker worker", "quorker dashboard")  # They run beside the procedures.
 
 

@@ -17,7 +17,10 @@ from typing import Any, NamedTuple, get_args
 import pytest
 
 from quorker import App
+from quorker.admin.retries import RetryGroup
 from quorker.cli import main
+from quorker.cli.jobs import RETRY_COLUMNS
+from quorker.cli.output import print_rows
 from quorker.cli.program import EXIT_PIPE
 from quorker.cli.values import StateChoice
 from quorker.values.checks import author_or_default
@@ -33,6 +36,7 @@ from quorker_core.jobs.records.lifecycle import STATES
 from quorker_jepsen_like.commands import COMMAND, Quorker, Ran
 from quorker_jepsen_like.waiting import until
 from quorker_transport.client.client import Client
+from tests.support.manual import assert_excerpt, outputs_of
 
 pytestmark = pytest.mark.slow
 
@@ -575,3 +579,19 @@ def test_restore_undoes_a_delete(quorker):
     ok(quorker("job", "delete", first))
     assert ok(quorker("job", "restore", "--tag", "undone", "--yes")) == "restored 2 jobs\n"
     ok(quorker("job", "delete", first))
+
+
+def test_troubleshooting_shows_a_real_blocker(quorker):
+    ok(quorker("queue", "pause", "mail", "--reason", "smtp is down"))
+    try:
+        job_id = quorker("job", "enqueue", "send", "1", "--app", "shop:app").out.split()[0]
+        assert_excerpt(outputs_of("troubleshooting.md")[0], ok(quorker("job", "show", job_id)))
+    finally:
+        ok(quorker("queue", "resume", "mail"))
+
+
+def test_troubleshooting_shows_retries_in_their_real_form(capsys):
+    message = "the API key has expired"
+    group = RetryGroup(task="capture", error="PermissionError", message=message, jobs=379, search="")
+    print_rows("table", [group], RETRY_COLUMNS)
+    assert capsys.readouterr().out == outputs_of("troubleshooting.md")[1]

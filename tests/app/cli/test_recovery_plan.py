@@ -8,12 +8,15 @@ import pytest
 import trio
 
 from quorker.cli import main
+from quorker.cli.check_results import print_results
+from quorker.cli.doctor import _plan_rows
 from quorker.cli.recovery_plan import MemberState, make_plan
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft import rejoin
 from quorker_jepsen_like.waiting import wait_until
 from quorker_transport.connection import Status
 from tests.support.local_cluster import local_cluster
+from tests.support.manual import assert_excerpt, outputs_of
 
 LEADERLESS = Status(1, "shop", "follower", 7, 0, (1, 2, 3), 50, 50, 60, None, None, "", last_term=5)
 
@@ -127,3 +130,9 @@ async def test_member_without_data_names_the_members_that_it_misses(tmp_path, ca
         assert "has no data. It rejoins, and has no vote. It waits for a leader and member 2." in doctor
         assert "\n  step 1: Start member 2 on the same data" in doctor
         assert f"--stale --address {cluster[1].address}`" in doctor
+
+
+def test_runbook_shows_a_real_plan(capsys):
+    plan = plan_of(up(1, last_index=5_120), down(2), down(3, is_waiting=True))
+    print_results("table", [*_plan_rows(plan)])
+    assert_excerpt(outputs_of("runbook.md")[0], capsys.readouterr().out)

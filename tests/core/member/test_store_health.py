@@ -30,6 +30,7 @@ from quorker_core.member.store_health import QUEUES_CHECKED_MAX, SUBJECTS_MAX, Q
 from quorker_sim.selftest.store.traffic import apply_item
 from tests.support.drawn_logs import drawn_log
 from tests.support.lone_store import LoneStore
+from tests.support.manual import blocks_of
 
 pytestmark = pytest.mark.slow
 
@@ -222,3 +223,10 @@ def test_full_store_is_reported_also_if_the_last_entry_has_evicted_all_that_it_m
     assert keys(lone) == [("store_full", "jobs")]
     with pytest.raises(Rejected, match="store_full"):
         lone.enqueue()
+
+
+def test_runbook_shows_a_real_finding():
+    lone = LoneStore()
+    lone.enqueue(*[NewJob("t", queue="mail")] * 120)
+    found = [f"{each.severity}: {each}\n" for each in store_findings(lone.store, lone.wt)]
+    assert blocks_of("runbook.md")[0].text in found

@@ -9,10 +9,12 @@ import sys
 import pytest
 
 from tests.e2e.examples.database_bugs import BUGS, EXAMPLES
-from tests.project.test_simulation_guides import BLOCK, FreshSession, play
+from tests.project.test_simulation_guides import run_guide
+from tests.support.manual import blocks_of
 from tests.support.postgres import needs_postgres
 
-PAGE = (EXAMPLES.parent / "docs/simulate/tutorial-web.md").read_text()
+GUIDE = "simulate/tutorial-web.md"
+PAGE = (EXAMPLES.parent / "docs" / GUIDE).read_text()
 
 
 def python(*arguments):
@@ -33,7 +35,7 @@ def test_campaign_and_tutorial_name_every_simulation():
 
 def test_tutorial_quotes_the_example():
     source = "".join(file.read_text() for file in EXAMPLES.glob("hotel/**/*.py"))
-    quoted = "".join(block for language, block in BLOCK.findall(PAGE) if language == "python")
+    quoted = "".join(each.text for each in blocks_of(GUIDE) if each.language == "python")
     assert quoted
     assert [line for line in quoted.splitlines() if line not in source] == []
 
@@ -52,6 +54,4 @@ def test_frequent_bugs_are_found_and_their_fixes_pass_the_same_seed():
 @pytest.mark.sim_self_test
 @pytest.mark.timeout(1200)
 def test_commands_of_the_tutorial_run_as_printed(tmp_path):
-    session = FreshSession(shutil.copytree(EXAMPLES / "hotel", tmp_path / "hotel"))
-    commands = [block for language, block in BLOCK.findall(PAGE) if language == "console"]
-    assert sum(play(session, "console", block) for block in commands) == PAGE.count("\n$ ")
+    run_guide(GUIDE, shutil.copytree(EXAMPLES / "hotel", tmp_path / "hotel"))

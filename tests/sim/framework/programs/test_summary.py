@@ -18,6 +18,7 @@ from quorker.cli.sim.check import run_tests
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.framework import seed_runs
 from quorker_sim.framework.search import Search
+from tests.support.manual import outputs_of
 from tests.sim.framework.programs.running import run_call
 
 pytestmark = pytest.mark.slow
@@ -188,3 +189,19 @@ def test_refusal_names_the_line_of_an_installed_program(main, line):
     module = {"__name__": "shop.main", "__package__": "shop"}
     exec(compile(INSTALLED, "/site-packages/shop/main.py", "exec"), module)  # noqa: S102
     assert f"a real process at shop/main.py:{line}: " in str(run_call(int, {"web": module[main]}).violation)
+
+
+def test_guide_shows_a_summary_in_its_real_form():
+    unknown = {"URLError at shop_sim.py:9": 20, "the time ran out": 12, "HTTPError at shop_sim.py:9": 9}
+    search = Search(
+        runs=20,
+        faults=61,
+        calls=Counter(ok=371, unknown=41),
+        struck=Counter(crash=38, pause=23),
+        errors=Counter({"IntegrityError at views.py:31": 9, "BrokenPipeError at views.py:58": 2}),
+        unknown=Counter(unknown),
+        server_errors=Counter({"status 500 from web": 9}),
+        jobs=Counter(succeeded=180, failed=2),
+        runs_without_success=1,
+    )
+    assert f"every guarantee held: {search.evidence()}\n" in outputs_of("simulate/workloads.md")

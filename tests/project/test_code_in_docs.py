@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import os
 import re
-import shlex
 import shutil
 import signal
 import subprocess
@@ -17,12 +16,10 @@ from typing import Any
 
 import pytest
 
-from quorker.cli.program import program
 from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft.log import RaftLog
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 from quorker_sim.mutants.mutant import Mutant, always, bug, instead, planted
-from tests.support import manual
 from tests.support.postgres import needs_postgres
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -57,24 +54,6 @@ def run_quorker(command, folder):
         [sys.executable, "-m", "quorker", *command.split()],
         cwd=folder, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False,
     )  # fmt: skip
-
-
-@pytest.mark.slow
-@needs_postgres
-def test_race_of_the_database_guide_is_found_and_its_fix_passes(tmp_path):
-    """Shrinking is cut short to save time, so lines are compared without their numbers."""
-    page = ROOT / "docs/simulate/databases.md"
-    likes = blocks(page, "python")[0]
-    command, *printed = blocks(page, "console")[0].replace("...\n", "").splitlines()
-    (tmp_path / "likes.py").write_text(likes)
-    found = run_quorker(command.removeprefix("$ quorker ") + " --jobs 1 --runs 1", tmp_path)
-    assert found.returncode == 1, found.stdout
-    for line in printed:
-        assert re.search(re.sub(r"\d+", r"\\d+", re.escape(line.strip())), found.stdout), found.stdout
-
-    (tmp_path / "likes.py").write_text(likes.replace("FROM post", "FROM post FOR UPDATE", 1))
-    fixed = run_quorker("sim replay shrunk.toml", tmp_path)
-    assert fixed.returncode == 0, fixed.stdout
 
 
 @pytest.mark.slow
@@ -132,5 +111,3 @@ def test_planted_bug_of_the_simulation_page_is_found() -> None:
     honest = RaftLog.is_up_to_date
     with planted(mutant):
         assert RaftLog.is_up_to_date is not honest
-
-

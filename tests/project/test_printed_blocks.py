@@ -72,7 +72,7 @@ def test_parser_accepts_the_commands_outside_of_played_sessions():
 
 
 def test_listed_make_targets_exist():
-    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    targets = " ".join(re.findall(r"(?m)^([a-z -]+):", (ROOT / "Makefile").read_text())).split()
     assert set() < {line.split()[1] for line in LISTED if line.startswith("make ")} <= {*targets}
 
 

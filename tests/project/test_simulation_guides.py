@@ -33,7 +33,7 @@ PREPARED_GUIDES = (
     ("../README.md", "Find the races of a web application"),
     ("simulate/bugs-found.md", "A cancelled command answers the next caller"),  # campaign `published-bugs`
     ("simulate/bugs-found.md", "A gallery of textbook bugs"),  # test_bug_gallery.py
-    ("simulate/databases.md", "Simulate Redis"),
+    ("simulate/databases.md", ""),
     ("simulate/races.md", ""),
     ("simulate/tutorial-web.md", ""),  # test_database_bugs.py
 )
@@ -51,6 +51,8 @@ class FreshSession(Session):
 
     def run(self, command, printed, *, fails=False):
         self.code = None
+        if command.startswith("quorker sim test ") and printed.startswith("seed "):
+            command += " --shrink-time 1h"  # Otherwise, a busy machine would tell another story.
         super().run(command, printed)
         expected = 1 if fails or FAILURE.search(printed) else 0
         assert self.code in (None, expected), f"$ {command}\n{self.out}\n--- exits with {self.code}"
@@ -97,6 +99,7 @@ def run_guide(page, folder, section=""):
             play_block(session, block)
     finally:
         session.stop()
+    return session
 
 
 @pytest.mark.slow
@@ -115,9 +118,12 @@ def test_listed_command_that_is_parsed_but_refused_is_noticed(tmp_path):
 
 @pytest.mark.slow
 @pytest.mark.timeout(600)
-def test_redis_example_runs_as_printed(tmp_path):
-    """`test_code_in_docs.py` runs the other example of this page, which needs PostgreSQL."""
-    run_guide("simulate/databases.md", tmp_path, "Simulate Redis")
+@needs_postgres
+def test_guide_to_databases_runs_as_printed_and_its_fix_passes(tmp_path):
+    session = run_guide("simulate/databases.md", tmp_path)
+    likes = tmp_path / "likes.py"
+    likes.write_text(likes.read_text().replace("FROM post", "FROM post FOR UPDATE", 1))
+    session.run("quorker sim replay shrunk.toml", "...")
 
 
 @pytest.mark.slow

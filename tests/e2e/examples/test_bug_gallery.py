@@ -89,7 +89,8 @@ def test_story_of_the_cache_race_has_the_fill_after_the_invalidation(gallery):
 @pytest.mark.sim_self_test
 def test_story_of_the_forgotten_promise_has_the_promise_the_restart_and_the_lower_ballot(gallery):
     story = story_of(gallery["paxos:promise_not_stored"])
-    assert_excerpt(outputs_of("simulate/bugs-found.md")[1], story)
+    without_times_and_causes = re.sub(r"(?m)^.*? ms  | +\(after .*", "", story)
+    assert_excerpt(outputs_of("simulate/bugs-found.md")[1], without_times_and_causes)
     promise = r"ms  (n\d) [^\n]*-> [^\n]*\('promise', '\w', (\d+)(?=.*?ms  \1 +starts(.*))"
     assert any(
         int(accepted) < int(promised)

@@ -18,8 +18,8 @@ from quorker.cli.sim.check import run_tests
 from quorker_sim import Programs, Simulation, Workload
 from quorker_sim.framework import seed_runs
 from quorker_sim.framework.search import Search
-from tests.support.manual import outputs_of
 from tests.sim.framework.programs.running import run_call
+from tests.support.manual import outputs_of
 
 pytestmark = pytest.mark.slow
 

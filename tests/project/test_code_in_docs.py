@@ -20,7 +20,6 @@ from quorker.members.loopback_addresses import free_addresses
 from quorker_core.raft.log import RaftLog
 from quorker_jepsen_like.commands import COMMAND_SCRIPT
 from quorker_sim.mutants.mutant import Mutant, always, bug, instead, planted
-from tests.support.postgres import needs_postgres
 
 ROOT = Path(__file__).resolve().parents[2]
 BLOCK = re.compile(r"^```(\w*)\n(.*?)^```$", re.MULTILINE | re.DOTALL)

@@ -10,6 +10,7 @@
 
 import re
 import shlex
+import tomllib
 
 import pytest
 
@@ -72,7 +73,8 @@ def test_parser_accepts_the_commands_outside_of_played_sessions():
 
 
 def test_listed_make_targets_exist():
-    targets = " ".join(re.findall(r"(?m)^([a-z -]+):", (ROOT / "Makefile").read_text())).split()
+    targets = re.findall(r"(?m)^([a-z-]+):", (ROOT / "Makefile").read_text())
+    targets += tomllib.loads((ROOT / "tests/campaigns.toml").read_text())
     assert set() < {line.split()[1] for line in LISTED if line.startswith("make ")} <= {*targets}
 
 

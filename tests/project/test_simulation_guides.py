@@ -46,8 +46,11 @@ FAILURE = re.compile(r"\bbreaks\b|unlike the nearest serial outcome")
 class FreshSession(Session):
     """Runs each `quorker` command in a new process, which sees the reader's edits."""
 
-    out = ""  # of the last command
-    code = None  # of the last command, if that was `quorker`
+    def __init__(self, directory):
+        super().__init__(directory)
+        del self.env["UVICORN_PORT"]  # A simulated server keeps its usual port.
+        self.out = ""  # of the last command
+        self.code = None  # of the last command, if that was `quorker`
 
     def run(self, command, printed, *, fails=False):
         self.code = None

@@ -167,3 +167,11 @@ def test_site_rewrites_only_links_to_existing_files_outside_docs(monkeypatch):
     text, targets = with_site_links(ROOT / "docs/start/page.md")
     assert text == kept + "[e](../project/Makefile.md) [f](../project/notebooks/README.md#top)"
     assert targets == {ROOT / "docs/jobs/tasks.md", ROOT / "Makefile", ROOT / "notebooks/README.md"}
+
+
+def test_no_figure_on_the_page_of_performance_exceeds_its_limit_of_noise():
+    page = (ROOT / "docs/reference/performance.md").read_text().replace(",", "")
+    (limit,) = re.findall(r"differ by more than ([\d.]+) times", page)
+    ranges = re.findall(r"\(([\d.]+)\N{EN DASH}([\d.]+)\)", page)
+    assert ranges
+    assert [(low, high) for low, high in ranges if float(high) > float(limit) * float(low)] == []

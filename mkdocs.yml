@@ -1,7 +1,7 @@
 # The documentation site: `make docs` serves it, and `make site` builds it in dist/site.
 # Zensical reads this file, after docs/site/build.py has prepared the pages in dist/site-source.
 site_name: quorker
-site_description: Background jobs for Python with no Redis, database or broker, and a deterministic simulation framework
+site_description: A deterministic simulation framework with Raft and a job store, and background jobs for Python with no Redis, database or broker
 docs_dir: dist/site-source/pages
 site_dir: dist/site
 use_directory_urls: false

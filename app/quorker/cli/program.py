@@ -71,7 +71,7 @@ def _print_commands(console: Console, options: ConsoleOptions, panel: HelpPanel)
 
 program = Program(
     name="quorker",
-    help="A background job queue for Python that needs no Redis, database or broker.",
+    help="A deterministic simulation framework, and a background job queue on Raft.",
     help_epilogue="Exit codes: 0 ok, 1 refused, 2 usage, 3 damaged or not found, 4 no quorum, 5 timeout, 6 disk failed, "
     "7 removed from the cluster.",
     default_parameter=Parameter(show_default=default_text),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.commands.catalogue import EnqueueFollowUps
 from quorker_core.jobs.commands.outcome import Reply
 from quorker_core.jobs.records.jobs import Job
@@ -45,9 +44,9 @@ class ByteLimitedStore(MeteredStore):
                 blames=LOG,
                 entry=self.applied_index,
             )
-        # The jobs of a batch can fill the store, which then makes room for the batch's callbacks.
-        has_filled = wire[0] == c.EnqueueBatch.OP and self._was_full_at_removal
-        has_room = not (is_full or has_filled) and len(self.jobs) + len(evicted) <= limits.max_jobs
+        # The first jobs of a command can fill the store, which then makes room for the others.
+        was_full = is_full or self._was_full_at_removal
+        has_room = not was_full and len(self.jobs) + len(evicted) <= limits.max_jobs
         if evicted and (has_room or not ended.issuperset(evicted)):
             raise Violation(
                 ENDED_JOBS_GO,

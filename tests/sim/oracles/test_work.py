@@ -10,7 +10,7 @@ from quorker_core.jobs.levels import NEWEST
 from quorker_sim.oracles.bounds import MeteredStore
 from quorker_sim.oracles.byte_limit import ByteLimitedStore
 from quorker_sim.oracles.checks import Violation
-from tests.support.lone_store import LoneStore
+from tests.support.lone_store import LoneStore, declare, every
 
 
 def grant_ten_jobs(*, bounds_dispatch):
@@ -44,15 +44,26 @@ def test_postponed_job_that_the_storage_api_has_queued_many_times_counts_once():
     assert (lone.state(job_id), lone.store.queues.total_length) == ("Scheduled", 0)
 
 
-def test_batch_that_fills_the_store_may_evict_an_ended_job_for_its_callback():
+def enqueue_batch_with_callback(lone):
+    lone.do(c.EnqueueBatch("batch", (c.NewJob("task", bytes(500)),), (c.NewJob("callback"),)))
+
+
+def fire_ten_slots(lone):
+    lone.advance(10_000)
+    lone.pass_time(1)
+
+
+@pytest.mark.parametrize("fill", [enqueue_batch_with_callback, fire_ten_slots])
+def test_command_that_fills_the_store_may_evict_an_ended_job_for_its_last_jobs(fill):
     lone = LoneStore(careful=False)
     lone.store = ByteLimitedStore()
     lone.store.raise_level(1, NEWEST)
     (ended,) = lone.enqueue(c.NewJob("task", bytes(5_000)))
     lone.do(c.DeleteJob(ended))
+    declare(lone, every(misfire="all"))
     limits = replace(lone.store.limits, max_state_bytes=lone.store.state_bytes + 1_000)
     lone.do(c.SetLimits(limits.values()))
-    lone.do(c.EnqueueBatch("batch", (c.NewJob("task", bytes(500)),), (c.NewJob("callback"),)))
+    fill(lone)
     assert ended not in lone.store.jobs
 
 

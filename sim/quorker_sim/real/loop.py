@@ -89,9 +89,15 @@ class _StoryHandler(logging.Handler):
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
             process.site.tell(process.name, EventKind.NOTE, f"logs: {record.getMessage()}")
-            if record.name == side_work.log.name and record.exc_info:
+            if record.exc_info and _is_of_side_work(record, process.site):
                 error = cast("Exception", record.exc_info[1])  # The process survived, but has a bug.
                 process.site.fail(violation_of(error).about(who=process.name))
+
+
+def _is_of_side_work(record: logging.LogRecord, site: Site) -> bool:
+    """Connections have loggers of their own. In a user's simulation, their errors do not count,
+    because the user's code may have raised them."""
+    return record.name == side_work.log.name if site.case.simulation else record.module == "side_work"
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:

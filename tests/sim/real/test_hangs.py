@@ -21,6 +21,7 @@ from quorker_sim.runs.cluster import run_case
 from quorker_sim.stories.trace import Trace
 from quorker_sim.world.kernel import MS, SECOND
 from quorker_transport.machine import this_machine
+from quorker_transport.member.request_handler import RequestHandler
 from quorker_transport.side_work import SideWork
 
 pytestmark = pytest.mark.slow
@@ -83,6 +84,18 @@ def test_error_of_side_work_is_a_violation_although_the_process_goes_on(monkeypa
             raise KeyError("a bug in the report")
 
     assert "a bug in the report" in run_beside(monkeypatch, report).violation.detail
+
+
+@pytest.mark.parametrize("method", ["on_peer_messages", "on_peer_up", "on_client_requests"])
+def test_single_error_in_a_connection_is_a_violation_although_it_reconnects(monkeypatch, method):
+    def fail_once(*_):
+        monkeypatch.undo()
+        raise KeyError("a rare bug")
+
+    monkeypatch.setattr(RequestHandler, method, fail_once)
+    violation = run_case(replace(CASE, voters=3)).violation
+    assert violation.oracle == "exception"
+    assert "a rare bug" in violation.detail
 
 
 IGNORES_CANCELLATION = """

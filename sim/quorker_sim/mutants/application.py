@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from quorker_core.history.archive import Archive, Copy
 from quorker_core.history.backups import HistoryCopy
 from quorker_core.history.ranges import Ranges
+from quorker_core.jobs.commands import bounds
 from quorker_core.jobs.commands import catalogue as c
 from quorker_core.jobs.history import recall
 from quorker_core.jobs.kernel import leases
@@ -95,7 +96,7 @@ def _claim_everything(copy: Callable[..., Copy], archive: Archive, wanted: Range
 
 
 def _one_more_attempt(policy: Original, retry: Retry) -> object:
-    return policy(replace(retry, max=retry.max + 1))
+    return policy(replace(retry, max=min(retry.max + 1, bounds.RETRIES_MAX)))
 
 
 def _reverse_held(worker: Worker) -> None:

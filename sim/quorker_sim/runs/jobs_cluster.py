@@ -356,7 +356,7 @@ class JobsRecovery:
         wall_ms = leader.clock.wall_ms(self._world.kernel.now)
         owed = self._cluster.jobs.schedules.owed(wall_ms, self._since_wt)
         if owed:
-            self._stuck = About(key=[each.partition(" after ")[0] for each in owed])
+            self._stuck = About(key=owed)
             return f"the recurring jobs {listed(owed)} to fire"
         client = next(iter(self._clients.values()))
         left = list(leader.replica.store.recurring)

@@ -47,24 +47,36 @@ NARROW_CASES = {
     "stale-tokens-write-steps": lambda seed: Case(seed, voters=1, jobs=JobsKnobs(durable_jobs=8)),
     "unique-keys-are-not-looked-up": store_alone("tenants"),
 }
+# Several oracles can report these bugs, so the search goes on until this one does.
+SHARED = {
+    "commit within log": "one-too-many-is-committed",
+    "elected by majorities [R10]": "vote-quorum-too-small",
+    "leader completeness": "vote-for-the-longest-log",
+    "one holder [J3]": "granted-jobs-stay-in-the-queue",
+    "one vote": "a-pre-vote-frees-the-vote",
+}
 
 
 def one_bug_for_each_oracle():
-    """Prefer a cheap bug that no other oracle may report."""
+    """Prefer a cheap bug that no other oracle may report. Some oracles get no story, because
+    another one finds their bugs first."""
     bugs = sorted(MUTANTS.values(), key=lambda each: (len(each.oracles) > 1, _cost(each)))
     names = {oracle: each.name for each in reversed(bugs) for oracle in each.oracles}
-    return sorted({*(names | CHEAPEST).values()})
+    chosen = {name for oracle, name in (names | CHEAPEST).items() if oracle not in SHARED}
+    return [*(("", name) for name in sorted(chosen)), *SHARED.items()]
 
 
 @cache
-def failed_run(name):
-    search = hunt(replace(MUTANTS[name], case=NARROW_CASES.get(name, MUTANTS[name].case)))
+def failed_run(name, oracle):
+    bug = replace(MUTANTS[name], case=NARROW_CASES.get(name, MUTANTS[name].case))
+    searches = (hunt(bug, first_seed=seed) for seed in range(bug.budget))
+    search = next(each for each in searches if not oracle or each.violation.oracle == oracle)
     assert search.is_right, search.violation
     return search.report
 
 
-def failure_of(name):
-    found, story = failed_run(name), Story()
+def failure_of(name, oracle=""):
+    found, story = failed_run(name, oracle), Story()
     with planted(MUTANTS[name]):
         report, narration = narrated(found.case, story)
     assert report.digest == found.digest
@@ -94,9 +106,9 @@ def names_of(violation, story):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("name", one_bug_for_each_oracle())
-def test_story_names_its_subject_and_ends_with_the_breach(name):
-    violation, story, lines = failure_of(name)
+@pytest.mark.parametrize(("oracle", "name"), one_bug_for_each_oracle())
+def test_story_names_its_subject_and_ends_with_the_breach(oracle, name):
+    violation, story, lines = failure_of(name, oracle)
     text = "\n".join(lines)
     assert 1 < len(lines) <= LINES_MAX, text
     assert lines[-1].endswith(f"{story.breach[1:].removesuffix('.')}.   <- {breach_label(violation.oracle)}")
@@ -144,7 +156,7 @@ def test_story_and_timeline_have_only_the_election_that_went_wrong():
 @pytest.mark.parametrize("name", ["stale-votes-count", "fsync-skipped"])
 def test_same_case_tells_no_breach_without_its_bug(name):
     story = Story()
-    report, narration = narrated(failed_run(name).case, story)
+    report, narration = narrated(failed_run(name, "").case, story)
     assert (report.violation, story.breach, failure_lines(story, report, narration)) == (None, "", [])
     assert "bad" not in {each.tone for each in narration.sentences}
 

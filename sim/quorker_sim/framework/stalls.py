@@ -57,6 +57,7 @@ class _Watch:
         self._words = f"seed {seed} has made no progress for {STALL_SECONDS:g} seconds"
         self._running, self._looking = allocate_lock(), allocate_lock()
         self._stuck: Stuck | None = None
+        self._must_end = False  # Others send the same signal, such as libraries written in Go.
         # A run replaces both of these.
         self._stream, self._interrupt = sys.stderr, partial(signal.pthread_kill, get_ident(), signal.SIGURG)
 
@@ -93,6 +94,7 @@ class _Watch:
                 if events != self._trace.events or is_debugged():
                     events, stalled_s = self._trace.events, 0.0
                 elif stalled_s >= STALL_SECONDS and monotonic() >= self._deadline:
+                    self._must_end = True
                     self._interrupt()
                 elif stalled_s >= STALL_SECONDS and not has_warned:
                     has_warned = True
@@ -102,7 +104,7 @@ class _Watch:
             self._looking.release()
 
     def _unwind(self, _: int, frame: FrameType | None) -> None:
-        if frame is not None:
+        if self._must_end and frame is not None:
             stuck = Stuck(frame)
             self._stuck = self._stuck or stuck
             raise stuck

@@ -5,10 +5,12 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import threading
 
 import pytest
 
 from quorker_core.errors import InvalidInput
+from quorker_sim.campaign import processes
 from quorker_sim.campaign.processes import Died, Start, answers_to
 
 SCRIPT = """
@@ -44,3 +46,15 @@ def test_each_task_gets_a_new_fork_also_after_a_death_and_an_error_reaches_the_p
     assert [next(answers)[1] for _ in range(4)] == [["a"], Died(3), ["b"], ["c"]]
     with pytest.raises(InvalidInput, match="refused"):
         next(answers)
+
+
+@pytest.mark.parametrize(
+    ("platform", "threads", "start"), [("linux", 1, Start.FORK), ("linux", 2, None), ("darwin", 1, None)]
+)
+def test_one_job_is_forked_only_where_that_is_safe(monkeypatch, platform, threads, start):
+    with monkeypatch.context() as patch:
+        patch.setattr(processes.OWN_PROCESS, "is_set", lambda: True)
+        patch.setattr(processes, "_is_traced", lambda: False)
+        patch.setattr(threading, "active_count", lambda: threads)
+        patch.setattr(sys, "platform", platform)
+        assert processes.start_for(1) is start

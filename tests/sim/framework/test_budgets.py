@@ -14,11 +14,12 @@ import pytest
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, InvalidInput, QuorkerError
-from quorker_sim import Simulation, SimulationRun, SimulationWarning, Violation, Workload
+from quorker_sim import Redis, Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.scenario import load
 from quorker_sim.framework import seed_runs, stalls
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.framework.steering import STEERING
+from tests.sim.framework.programs.running import run_script
 from tests.sim.framework.targets import TARGETS
 
 pytestmark = pytest.mark.slow
@@ -470,3 +471,35 @@ def test_hang_while_shrinking_does_not_hide_the_failure(checking, stall, capsys)
     printed = capsys.readouterr()
     assert "planted" in json.loads(printed.out)["wrong"]
     assert "is not shrunk" in printed.err
+
+
+def test_signal_from_elsewhere_does_not_end_a_run(checking):
+    with stalls.watching_runs(0.001):
+        assert checking("signal.raise_signal(signal.SIGURG)").run(0).violation is None
+
+
+@pytest.mark.parametrize("options", [[], ["--time", "1h"]])
+def test_simulation_keeps_its_own_cpu_timer_and_handler(checking, options):
+    checking(
+        "if not next(counter):",
+        "    signal.signal(signal.SIGVTALRM, lambda *_: None)",
+        "    signal.setitimer(signal.ITIMER_VIRTUAL, 10_000)",
+        "signal.raise_signal(signal.SIGVTALRM)",
+        "assert signal.getitimer(signal.ITIMER_VIRTUAL)[0] > 9_000",
+    )
+    subprocess.run([sys.executable, "-m", "quorker", "sim", "test", FILE, "--seeds=2", *options], check=True)
+
+
+def test_setup_of_a_service_may_outlast_the_time_limit(stall, monkeypatch):
+    def prepare(*given, usual=Redis.prepare):
+        with monkeypatch.context() as patch:
+            patch.setattr(stalls, "STALL_SECONDS", 0)
+            time.sleep(5 * stalls.LOOK_SECONDS)
+        usual(*given)
+
+    def script(cluster, client):
+        yield cluster.sleep(1)
+
+    monkeypatch.setattr(Redis, "prepare", prepare)
+    with stalls.watching_runs(0.001):
+        assert run_script(script, {"cache": Redis()}).violation is None

@@ -47,7 +47,7 @@ def verify(
     story instead of the table. Ctrl-C stops after the current runs.
 
     Except on Windows, a run also fails if it makes no progress for 20 seconds, or ends its
-    process. Such a run is saved, but not shrunk.
+    process (on macOS, only with several jobs). Such a run is saved, but not shrunk.
 
     Exit code 1 means a failure, or that a guarantee was at stake in no run. A guarantee that only
     another command can test causes that code only if nothing else was tested.

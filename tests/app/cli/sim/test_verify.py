@@ -147,6 +147,8 @@ def test_run_that_makes_progress_may_outlast_every_limit(tmp_path):
     ],
 )
 def test_run_that_hangs_or_dies_is_saved_and_never_repeated(tmp_path, bug, jobs, words):
+    if sys.platform == "darwin" and jobs == 1 and "sleep" not in bug:
+        pytest.skip("macOS runs a single job in the command's process")
     ran = verify_with(bug, tmp_path, jobs)
     assert (ran.returncode, ran.stdout.count("reached the bug")) == (EXIT_REFUSED, 1)
     assert re.search(f"(?s)internal check failed.*{words}.*seed 2 of profile short", ran.stdout), ran.stderr

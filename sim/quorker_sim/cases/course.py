@@ -72,6 +72,12 @@ def warn_of_another_course(scenario: Scenario, report: RunReport) -> None:
         warnings.warn(change, CourseChanged, stacklevel=3)
 
 
+def warn_of_other_sources(change: str, report: RunReport) -> None:
+    """Issue `CourseChanged` if a replay token passes, and `case_of` has returned a warning."""
+    if report.violation is None and change:
+        warnings.warn(f"{change}, and miss its bug. Undo the fix to check that", CourseChanged, stacklevel=3)
+
+
 def lost_faults(scenario: Scenario, reports: Sequence[RunReport], *, has_trapped: bool) -> str:
     """Return a warning if a fault of a saved failure has struck in none of these runs, or else "".
     Faults that did not strike in the failure itself are left out."""

@@ -13,6 +13,7 @@ from quorker_sim.cases.case import (
     CustomStep,
     RunReport,
 )
+from quorker_sim.cases.course import warn_of_other_sources
 from quorker_sim.cases.replay import case_of, token_of
 from quorker_sim.framework import on_hosts
 from quorker_sim.framework.simulation import Simulation
@@ -26,7 +27,10 @@ LINES_MAX: Final = 40
 
 def run(service: type[Service], case: Case | str, sink: Callable[[str], None] | None = None) -> RunReport:
     """Run a case or a replay token, and return the report. `sink` receives each event as a line."""
-    return _run(service, case_of(case)[0] if isinstance(case, str) else case, sink)
+    chosen, change = case_of(case) if isinstance(case, str) else (case, "")
+    report = _run(service, chosen, sink)
+    warn_of_other_sources(change, report)
+    return report
 
 
 def find(service: type[Service], seeds: int = 1_000) -> RunReport | None:

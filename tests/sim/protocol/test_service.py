@@ -6,6 +6,7 @@ import pytest
 
 from quorker_core.errors import InvalidInput
 from quorker_sim.cases.case import Case, ClockKnobs, Fault, FaultKind, Op, OpKind, Point, Trap
+from quorker_sim.cases.course import CourseChanged
 from quorker_sim.cases.replay import token_of
 from quorker_sim.protocol import Host, Service, find, run
 from quorker_sim.protocol.search import drawn
@@ -250,6 +251,13 @@ def test_check_finds_the_bug_of_a_counter():
 def test_replay_token_reproduces_the_same_run():
     case = drawn(Datagrams, 3)
     assert run(Datagrams, token_of(case)).digest == run(Datagrams, case).digest
+
+
+def test_token_of_other_sources_warns_if_it_passes(monkeypatch):
+    token = token_of(one_request(2))
+    monkeypatch.setattr("quorker_sim.cases.replay.code_hash", lambda _: "other")
+    with pytest.warns(CourseChanged, match="miss its bug"):
+        assert run(Connected, token).violation is None
 
 
 def test_case_with_another_number_of_hosts_is_refused():

@@ -102,6 +102,22 @@ def test_another_course_in_another_version_warns_and_both_remedies_end_the_warni
         assert replayed(capsys, EXIT_OK)["course"] == ""
 
 
+def test_run_that_is_never_checked_warns_of_another_course(saved):
+    age(saved, digest="other")
+    fix()
+    with pytest.warns(quorker_sim.CourseChanged, match="may no longer reach its bug") as caught:
+        assert quorker_sim.run(FILE).violation is None
+    assert [each.filename for each in caught] == [__file__]
+
+
+def test_each_command_that_takes_a_saved_failure_warns_if_it_passes_on_another_course(saved, capsys):
+    age(saved, digest="other")
+    fix()
+    for command in ("run", "replay", "explain", "html", "shrink"):
+        main(["sim", command, str(FILE)])
+        assert "may no longer reach its bug" in " ".join(capsys.readouterr().err.split()), command
+
+
 def test_failure_of_a_released_version_loads_and_warns_once_it_passes(saved, capsys):
     save(replace(saved, found=Found()), FILE)
     assert "[found]" not in FILE.read_text()

@@ -76,7 +76,9 @@ def test_code_of_each_docs_page_runs(page, tmp_path):
 
 def test_every_page_with_python_is_run():
     assert {
-        str(path.relative_to(DOCS)) for path in manual.PAGES if "\n```python\n" in path.read_text()
+        str(path.relative_to(DOCS))
+        for path in manual.PAGES
+        if path.is_relative_to(DOCS) and "\n```python\n" in path.read_text()
     } == PAGES | RUN_ELSEWHERE
 
 

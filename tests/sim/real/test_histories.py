@@ -27,7 +27,7 @@ def compare_with_an_expired_record(monkeypatch, tmp_path):
         lone.archive.perform(lambda _: None)
         records = [*database.read([hit.number for hit in database.scan(RecordScan("number", 10))])]
         assert sorted(each.expires_lt <= lone.store.lt for each in records) == [False, True]
-        yield lambda: _compare_answers(lone.store, lone.archive, records, Stream(0, "queries"))
+        yield lambda: _compare_answers("n1", lone.store, lone.archive, records, Stream(0, "queries"))
 
 
 def test_oracle_accepts_a_missing_result_for_an_expired_job_that_is_still_on_disk(

@@ -57,7 +57,7 @@ def settle(node: Node) -> None:
 def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
     """Check that a member's history has exactly the records that must be kept. The history must
     be settled and have no gap, and the member must have applied every move of jobs to disk."""
-    store = node.replica.store
+    store, archive = node.replica.store, node.job_history.archive
     stored = {each.number: each for each in _records(node) if each.job_id}
     for number, record in stored.items():
         is_current = timeline.on_disk.get(record.job_id) == record and number not in timeline.purged
@@ -68,11 +68,12 @@ def check_history(node: Node, timeline: JobTimeline, draw: Stream) -> None:
         problem = f"n{node.node_id} lacks {job_id} in its history"
         require(may_be_gone or record.number in stored, KEPT, problem, job=job_id)
     if any(each.expires_lt > store.lt for each in stored.values()):
-        _compare_answers(node, [*stored.values()], draw)
+        _compare_answers(f"n{node.node_id}", store, archive, [*stored.values()], draw)
 
 
-def _compare_answers(node: Node, records: Sequence[Record], draw: Stream) -> None:
-    store, archive = node.replica.store, node.job_history.archive
+def _compare_answers(
+    member: str, store: JobStore, archive: Archive, records: Sequence[Record], draw: Stream
+) -> None:
     whole = JobStore.restore(store.snapshot().chunks())
     for record in records:
         load_record(whole, record.data)
@@ -91,13 +92,7 @@ def _compare_answers(node: Node, records: Sequence[Record], draw: Stream) -> Non
         with patch.multiple(reads, EXAMINED_BYTES_MAX=most, RESULTS_BYTES_MAX=most):
             answer, expected = ask(from_both), ask(from_memory)
         problem = f"the history answers the query {name} {args} with {answer!r:.600}, not {expected!r:.600}"
-        require(
-            answer == expected,
-            SAME_ANSWERS,
-            problem,
-            file=f"n{node.node_id}",
-            job=str(args.get("job_id", "")),
-        )
+        require(answer == expected, SAME_ANSWERS, problem, file=member, job=str(args.get("job_id", "")))
 
 
 def _one_page(ask: Ask, name: str, args: dict[str, object]) -> object:

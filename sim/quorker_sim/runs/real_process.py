@@ -52,17 +52,12 @@ def _usage() -> tuple[float, int]:
 
 @contextmanager
 def fatal_timer(cpu_s: float) -> Generator[Callable[[float], object]]:
-    """Print the stacks and end the process after this CPU time, or never for 0. Yield a function
-    that sets the time anew. Code that sets its own handler for the signal takes the timer over."""
-    if not (cpu_s and OWN_PROCESS.is_set() and is_signal_free("SIGVTALRM")):
+    """Print the stacks and end the process after this CPU time. Yield a function that sets the time
+    anew."""
+    if not (OWN_PROCESS.is_set() and is_signal_free("SIGVTALRM")):
         yield lambda _: None
         return
-    setitimer, get_handler = signal.setitimer, partial(signal.getsignal, signal.SIGVTALRM)
-
-    def set_timer(seconds: float) -> None:  # A run may have replaced the functions of `signal`.
-        if get_handler() == signal.SIG_DFL:
-            setitimer(signal.ITIMER_VIRTUAL, seconds)
-
+    set_timer = partial(signal.setitimer, signal.ITIMER_VIRTUAL)
     faulthandler.register(signal.SIGVTALRM, file=2, chain=True)
     try:
         set_timer(cpu_s)
@@ -70,4 +65,3 @@ def fatal_timer(cpu_s: float) -> Generator[Callable[[float], object]]:
     finally:
         set_timer(0)
         faulthandler.unregister(signal.SIGVTALRM)
-        signal.signal(signal.SIGVTALRM, get_handler())  # `unregister` has removed any handler.

@@ -14,12 +14,11 @@ import pytest
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_REFUSED, EXIT_USAGE, InvalidInput, QuorkerError
-from quorker_sim import Redis, Simulation, SimulationRun, SimulationWarning, Violation, Workload
+from quorker_sim import Simulation, SimulationRun, SimulationWarning, Violation, Workload
 from quorker_sim.cases.scenario import load
 from quorker_sim.framework import seed_runs, stalls
 from quorker_sim.framework.simulation import simulation_at
 from quorker_sim.framework.steering import STEERING
-from tests.sim.framework.programs.running import run_script
 from tests.sim.framework.targets import TARGETS
 
 pytestmark = pytest.mark.slow
@@ -413,69 +412,11 @@ def test_time_limit_keeps_the_real_clock_while_a_run_replaces_it(monkeypatch):
     assert [is_late(), is_late()] == [False, True]
 
 
-@pytest.fixture
-def stall(monkeypatch):
-    """Return a function that hangs. It lowers the limit only then, so that no slow start counts."""
-    monkeypatch.setattr(stalls, "LOOK_SECONDS", 0.1)
-    monkeypatch.setattr(stalls, "STALL_SECONDS", stalls.STALL_SECONDS)
-
-    def hang(sleep=time.sleep):
-        stalls.STALL_SECONDS = 0.5
-        sleep(1000)
-
-    return hang
-
-
-IMPATIENT = "from quorker_sim.framework import stalls; stalls.STALL_SECONDS = 0.5"
-LOOKS_OFTEN = "\nimport quorker_sim.framework.stalls as watch; watch.LOOK_SECONDS = 0.1"
-
-
-@pytest.mark.parametrize("kind", TARGETS)
-def test_time_limit_ends_a_run_that_hangs(kind, stall):
-    with stalls.watching_runs(0.001), pytest.raises(QuorkerError, match=r"seed 4 .* hangs in stall.*hang "):
-        asking(kind, stall).search([4])
-
-
-def test_command_saves_the_run_that_its_time_limit_has_ended(checking, stall, capsys):
-    checking(IMPATIENT, "try: time.sleep(1000)", "except BaseException: pass")
-    assert main(["sim", "test", FILE, "--first", "4", "--time", "1ms"]) == EXIT_REFUSED
-    assert "--time is over, and seed 4 " in capsys.readouterr().err
-    assert load("shrunk.toml").case.seed == 4
-
-
-def test_time_limit_ends_a_run_that_hangs_in_another_process(checking, stall):
-    simulation = checking(f"if is_child: {IMPATIENT}; time.sleep(1000)", LOOKS_OFTEN)
-    with stalls.watching_runs(0.001), pytest.raises(QuorkerError, match=r"hangs in Asks\.check") as raised:
-        simulation.search(2, jobs=2)
-    assert raised.value.seed == 1
-
-
-def test_run_that_makes_progress_may_outlast_the_time_limit(checking, stall):
-    simulation = checking(IMPATIENT, "for _ in range(100): time.sleep(0.01); yield client.ask(1, 0)")
-    with stalls.watching_runs(0.001):
-        assert simulation.run(0).violation is None
-
-
-@pytest.mark.parametrize("seconds", [None, 3600])
-def test_stalled_run_is_only_named_while_time_is_left(checking, stall, capsys, seconds):
-    waits = "while 'seed 4 has made no progress' not in os.sys.stderr.getvalue(): time.sleep(0.01)"
-    with stalls.watching_runs(seconds):
-        assert checking(IMPATIENT, waits).run(4).violation is None
-    assert capsys.readouterr().err.count("may hang") == 1
-
-
-def test_hang_while_shrinking_does_not_hide_the_failure(checking, stall, capsys):
-    hangs = f"if self.cluster.case.custom != simulation.case(0).custom: {IMPATIENT}; time.sleep(1000)"
-    checking(hangs, "assert False, 'planted'")
-    assert main(["sim", "test", FILE, "--time", "1ms", "-o", "json"]) == EXIT_REFUSED
-    printed = capsys.readouterr()
-    assert "planted" in json.loads(printed.out)["wrong"]
-    assert "is not shrunk" in printed.err
-
-
-def test_signal_from_elsewhere_does_not_end_a_run(checking):
-    with stalls.watching_runs(0.001):
-        assert checking("signal.raise_signal(signal.SIGURG)").run(0).violation is None
+def test_stalled_run_is_named_and_may_finish_after_the_time_limit(checking, monkeypatch, capsys):
+    monkeypatch.setattr(stalls, "STALL_SECONDS", 0.05)
+    checking("while 'seed 4 has made no progress' not in os.sys.stderr.getvalue(): time.sleep(0.2)")
+    assert main(["sim", "test", FILE, "--first", "4", "--time", "1ms"]) == 0
+    assert "may hang" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("options", [[], ["--time", "1h"]])
@@ -488,18 +429,3 @@ def test_simulation_keeps_its_own_cpu_timer_and_handler(checking, options):
         "assert signal.getitimer(signal.ITIMER_VIRTUAL)[0] > 9_000",
     )
     subprocess.run([sys.executable, "-m", "quorker", "sim", "test", FILE, "--seeds=2", *options], check=True)
-
-
-def test_setup_of_a_service_may_outlast_the_time_limit(stall, monkeypatch):
-    def prepare(*given, usual=Redis.prepare):
-        with monkeypatch.context() as patch:
-            patch.setattr(stalls, "STALL_SECONDS", 0)
-            time.sleep(5 * stalls.LOOK_SECONDS)
-        usual(*given)
-
-    def script(cluster, client):
-        yield cluster.sleep(1)
-
-    monkeypatch.setattr(Redis, "prepare", prepare)
-    with stalls.watching_runs(0.001):
-        assert run_script(script, {"cache": Redis()}).violation is None

@@ -37,7 +37,7 @@ from quorker_sim.cases.limits import checked_seed
 from quorker_sim.cases.replay import file_line
 from quorker_sim.framework.named_searches import searches_at
 from quorker_sim.framework.search import CHEAP_SEEDS, SEEDS, Search
-from quorker_sim.framework.seed_runs import Budget, seed_range, stop_after
+from quorker_sim.framework.seed_runs import Budget, SeedDied, seed_range, stop_after
 from quorker_sim.framework.simulation import Simulation, search_within
 from quorker_sim.framework.simulation_run import (
     BEFORE_REQUESTS,
@@ -45,7 +45,7 @@ from quorker_sim.framework.simulation_run import (
     SHRINK_SECONDS,
     SimulationRun,
 )
-from quorker_sim.framework.stalls import UnfinishedRun, watching_runs
+from quorker_sim.framework.stalls import watching_runs
 from quorker_sim.framework.tracebacks import traceback_lines
 from quorker_sim.mutants.catalogue import with_bug
 from quorker_sim.oracles.checks import Violation
@@ -100,7 +100,7 @@ def run_tests(
     check_budget(seeds, time, jobs)
     checked_seed(first, "--first")
     check_writable(to or SHRUNK_FILE)
-    with printed_warnings() as warnings, closing(_Results(output)) as results, watching_runs(time):
+    with printed_warnings() as warnings, closing(_Results(output)) as results, watching_runs():
         tested, races = searches_at(simulation)
         jobs, code = process_count(jobs), EXIT_OK
         seconds = time / 2 if time and tested is not None and races is not None else time
@@ -153,7 +153,7 @@ def _search(
 ) -> int:
     with interrupts_wait(once=True) as came:
         budget = replace(budget, is_stopped=lambda: bool(came))
-        found = _search_or_save_unfinished(tested, budget, shrinking.to)
+        found = _search_or_save_death(tested, budget, shrinking.to)
         for warning in found.warnings:
             warn(warning)
         document = _document(found, warnings)
@@ -168,12 +168,12 @@ def _search(
     return _judge_pass(found, document, show)
 
 
-def _search_or_save_unfinished(tested: Simulation, budget: Budget, to: Path) -> Search:
-    """A run that has stalled or ended its process is saved as it is, and not repeated."""
+def _search_or_save_death(tested: Simulation, budget: Budget, to: Path) -> Search:
+    """A run that has ended its process is saved as it is, because it could end this one too."""
     try:
         return search_within(tested, budget)
-    except UnfinishedRun as error:
-        report = RunReport(tested.case(error.seed), "", Violation("exception", str(error)), 0, 0, 0)
+    except SeedDied as death:
+        report = RunReport(tested.case(death.seed), "", Violation("exception", str(death)), 0, 0, 0)
         if shrink_and_save(CaseFailure(report), to, 0)[1] is None:
             print_note(f"written: {to} ({file_line(to)})")
         raise
@@ -184,17 +184,13 @@ def _shrunk(failure: SimulationRun, shrinking: _Shrinking, budget: Budget) -> Si
     if runs is None:
         runs, seconds = SHRINK_RUNS, SHRINK_SECONDS if seconds is None else seconds
     is_late = stop_after(seconds)
-    try:
-        smallest, error = shrink_and_save(
-            failure,
-            to,
-            0 if failure.report.fails_early else runs,
-            lambda: budget.is_stopped() or is_late(),
-            partial(_show_early, failure, to, runs, seconds),
-        )
-    except UnfinishedRun as stalled:
-        warn(f"the failure is not shrunk, because {stalled}")
-        smallest, error = shrink_and_save(failure, to, 0)
+    smallest, error = shrink_and_save(
+        failure,
+        to,
+        0 if failure.report.fails_early else runs,
+        lambda: budget.is_stopped() or is_late(),
+        partial(_show_early, failure, to, runs, seconds),
+    )
     require_written(to, error)
     return smallest
 

@@ -420,6 +420,10 @@ class Replica:
         self.raft.propose([self._packer.pack((lt, wt, [group.bytes for group in batch]))], context)
         return context
 
+    def postpone_maintenance(self) -> None:
+        """Let the waiting commands go before the next maintenance."""
+        self._maintenance_at_ms = max(self._maintenance_at_ms, self.now_ms + 1)
+
     def _maintain(self) -> bool:
         """Propose the maintenance commands that are due, and return whether any were proposed.
 

@@ -304,6 +304,17 @@ def test_dead_member_gets_no_new_job_after_a_transfer_has_failed(workers: Any) -
     assert set(takers(workers, 2, 10)) == {1, 2}
 
 
+def test_dead_member_gets_no_job_that_became_due_during_a_failed_transfer(workers: Any) -> None:
+    workers.submit(2, EnqueueJobs((NewJob("t", delay_ms=ELECTION_MS * 3 // 4),) * 10))
+    workers.cut, store = {3}, workers.replicas[1].store
+    workers.replicas[1].transfer(3)
+    workers.advance(ELECTION_MS // 2)
+    workers.members[1].peer_unreachable(3)
+    for _ in range(ELECTION_MS // 10):
+        workers.advance(10)
+    assert (len(store.leases), len(store.sessions[workers.sessions[3].session_id].leases)) == (13, 1)
+
+
 def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers: Any) -> None:
     workers.members[3].detach(0)
     workers.settle()

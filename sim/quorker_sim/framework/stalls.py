@@ -1,4 +1,4 @@
-"""Names a run that has stalled in the process of `quorker sim test`. The pool names all others.
+"""Names a run that has stalled in the process of `quorker sim test`.
 
 quorker cannot know how long a step of a user's simulation may take, so it never ends such a run.
 A thread watches, because the signals of `runs/watchdog.py` would disturb users' own timers.

@@ -151,10 +151,10 @@ def keeping(
     """Return a change that restores an attribute of the first argument after each call. `meanwhile`
     computes the value that the attribute has during the call."""
 
-    def restore(original: Original, self: object, *args: object) -> object:
+    def restore(original: Original, self: object, *args: object, **named: object) -> object:
         kept = getattr(self, attribute)
         setattr(self, attribute, meanwhile(kept))
-        result = original(self, *args)
+        result = original(self, *args, **named)
         setattr(self, attribute, kept)
         return result
 

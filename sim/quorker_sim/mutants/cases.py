@@ -629,9 +629,7 @@ def joining(seed: int) -> Case:
     """Return a case in which an operator adds a fourth member."""
     case = retiring(seed)
     at_ns = Stream(seed, "joining").below(case.chaos_ns)
-    return with_ops(
-        replace(case, spares=1, steady=False, calm_ns=5_000 * MS), [Op(at_ns, OpKind.ADD_MEMBER, 4)]
-    )
+    return with_ops(replace(case, spares=1, steady=False), [Op(at_ns, OpKind.ADD_MEMBER, 4)])
 
 
 # ---------------------------------------------------------------------- disks

@@ -49,11 +49,15 @@ NARROW_CASES = {
 }
 # Several oracles can report these bugs, so the search goes on until this one does.
 SHARED = {
+    "a loaded store continues identically": "wake-ups-widen-the-quota",
     "commit within log": "one-too-many-is-committed",
     "elected by majorities [R10]": "vote-quorum-too-small",
+    "in the order of its key [F3]": "debounced-calls-overtake",
+    "jobs end as declared": "replay-changes-the-winner",
     "leader completeness": "vote-for-the-longest-log",
     "one holder [J3]": "granted-jobs-stay-in-the-queue",
     "one vote": "a-pre-vote-frees-the-vote",
+    "real time [C1]": "numbers-are-used-again",
 }
 
 
@@ -62,7 +66,7 @@ def one_bug_for_each_oracle():
     another one finds their bugs first."""
     bugs = sorted(MUTANTS.values(), key=lambda each: (len(each.oracles) > 1, _cost(each)))
     names = {oracle: each.name for each in reversed(bugs) for oracle in each.oracles}
-    chosen = {name for oracle, name in (names | CHEAPEST).items() if oracle not in SHARED}
+    chosen = {*(names | CHEAPEST).values()}
     return [*(("", name) for name in sorted(chosen)), *SHARED.items()]
 
 

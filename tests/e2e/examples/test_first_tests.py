@@ -7,13 +7,13 @@ import sys
 
 import pytest
 
-from tests.support.manual import DOCS
+from tests.support.manual import blocks_of
 
 pytestmark = pytest.mark.slow
 
 
 def blocks(page, language):
-    return re.findall(rf"^```{language}\n(.*?)^```$", (DOCS / page).read_text(), re.MULTILINE | re.DOTALL)
+    return [each.text for each in blocks_of(page) if each.language == language]
 
 
 def run_pytest(folder, test):

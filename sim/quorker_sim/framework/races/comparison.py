@@ -17,6 +17,8 @@ from functools import cache
 from itertools import chain
 from typing import Any, Final, NamedTuple, TypeAlias
 
+from quorker_sim.world.phrases import counted
+
 Column: TypeAlias = tuple[str, ...]
 """Holds the name of a column, and then the path within its value."""
 Cell: TypeAlias = tuple[Column, str]
@@ -130,7 +132,7 @@ class _Table:
             yield from self._cell_differences(row, serial)
         if count := got.growth - wanted.growth:
             rows, excess = (extra, "too many") if count > 0 else (missing, "too few")
-            words = f" has {abs(count)} {'rows' if abs(count) > 1 else 'row'} {excess}: {_row_words(rows[0])}"
+            words = f" has {counted(abs(count), 'row')} {excess}: {_row_words(rows[0])}"
             place = f"{self._name}.<{excess}>"  # In `accept`, the table itself would hide its columns too.
             yield place, self._name + (words if rows[0] else f": {abs(count)} {excess}")
 

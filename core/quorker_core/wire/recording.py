@@ -135,6 +135,7 @@ class InputKind(IntEnum):
     SPACE_SNAPSHOTS = 22
     ANNOUNCE_COMMIT = 23
     ALLOW_ROUNDS = 24
+    POSTPONE_MAINTENANCE = 25
 
 
 @dataclass(frozen=True, slots=True)

@@ -61,12 +61,15 @@ class Cluster:
     on_applied: Callable[[int, EntryApplied], None] = lambda node, effect: None
 
     def add(
-        self, node: int, durable: DurableState, config: ReplicaConfig, store: JobStore | None = None
+        self,
+        node: int,
+        durable: DurableState,
+        config: ReplicaConfig,
+        store: JobStore | None = None,
+        start: Callable[..., Replica] = Replica.start,
     ) -> None:
         self.wall_ms[node] = 1_700_000_000_000
-        self.replicas[node] = Replica.start(
-            config, durable, store or JobStore(), self.now_ms, self.wall_ms[node]
-        )
+        self.replicas[node] = start(config, durable, store or JobStore(), self.now_ms, self.wall_ms[node])
         self.members[node] = Member(self.replicas[node])
         self.sessions[node] = ClientSession(SessionConfig(f"n{node}"), nonce=node * 1000 + 7)
 

@@ -15,6 +15,8 @@ import trio
 
 from quorker.cli import main
 from quorker_core.errors import EXIT_CORRUPT, EXIT_OK, EXIT_REFUSED, EXIT_USAGE, ConfigurationError
+from quorker_core.jobs.commands.catalogue import EnqueueJobs, NewJob, Subscribe
+from quorker_core.jobs.levels import NEWEST
 from quorker_core.jobs.records.level import Level
 from quorker_core.member.changes import Action, MemberChange
 from quorker_core.member.log_time import LogClock
@@ -26,10 +28,11 @@ from quorker_sim.recordings.replay import replay
 from quorker_sim.recordings.story import MemberStory, merged, tell
 from quorker_sim.stories.explain import causal_past
 from quorker_sim.stories.story import EventKind, Story
-from quorker_transport.directory.flight_recorder import RecordedReplica, Recorder
+from quorker_transport.directory.flight_recorder import RecordedReplica, Recorder, start_recorded
 from quorker_transport.member import start as node_start
 from quorker_transport.member.config import NodeConfig
 from quorker_transport.member.start import open_node
+from tests.core.member.conftest import ELECTION_MS, Cluster, config_of, start_of
 from tests.support.calls import count_up, enqueue, ignore_cancel, receive
 from tests.support.local_cluster import LocalCluster, local_cluster
 
@@ -331,6 +334,30 @@ def test_every_input_of_a_replica_is_recorded() -> None:
         if isinstance(value, FunctionType | classmethod) and not name.startswith("_")
     }
     assert calls - looks == {name for name in vars(RecordedReplica) if name in calls}
+
+
+def test_recording_of_a_failed_transfer_replays(tmp_path: Path) -> None:
+    """Jobs become due during the transfer, and the leader postpones them to suspend a session."""
+    cluster, recorder = Cluster(), Recorder(tmp_path / "n1.rec", 1 << 20)
+    cluster.add(1, start_of(1, 2, 3), config_of(1), start=partial(start_recorded, recorder))
+    for node in (2, 3):
+        cluster.add(node, start_of(1, 2, 3), config_of(node))
+    leader = cluster.replicas[1]
+    leader.campaign()
+    cluster.settle()
+    cluster.open_sessions()
+    assert leader.raise_level(NEWEST)
+    cluster.submit(3, Subscribe(("default",), 1))
+    cluster.submit(2, EnqueueJobs((NewJob("t", delay_ms=ELECTION_MS * 3 // 4),)))
+    cluster.cut = {3}
+    leader.transfer(3)
+    cluster.advance(ELECTION_MS // 2)
+    cluster.members[1].peer_unreachable(3)
+    cluster.advance(ELECTION_MS)
+    recorder.close()
+    recording = read_recording(recorder.path.read_bytes(), "n1.rec")
+    assert replay(recording) is None
+    assert InputKind.POSTPONE_MAINTENANCE in {each.kind for each in recording.inputs}
 
 
 def test_drivers_do_not_call_raft_directly() -> None:

@@ -538,13 +538,14 @@ def editing(seed: int) -> Case:
 
 
 def contending(seed: int) -> Case:
-    """Return a case in which all clients request the same two locks and are cut off meanwhile."""
+    """Return a case in which all clients request the same two locks and are cut off meanwhile. Some
+    hold a lock, or wait for it, for longer than a session lasts."""
     draw, case = Stream(seed, "contending"), cut_off(seed)
     ops = [
         op_from_number(at_ns, OpKind.LOCK, draw.between(1, 4), draw.below(1 << 10) | 2)
         for at_ns in _times(case, 200, 30)
     ]
-    return replace(case, ops=tuple(ops))
+    return replace(case, ops=tuple(replace(op, hold_ms=draw.log_uniform(10, 4_000)) for op in ops))
 
 
 def lagging(seed: int) -> Case:

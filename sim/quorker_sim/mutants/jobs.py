@@ -180,7 +180,8 @@ STORE: Final = (
         oracles=("not before it is due [T6]",), case=cases.busy_at_level_3),
     bug("timeouts-come-early", "A job times out long before the time that it was given.",
         _leased_as(_time_out_early),
-        oracles=("no overlap [T3]", *MODEL), budget=100, case=cases.busy),
+        oracles=("no overlap [T3]", *MODEL, "within its limit [J21]"),  # The next job of its key starts too early.
+        budget=100, case=cases.busy),
     bug("unique-keys-are-not-looked-up", "A unique key is not looked up: each request makes a new job.",
         instead(enqueue_options, "holder_for", always(None)), oracles=("one job per key",), budget=100, case=cases.busy),
     bug("started-jobs-keep-their-key", "A unique key of waiting jobs is kept while its job runs.",
@@ -416,7 +417,7 @@ SESSIONS: Final = (
         known="Hangfire.Raft: locks without a fence"),
     bug("the-dead-wait-for-locks", "A session that ends leaves its place in the line for a lock.",
         before(JobStore, "on_session_end", lambda tables, session: session.waits.clear()),
-        oracles=("entries make sense", "store invariant"), budget=150, case=cases.contending),
+        oracles=("entries make sense", "store invariant"), budget=40, case=cases.contending),
     bug("locks-outlive-their-session", "A session that ends keeps its locks for ever.",
         before(JobStore, "on_session_end", lambda tables, session: session.locks.clear()),
         oracles=("store invariant", *MODEL), budget=40, case=cases.cut_off),

@@ -32,6 +32,9 @@ from quorker_sim.world.randomness import Stream
 
 # ---------------------------------------------------------------------- runs
 
+# After this outage, the leader raises the format level at about 1,360 ms.
+LAST_IS_DOWN: Final = Fault(850 * MS, FaultKind.CRASH, 400 * MS, node=3)
+
 
 def _upgraded(
     seed: int,
@@ -63,9 +66,8 @@ def taken_back(seed: int) -> Case:
     """Return a case in which the last member is down until its upgrade, and another is downgraded
     while the format level rises."""
     draw = Stream(seed, "taken back")
-    away = Fault(850 * MS, FaultKind.CRASH, 400 * MS, node=3)
     back = Fault(draw.between(1_350, 1_385) * MS, FaultKind.DOWNGRADE, 0, node=draw.between(1, 3), amount=1)
-    return _upgraded(seed, (away, back))
+    return _upgraded(seed, (LAST_IS_DOWN, back))
 
 
 def long_away(seed: int) -> Case:
@@ -76,11 +78,11 @@ def long_away(seed: int) -> Case:
 
 
 def joining_old(seed: int) -> Case:
-    """Return a case in which the spare member becomes a learner and leaves, repeatedly."""
-    every_ms = Stream(seed, "joining old").between(110, 140)
-    kinds = (OpKind.ADD_LEARNER, OpKind.REMOVE)
-    times = range(1_000, 1_800, every_ms)
-    return _upgraded(seed, changes=[Op(at * MS, kinds[turn % 2], 4) for turn, at in enumerate(times)])
+    """Return a case in which the spare member becomes a learner just before the format level would
+    rise. It then leaves and returns, repeatedly."""
+    draw, kinds = Stream(seed, "joining old"), (OpKind.ADD_LEARNER, OpKind.REMOVE)
+    times = range(draw.between(1_300, 1_360), 1_800, draw.between(110, 140))
+    return _upgraded(seed, [LAST_IS_DOWN], [Op(at * MS, kinds[turn % 2], 4) for turn, at in enumerate(times)])
 
 
 def dying_members(seed: int) -> Case:

@@ -185,6 +185,7 @@ class Strike:
         computer.first_members = {int(name[1:]): address_of(int(name[1:])) for name in self._members}
         computer.rejoins_if_empty = self._fault.amount != UNNOTICED
         computer.harm = Harm(is_replaced=True, must_rejoin=self._known_start() > 0)
+        computer.harm.is_unnoticed = not computer.rejoins_if_empty
         self._undo.callback(deployment.start, computer.name)
 
     def _known_start(self) -> int:
@@ -203,6 +204,7 @@ class Strike:
             deployment.kill(computer.name)
             copy.put_on(self._site, computer)
             computer.rejoins = self._fault.amount != UNNOTICED
+            computer.harm.is_unnoticed = not computer.rejoins
             computer.harm.must_rejoin = computer.rejoins or self._known_start() > starts
 
         self._undo.callback(put_back)

@@ -83,7 +83,7 @@ def restart_refused(process: Process, error: QuorkerError) -> None:
     suffered does not explain the error."""
     computer, harm = process.computer, process.computer.harm
     is_corrupt, is_refused = isinstance(error, CorruptionError), isinstance(error, IdentityMismatch)
-    if not ((is_corrupt and harm.damage) or (is_refused and harm.is_replaced)):
+    if not ((is_corrupt and harm.damage) or (is_refused and harm.is_unnoticed)):
         raise error
     harm.stops += 1
     if harm.stops > PLAIN_RESTARTS:

@@ -1,11 +1,13 @@
 """Real members meet trouble with their disks, and the oracles notice if they mishandle it."""
 
 import warnings
+from itertools import count
 
 import pytest
 from hypothesis import given
 
 from quorker import App
+from quorker_core.errors import IdentityMismatch
 from quorker_core.jobs import maintenance
 from quorker_sim import Simulation, Workload, run
 from quorker_sim.cases.case import FaultKind, Target
@@ -18,6 +20,7 @@ from quorker_sim.guarantees.schedule import Schedule
 from quorker_sim.guarantees.table import GUARANTEES, selected
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.hunt import hunt
+from quorker_sim.real import deployment
 from quorker_sim.runs.cluster import run_case
 from quorker_transport.directory.disk_thread import DiskThread
 from quorker_transport.member.driver import Driver
@@ -66,6 +69,19 @@ def test_leader_that_fires_schedules_on_a_full_disk_is_rejected(monkeypatch):
 )
 def test_member_that_neglects_a_duty_is_rejected(bug, oracle):
     assert hunt(MUTANTS[bug]).violation.oracle == oracle
+
+
+@pytest.mark.parametrize("trouble", [Trial.empty_directory, Trial.older_directory])
+def test_no_operator_helps_a_member_that_is_refused_despite_its_option_to_rejoin(trouble, monkeypatch):
+    open_node, starts = deployment.open_node, count(1)
+
+    def refuse_once(config):
+        if next(starts) == 4:  # the first restart
+            raise IdentityMismatch("its peers refuse it")
+        return open_node(config)
+
+    monkeypatch.setattr(deployment, "open_node", refuse_once)
+    assert "its peers refuse it" in run_case(trial(0, trouble)).violation.detail
 
 
 def test_write_on_the_loop_beside_the_disk_thread_is_rejected(monkeypatch):

@@ -77,7 +77,7 @@ def check(cases: Mapping[str, Case], places: Sequence[Interpreter]) -> list[Dive
     runs = ask(wanted, {"cases": tokens}, CHILD)
     differences: list[Divergence] = []
     for interpreter in places[1:]:
-        has_app = interpreter.python == sys.executable or _can_run(interpreter.python, APP_PROBE)
+        has_app = can_run_app(interpreter)
         able = [
             (name, token, run)
             for (name, case), token, run in zip(cases.items(), tokens, runs, strict=True)
@@ -116,6 +116,11 @@ def everywhere() -> list[Interpreter]:
         *(Interpreter(mine, seed) for seed in HASH_SEEDS),
         *(Interpreter(other, HASH_SEEDS[-1]) for other in others),
     ]
+
+
+def can_run_app(interpreter: Interpreter) -> bool:
+    """Return whether the interpreter can import the dependencies of an App."""
+    return interpreter.python == sys.executable or _can_run(interpreter.python, APP_PROBE)
 
 
 def _can_run(python: str, code: str = PROBE) -> bool:

@@ -7,10 +7,10 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from statistics import median
 from typing import Final
 
+from quorker_sim.campaign.determinism import can_run_app
 from quorker_sim.campaign.interpreter import Interpreter
 from quorker_sim.campaign.processes import map_names
 from quorker_sim.campaign.shrink import shrink
@@ -78,16 +78,19 @@ def matrix(names: Iterable[str], jobs: int, measure_one: Callable[[str], Row] = 
 
 def replayed(rows: Sequence[Row], places: Sequence[Interpreter], jobs: int) -> list[str]:
     """Repeat the run of each planted bug in every environment, and return a line for each
-    difference."""
+    difference. An interpreter that lacks the dependencies of an App skips the runs that use one."""
     shown = [row for row in rows if row.seed is not None]
     seeds = {row.name: row.seed or 0 for row in shown}
+    without_app = {name: seed for name, seed in seeds.items() if not MUTANTS[name].case(seed).application}
     with ThreadPoolExecutor(jobs) as pool:  # each environment is a process of its own
-        answers = pool.map(partial(digests_in, seeds=seeds), places)
+        answers = pool.map(
+            digests_in, places, [seeds if can_run_app(each) else without_app for each in places]
+        )
         return [
             f"{row.name}, seed {row.seed}: {interpreter.name} leaves {found[row.name]}, not {row.digest}"
             for interpreter, found in zip(places, answers, strict=True)
             for row in shown
-            if found[row.name] != row.digest
+            if row.name in found and found[row.name] != row.digest
         ]
 
 

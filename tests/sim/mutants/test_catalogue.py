@@ -16,7 +16,7 @@ import pytest
 
 from quorker_core.raft.messages import RequestVote
 from quorker_core.raft.state import RaftState
-from quorker_sim.campaign.determinism import interpreters
+from quorker_sim.campaign.determinism import can_run_app, interpreters
 from quorker_sim.campaign.interpreter import Interpreter
 from quorker_sim.cases.expansion import JOBS, SHORT, expand
 from quorker_sim.mutants import catalogue
@@ -225,6 +225,14 @@ def test_failing_seed_replays_on_other_interpreters():
         pytest.skip("no other interpreter from 3.11 on is installed")
     for python in others:
         assert digests_in(Interpreter(python), seeds()) == wanted(), python
+
+
+def test_interpreter_without_compiled_packages_skips_only_the_runs_with_an_app():
+    if not (others := [each for each in map(Interpreter, interpreters()) if not can_run_app(each)]):
+        pytest.skip("no other interpreter from 3.11 on is installed")
+    rows = [replace(ROW, name=name, seed=0) for name in ("app-ignores-expected-states", FAST[0])]
+    (told,) = replayed(rows, others[:1], 1)
+    assert told.startswith(FAST[0])
 
 
 @pytest.mark.sim_self_test

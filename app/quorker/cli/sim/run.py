@@ -38,7 +38,7 @@ from quorker.cli.sim.runs import (
 )
 from quorker.cli.values import check_range, option
 from quorker_core.errors import EXIT_OK, EXIT_REFUSED, InvalidInput
-from quorker_sim.campaign.determinism import check, everywhere
+from quorker_sim.campaign.determinism import can_run_app, check, everywhere
 from quorker_sim.cases.arguments import ArgumentKind, require_kind
 from quorker_sim.cases.blame import breach_words
 from quorker_sim.cases.case import Case, FaultKind, OpKind, Point
@@ -345,6 +345,11 @@ def _replayed(rows: list[Row], jobs: int) -> list[str]:
     shown = sum(row.seed is not None for row in rows)
     for line in (
         *differences,
+        *(
+            f"{each.python} skips runs with an App, since it lacks compiled packages"
+            for each in environments
+            if not can_run_app(each)
+        ),
         f"{shown} runs in each of {len(environments)} places, {len(differences)} differences",
     ):
         print(line, file=sys.stderr)

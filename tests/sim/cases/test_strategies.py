@@ -5,11 +5,13 @@ Hypothesis profiles set the number of examples: `make hypothesis` runs thousands
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import fields
 from typing import Any, Final, TypeVar
 
 import pytest
 from hypothesis import HealthCheck, Phase, find, given, settings
+from hypothesis.errors import NoSuchExample
 from hypothesis.strategies import SearchStrategy, integers
 
 from quorker_sim import run
@@ -158,12 +160,24 @@ def test_every_field_of_a_case_is_either_generated_or_listed_as_fixed() -> None:
     assert {each.name for each in fields(Case)} == GROUPS | FLAGS | OTHERS
 
 
+def is_generated(cls: type[Any], name: str, value: object) -> bool:
+    """Search for the value. A fixed sample may lack it by chance."""
+    with suppress(NoSuchExample):
+        find(
+            raft_cases(ops_max=2) | jobs_cases(ops_max=2),
+            lambda case: any(getattr(knobs, name) == value for knobs in knobs_of(case, cls)),
+            settings=settings(max_examples=2_000, database=None, derandomize=True, phases=(Phase.generate,)),
+        )
+        return True
+    return False
+
+
 @pytest.mark.sim_self_test
 def test_hypothesis_generates_every_listed_value_of_each_setting(examples: list[Case]) -> None:
     for cls, table in CHOICES.items():
         for name, choices in table.items():
-            seen = {getattr(knobs, name) for case in examples for knobs in knobs_of(case, cls)}
-            assert {*choices} <= seen, f"{cls.__name__}.{name}: of {choices} only {seen}"
+            for value in {*choices}:
+                assert is_generated(cls, name, value), f"{cls.__name__}.{name} is never {value}"
     for name in FLAGS:
         assert len({str(getattr(case, name)) for case in examples}) > 1, name
 
@@ -214,6 +228,8 @@ def test_hypothesis_generates_every_option_of_an_operation(kind: OpKind) -> None
 @pytest.mark.sim_self_test
 def test_fault_amounts_from_seeds_are_within_the_bounds_of_the_strategy(expanded: list[Case]) -> None:
     for case in expanded:
+        if case.disk_trial:  # These full-stack runs plan their own amounts, and no strategy draws them.
+            continue
         for fault in case.plan:
             low, high = bounds_of(fault.kind)
             assert low <= fault.amount <= high, f"{fault.kind} of amount {fault.amount}"

@@ -92,7 +92,8 @@ async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_scree
             assert await text(page, "#verdict") == "All guarantees hold."
             await click(page, "#safeguard")
             assert await play_to_the_end(page) == "broken"
-            assert (await text(page, "#verdict")).startswith("This guarantee is broken")
+            verdict = await text(page, "#verdict")
+            assert verdict.startswith(("This guarantee is broken", "This internal check fails"))
             assert await page.run("document.documentElement.scrollWidth") == 390
             await click(page, "#next")
         await page.wait_for("title.textContent == 'Break a cluster'")

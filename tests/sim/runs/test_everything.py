@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from itertools import islice
 from typing import Final
 
 import pytest
@@ -14,6 +15,7 @@ from quorker_sim.cases.limits import OF_BARE_MEMBERS
 from quorker_sim.cases.real_stack import OF_MEMBERSHIP
 from quorker_sim.mutants.catalogue import MUTANTS
 from quorker_sim.mutants.mutant import planted
+from quorker_sim.oracles.general.steps import WOKEN
 from quorker_sim.runs.cluster import run_case
 
 pytestmark = pytest.mark.slow
@@ -25,7 +27,7 @@ RULES: Final = {
     "limits-are-off-by-one": "within its limit [J21]",
     "unique-keys-are-not-looked-up": "one job per key",
     "tokens-are-used-again": "tokens grow [C6]",
-    "scheduled-jobs-start-early": "no wake-up is lost [W3]",  # It also ends the sleeps of durable jobs early.
+    "waits-end-when-examined": WOKEN,
 }
 """Planted bugs, each with the oracle that reports it within a few runs."""
 RUNS: Final = 5
@@ -50,6 +52,9 @@ def test_every_run_has_crashes_partitions_and_clock_jumps() -> None:
 @pytest.mark.sim_self_test
 @pytest.mark.parametrize(("bug", "oracle"), RULES.items())
 def test_planted_bug_is_found_while_all_features_are_in_use(bug: str, oracle: str) -> None:
+    cases = (expand(seed, EVERYTHING) for seed in range(100))
+    if oracle == WOKEN:  # Only some runs have durable jobs.
+        cases = (case for case in cases if case.jobs.durable_jobs)
     with planted(MUTANTS[bug]):
-        violations = (run_case(expand(seed, EVERYTHING)).violation for seed in range(RUNS))
+        violations = (run_case(case).violation for case in islice(cases, RUNS))
         assert any(violation is not None and violation.oracle == oracle for violation in violations)

@@ -37,8 +37,8 @@ class SideWork:
 
     def __init__(self, what: str, logger: logging.Logger = log, *, expected: bool = False) -> None:
         self._what = what
-        self._logger = logger
-        self._expected = expected
+        self.logger = logger
+        self.expected = expected
         self._counts: Counter[object] = Counter()
         self._due_ms: dict[object, int] = {}
 
@@ -56,10 +56,10 @@ class SideWork:
         if not isinstance(error, Exception):
             return False
         for each in _leaves(error):
-            self._log(each)
+            self.log_error(each)
         return True
 
-    def _log(self, error: BaseException) -> None:
+    def log_error(self, error: BaseException) -> None:
         # The message is no part of the key, because a caller can vary it without end.
         places = [(frame.f_code.co_filename, line) for frame, line in walk_tb(error.__traceback__)]
         key, now_ms = (type(error), *places[-1:]), monotonic_ms()
@@ -67,11 +67,11 @@ class SideWork:
         if now_ms < self._due_ms.get(key, now_ms):
             return
         self._due_ms[key], count = now_ms + REPEAT_MS, self._counts[key]
-        self._logger.log(
-            logging.WARNING if self._expected else logging.ERROR,
+        self.logger.log(
+            logging.WARNING if self.expected else logging.ERROR,
             "%s failed%s, and the process goes on: %.300r",
             *(self._what, f" {count} times" if count > 1 else "", error),
-            exc_info=None if self._expected or count > 1 else error,
+            exc_info=None if self.expected or count > 1 else error,
         )
 
 

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import ExitStack
 from random import Random
-from typing import cast
+from typing import Final
 from unittest.mock import patch
 
 import trio
@@ -20,7 +20,10 @@ from quorker_sim.stories.story import EventKind
 from quorker_sim.world.violation import violation_of
 from quorker_transport import side_work
 from quorker_transport.machine import this_machine
+from quorker_transport.side_work import SideWork
 from quorker_transport.task_order import tasks_ordered_by
+
+_LOG_ERROR: Final = SideWork.log_error
 
 
 class JumpingClock(trio.abc.Clock):
@@ -89,15 +92,19 @@ class _StoryHandler(logging.Handler):
         process = this_machine().devices
         if isinstance(process, Process) and not process.is_dead:
             process.site.tell(process.name, EventKind.NOTE, f"logs: {record.getMessage()}")
-            if record.exc_info and _is_of_side_work(record, process.site):
-                error = cast("Exception", record.exc_info[1])  # The process survived, but has a bug.
-                process.site.fail(violation_of(error).about(who=process.name))
 
 
-def _is_of_side_work(record: logging.LogRecord, site: Site) -> bool:
-    """Connections have loggers of their own. In a user's simulation, their errors do not count,
-    because the user's code may have raised them."""
-    return record.name == side_work.log.name if site.case.simulation else record.module == "side_work"
+def _log_and_fail(work: SideWork, error: Exception) -> None:
+    """Fail the run for an error that a process survives. A log handler would miss the error if the
+    user has disabled logging."""
+    _LOG_ERROR(work, error)
+    process = this_machine().devices
+    if work.expected or not isinstance(process, Process) or process.is_dead:
+        return
+    # Connections have loggers of their own. In a user's simulation, their errors do not count,
+    # because the user's code may have raised them.
+    if work.logger is side_work.log or not process.site.case.simulation:
+        process.site.fail(violation_of(error).about(who=process.name))
 
 
 def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
@@ -111,6 +118,7 @@ def run_loop(site: Site, main: Callable[[], Awaitable[None]]) -> None:
     with (
         tasks_ordered_by(Scheduler(site, detector)),
         patch.multiple(logger, handlers=[_StoryHandler()], propagate=False),
+        patch.object(SideWork, "log_error", _log_and_fail),
         ExitStack() as undo,
     ):
         undo.callback(logger.setLevel, logger.level)

@@ -78,7 +78,10 @@ def test_task_that_never_ends_is_a_violation_and_does_not_affect_later_runs(monk
     assert run_case(CASE) == clean
 
 
-def test_error_of_side_work_is_a_violation_although_the_process_goes_on(monkeypatch):
+@pytest.mark.parametrize("is_silenced", [False, True])
+def test_error_of_side_work_is_a_violation_although_the_process_goes_on(monkeypatch, is_silenced):
+    monkeypatch.setattr("quorker_transport.side_work.log.disabled", is_silenced)  # as `dictConfig` does
+
     async def report():
         with SideWork("a report"):
             raise KeyError("a bug in the report")

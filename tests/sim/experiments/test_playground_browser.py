@@ -12,8 +12,10 @@ from urllib.parse import unquote
 import pytest
 
 from quorker_sim import run
+from quorker_sim.cases.blame import guarantee_of
 from quorker_sim.cases.scenario import parse
 from quorker_sim.experiments.playground.lessons import LESSONS
+from quorker_sim.mutants.catalogue import MUTANTS
 
 DOCS = Path(__file__).parents[3] / "docs"
 BUILDER = runpy.run_path(str(DOCS / "make_playground.py"))
@@ -92,8 +94,9 @@ async def test_each_lesson_plays_with_and_without_its_safeguard_on_a_phone_scree
             assert await text(page, "#verdict") == "All guarantees hold."
             await click(page, "#safeguard")
             assert await play_to_the_end(page) == "broken"
-            verdict = await text(page, "#verdict")
-            assert verdict.startswith(("This guarantee is broken", "This internal check fails"))
+            is_internal = not any(map(guarantee_of, MUTANTS[lesson.mutant].oracles))
+            verdict = "This internal check fails" if is_internal else "This guarantee is broken"
+            assert (await text(page, "#verdict")).startswith(verdict)
             assert await page.run("document.documentElement.scrollWidth") == 390
             await click(page, "#next")
         await page.wait_for("title.textContent == 'Break a cluster'")

@@ -27,6 +27,7 @@ RULES: Final = {
     "limits-are-off-by-one": "within its limit [J21]",
     "unique-keys-are-not-looked-up": "one job per key",
     "tokens-are-used-again": "tokens grow [C6]",
+    "scheduled-jobs-start-early": "not before it is due [T6]",
     "waits-end-when-examined": WOKEN,
 }
 """Planted bugs, each with the oracle that reports it within a few runs."""

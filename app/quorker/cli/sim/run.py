@@ -342,17 +342,14 @@ def _replay(names: list[str], seed: int, output: Format) -> int:
 def _replayed(rows: list[Row], jobs: int) -> list[str]:
     environments = everywhere()
     differences = matrix.replayed(rows, environments, jobs)
-    shown = sum(row.seed is not None for row in rows)
-    for line in (
-        *differences,
-        *(
-            f"{each.python} skips runs with an App, since it lacks compiled packages"
-            for each in environments
-            if not can_run_app(each)
-        ),
-        f"{shown} runs in each of {len(environments)} places, {len(differences)} differences",
-    ):
-        print(line, file=sys.stderr)
+    shown = [MUTANTS[row.name].case(row.seed) for row in rows if row.seed is not None]
+    counts = f"{len(shown)} runs in each of {len(environments)} places, {len(differences)} differences"
+    with_app = sum(case.application for case in shown)
+    if with_app and (unable := [each.python for each in environments if not can_run_app(each)]):
+        counts += (
+            f"; the {with_app} with an App did not run on {', '.join(unable)}, for lack of compiled packages"
+        )
+    print(*differences, counts, sep="\n", file=sys.stderr)
     return differences
 
 

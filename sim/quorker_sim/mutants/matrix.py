@@ -50,17 +50,18 @@ def measure(name: str, runs_max: int = 0, shrinks: bool = False) -> Row:
     finding = hunt(mutant, runs_max or (QUIET_RUNS if mutant.equivalent else 0))
     spent = time.process_time() - begun
     violation, report = finding.violation, finding.report
+    seed = finding.runs - 1  # The case that this seed selects may have another seed of its own.
     return Row(
         name=mutant.name,
         area=mutant.area,
         expected=mutant.oracles,
         verdict=finding.verdict,
         found_by=violation.oracle if violation else "",
-        seed=report.case.seed if report else None,
+        seed=seed if report else None,
         case=mutant.case.__name__,
         runs=finding.runs,
         cpu_s=round(spent, 2),
-        faults=_shrunk_faults(mutant, report.case.seed) if report and shrinks else None,
+        faults=_shrunk_faults(mutant, seed) if report and shrinks else None,
         detail=violation.detail[:200] if violation else mutant.equivalent,
         digest=run_fingerprint(report) if report else "",
     )

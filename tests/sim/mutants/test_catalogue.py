@@ -227,6 +227,12 @@ def test_failing_seed_replays_on_other_interpreters():
         assert digests_in(Interpreter(python), seeds()) == wanted(), python
 
 
+def test_printed_seed_replays_a_bug_whose_cases_are_selected_from_a_profile():
+    row = measure("real-fetch-outlives-its-limit")
+    assert MUTANTS[row.name].case(row.seed).seed != row.seed
+    assert digests({row.name: row.seed}) == {row.name: row.digest}
+
+
 def test_interpreter_without_compiled_packages_skips_only_the_runs_with_an_app():
     if not (others := [each for each in map(Interpreter, interpreters()) if not can_run_app(each)]):
         pytest.skip("no other interpreter from 3.11 on is installed")

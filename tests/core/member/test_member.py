@@ -304,15 +304,56 @@ def test_dead_member_gets_no_new_job_after_a_transfer_has_failed(workers: Any) -
     assert set(takers(workers, 2, 10)) == {1, 2}
 
 
-def test_dead_member_gets_no_job_that_became_due_during_a_failed_transfer(workers: Any) -> None:
-    workers.submit(2, EnqueueJobs((NewJob("t", delay_ms=ELECTION_MS * 3 // 4),) * 10))
-    workers.cut, store = {3}, workers.replicas[1].store
+def delay_ten_jobs(cluster):
+    cluster.submit(2, EnqueueJobs((NewJob("t", delay_ms=ELECTION_MS * 3 // 4),) * 10))
+
+
+def leases_of_all_and_of_member_3(cluster):
+    store = cluster.replicas[1].store
+    return len(store.leases), len(store.sessions[cluster.sessions[3].session_id].leases)
+
+
+def tick_without_drain(cluster, ms):
+    cluster.now_ms += ms
+    for node, replica in cluster.replicas.items():
+        cluster.wall_ms[node] += ms
+        replica.tick(cluster.now_ms, cluster.wall_ms[node])
+
+
+def test_dead_member_gets_no_job_that_is_due_when_the_leader_notices_its_death(workers):
+    delay_ten_jobs(workers)
+    workers.cut = {3}
+    tick_without_drain(workers, ELECTION_MS * 4 // 5)
+    workers.members[1].peer_unreachable(3)
+    workers.settle()
+    assert leases_of_all_and_of_member_3(workers) == (13, 1)
+
+
+@pytest.mark.parametrize("has_client_left", [False, True])
+def test_dead_member_gets_no_job_that_became_due_during_a_failed_transfer(workers, has_client_left):
+    delay_ten_jobs(workers)
+    workers.cut = {3}
     workers.replicas[1].transfer(3)
     workers.advance(ELECTION_MS // 2)
     workers.members[1].peer_unreachable(3)
-    for _ in range(ELECTION_MS // 10):
-        workers.advance(10)
-    assert (len(store.leases), len(store.sessions[workers.sessions[3].session_id].leases)) == (13, 1)
+    workers.advance(ELECTION_MS // 2 - 10)
+    tick_without_drain(workers, 10)
+    assert not workers.replicas[1].raft.acting_as.transfer_to
+    if has_client_left:
+        workers.members[1].detach(0)
+    workers.advance(50)
+    assert leases_of_all_and_of_member_3(workers) == (13, 1)
+
+
+def test_due_jobs_start_between_two_failed_transfers(workers):
+    delay_ten_jobs(workers)
+    workers.cut = {3}
+    workers.replicas[1].transfer(3)
+    workers.members[1].peer_unreachable(3)
+    workers.advance(ELECTION_MS)
+    workers.replicas[1].transfer(3)
+    workers.advance(50)
+    assert leases_of_all_and_of_member_3(workers) == (13, 1)
 
 
 def test_client_whose_connection_ended_gets_no_new_job_until_it_returns(workers: Any) -> None:

@@ -53,11 +53,12 @@ def _usage() -> tuple[float, int]:
 @contextmanager
 def fatal_timer(cpu_s: float) -> Generator[Callable[[float], object]]:
     """Print the stacks and end the process after this CPU time. Yield a function that sets the time
-    anew."""
+    anew. A crash in C code also prints the stacks."""
     if not (OWN_PROCESS.is_set() and is_signal_free("SIGVTALRM")):
         yield lambda _: None
         return
     set_timer = partial(signal.setitimer, signal.ITIMER_VIRTUAL)
+    faulthandler.enable(file=2)
     faulthandler.register(signal.SIGVTALRM, file=2, chain=True)
     try:
         set_timer(cpu_s)

@@ -38,7 +38,7 @@ from quorker_sim.oracles.general.copies import outcome_difference
 from quorker_sim.oracles.lease_times import NOT_APPLIED, UPKEEP, AbsentSessions, LateEnds, LeaseGaps, Pace
 from quorker_sim.oracles.owed_jobs import OwedJobs
 from quorker_sim.oracles.schedules import Punctual, ScheduleChecks
-from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_invariants
+from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_applied, require_invariants
 from quorker_sim.selftest.model.reference_model import ReferenceModel
 from quorker_sim.selftest.model.state import BATCH, CLOCK_ERROR_MS, LOST_MAX, ModelJob
 from quorker_sim.stories.story import LOG
@@ -237,13 +237,7 @@ class JobOracles:
     # ------------------------------------------------------------------ the log, once
 
     def _judge(self, entry: Entry, outcome: ApplyResult) -> None:
-        if outcome.faults:
-            raise Violation(
-                "entries make sense",
-                f"the store cannot apply entry {entry.index}: {record_words(outcome.faults)}",
-                blames=LOG,
-                entry=entry.index,
-            )
+        require_applied(entry.index, outcome)
         self._pass_raises(entry.index)
         batch = decode_entry(batch_in(entry))
         self._judge_time(entry, batch.lt, batch.wt)

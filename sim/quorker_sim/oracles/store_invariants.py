@@ -12,6 +12,7 @@ from dataclasses import fields, is_dataclass
 from functools import cache, lru_cache
 from typing import Any, Final
 
+from quorker_core.jobs.commands.outcome import ApplyResult
 from quorker_core.jobs.kernel.queue_table import PriorityLevel
 from quorker_core.jobs.listings import Listings
 from quorker_core.jobs.locks.table import LockState
@@ -26,6 +27,7 @@ from quorker_core.jobs.tables import Tables
 from quorker_core.jobs.tenants.counts import Tenant, TenantCounts
 from quorker_core.jobs.tenants.limiters import FairQueue, Limiter, Limiters, LimitQueue
 from quorker_core.jobs.tenants.turns import TurnLane, Turns
+from quorker_sim.stories.story import LOG
 from quorker_sim.stories.words import record_words
 from quorker_sim.world.violation import Violation, error_words
 
@@ -90,6 +92,14 @@ def check_store(store: JobStore, restored: JobStore | None = None) -> None:
         *_limits(store),
     ]
     assert not problems, "; ".join(problems[:10])
+
+
+def require_applied(index: int, outcome: ApplyResult) -> None:
+    """Raise a `Violation` for the first fault that the store has met in an entry."""
+    if outcome.faults:
+        fault = outcome.faults[0].removeprefix(f"bug in entry {index}: ")
+        problem = f"the store cannot apply entry {index}: {fault}"
+        raise Violation("entries make sense", problem, blames=LOG, entry=index)
 
 
 def require_invariants(name: str, store: JobStore, restored: JobStore | None = None) -> None:

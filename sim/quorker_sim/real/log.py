@@ -13,11 +13,11 @@ from quorker_core.raft.core import Raft
 from quorker_core.raft.messages import ConfState, Entry
 from quorker_sim.oracles.checks import FIRST, Violation
 from quorker_sim.oracles.general.checks import GeneralChecks
-from quorker_sim.oracles.store_invariants import require_invariants
+from quorker_sim.oracles.store_invariants import require_applied, require_invariants
 from quorker_sim.real.devices import Site
 from quorker_sim.stories.facts import IN_SNAPSHOT
-from quorker_sim.stories.story import LOG, EventKind
-from quorker_sim.stories.words import conf_words, entry_words, record_words
+from quorker_sim.stories.story import EventKind
+from quorker_sim.stories.words import conf_words, entry_words
 
 RELOAD_EVERY: Final = 64  # the average number of log entries between two checks of a snapshot
 OnEntry: TypeAlias = Callable[[int, Entry, ApplyResult | None], None]
@@ -129,9 +129,7 @@ class CommittedLog:
             self.general.raise_level(entry.index, level, founding_in(entry))
         elif batch := batch_in(entry):
             outcome = self.general.apply(entry.index, batch)
-            if outcome.faults:
-                problem = f"the store cannot apply entry {entry.index}: {record_words(outcome.faults)}"
-                raise Violation("entries make sense", problem, blames=LOG, entry=entry.index)
+            require_applied(entry.index, outcome)
         if outcome is not None:
             self._chains.setdefault(entry.index, self.store.chain)
         self._on_entry(node, entry, outcome)

@@ -7,12 +7,16 @@ from functools import cache
 
 import pytest
 
+from quorker_core.disk import storage_open
+from quorker_core.jobs.commands.catalogue import ReleaseLock
 from quorker_core.jobs.commands.outcome import done
 from quorker_core.jobs.locks import handlers as locks
 from quorker_core.raft.core import Raft
 from quorker_sim import run
 from quorker_sim.cases.blame import breach_label
 from quorker_sim.cases.case import Case, JobsKnobs
+from quorker_sim.cases.disk_trials import Trial, trial
+from quorker_sim.clients.client import SimClient
 from quorker_sim.experiments.narration.breach import LINES_MAX
 from quorker_sim.experiments.narration.sentences import in_full_names
 from quorker_sim.experiments.narration.summary import failure_lines, narrated
@@ -210,6 +214,34 @@ def test_exception_is_about_the_member_that_raises_it(monkeypatch, is_real):
 def test_story_invents_no_worker_for_a_lock_without_a_holder(monkeypatch):
     monkeypatch.setattr(locks, "_hold", lambda *_: 1 / 0)
     assert "An unknown client gets the lock" in story_of_two_lockers()
+
+
+def test_story_says_once_where_the_store_has_raised(monkeypatch):
+    def hold_wrongly(*_):
+        raise AssertionError
+
+    monkeypatch.setattr(locks, "_hold", hold_wrongly)
+    ending = r"cannot apply entry \d+: AcquireLock: AssertionError in test_story_says_\w+\.   <- [\w ]+$"
+    assert re.search(ending, story_of_two_lockers())
+
+
+def test_story_names_the_sender_of_a_release_and_not_the_holder(monkeypatch):
+    submit, clients = SimClient.submit, {}
+
+    def release_through_worker_2(client, command, *more):
+        clients[client.id] = client
+        submit(clients[2] if isinstance(command, ReleaseLock) else client, command, *more)
+
+    monkeypatch.setattr(SimClient, "submit", release_through_worker_2)
+    assert re.search(r"(?s)Worker 1 gets the lock.*Worker 2 releases the lock", story_of_two_lockers())
+
+
+@pytest.mark.slow
+def test_story_tells_the_loss_of_a_disk_long_after_that_fault_has_ended(monkeypatch):
+    monkeypatch.setattr(storage_open, "_open_replaced", lambda *_: [])
+    story = Story()
+    report, narration = narrated(trial(0, Trial.unexpected_empty_directory), story)
+    assert "gets an empty disk" in "\n".join(failure_lines(story, report, narration))
 
 
 def test_story_names_the_command_that_takes_a_lease_away(monkeypatch):

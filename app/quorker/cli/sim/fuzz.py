@@ -20,6 +20,7 @@ from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, Invalid
 from quorker_sim.campaign.failures import shrink_and_save
 from quorker_sim.campaign.shrink import RUNS_MAX, describe
 from quorker_sim.cases.blame import breach_label
+from quorker_sim.cases.case import Case
 from quorker_sim.cases.coverage import never_seen
 from quorker_sim.cases.expansion import PROFILES
 from quorker_sim.cases.lease_situations import OF_LEASES
@@ -50,6 +51,7 @@ SEEDS: Final = 1000  # Each profile runs this many seeds unless --seeds or --tim
 LINE_EVERY_S: Final = 10.0
 REDRAW_EVERY_S: Final = 0.2
 SHRINK_SECONDS: Final = 30
+FAULTS_LISTED: Final = 3
 ShrinkTime: TypeAlias = Annotated[
     DurationOption, option(f"Stop shrinking after this time. Default: {SHRINK_SECONDS}s.")
 ]
@@ -250,9 +252,16 @@ def shrink_and_tell(
         case = found.report.case
         replay = file_line(file, failure.mutant) if is_saved else replay_line(case, failure.mutant)
         if output == "table":
-            size = [] if case == failure.case else [f"Shrunk to {describe(case)}."]
+            size = [] if case == failure.case else [f"Shrunk to {_size_of(case)}."]
             print_failure(retold(found.report), where, *size, f"Replay it: {replay}", raised=failure.raised)
     return {"file": str(file) if is_saved else "", "replay": replay} if failure.has_ended else None
+
+
+def _size_of(case: Case) -> str:
+    faults = len(case.plan) + len(case.traps)
+    if faults <= FAULTS_LISTED:
+        return describe(case)
+    return f"{counted(faults, 'fault')} and {counted(len(case.ops), 'operation')}"
 
 
 def _print_further_failures(failures: Sequence[FailedSeed]) -> None:

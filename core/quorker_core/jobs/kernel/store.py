@@ -155,9 +155,8 @@ class KernelStore(Kernel):
         """
         if isinstance(error, MemoryError | RecursionError):
             raise error
-        self.outcome.faults.append(
-            f"bug in entry {self.applied_index}: {what}: {type(error).__name__}: {error}"[:500]
-        )
+        words = f"{what}: {type(error).__name__} in {_function_that_raised(error)}: {error}"
+        self.outcome.faults.append(f"bug in entry {self.applied_index}: {words}"[:500].removesuffix(": "))
 
     def link(self, data: bytes) -> bytes:
         """Return the running digest after this entry: a hash of the previous digest, the entry's
@@ -209,3 +208,10 @@ def _forget_replies(session: Session, acked_below: int) -> None:
 def awaits_reply(session: Session, seq: int) -> bool:
     """Return whether a command has no reply yet, and its client may still be waiting for one."""
     return seq not in session.replies and 0 <= seq - session.acked_below < WINDOW
+
+
+def _function_that_raised(error: Exception) -> str:
+    name, step = "", error.__traceback__
+    while step is not None:
+        name, step = step.tb_frame.f_code.co_qualname, step.tb_next
+    return name.partition(".<locals>")[0]  # Comprehensions have frames only before Python 3.12.

@@ -12,6 +12,7 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from quorker_sim.cases.expansion_faults import DAMAGE_OF_FILES, DAMAGE_OF_LOGS
 from quorker_sim.experiments.narration.process_steps import step_of, steps_of_clients
 from quorker_sim.experiments.narration.renaming import in_story_names
 from quorker_sim.experiments.narration.sentences import Sentence
@@ -54,6 +55,7 @@ class Breach:
             (own[:2], 2),  # the promise
             (own, 6),  # the steps before the breach
             ([each for each in own if each.text.startswith(f"{blamed} ")], 2),
+            ([each for each in faults if _is_damage(self._story[each.event])], 2),
             (self._faults({blamed}, since_ns), 2),
             (faults, 2),
             (related, 4),
@@ -128,7 +130,8 @@ class Breach:
 
         def touches(event: StoryEvent) -> bool:
             lanes = lanes_named(f"{event.lane} {event.text}")
-            is_over = event.at_ns + int(str(event.details.get("for_ns", 0))) < since_ns
+            ends_ns = event.at_ns + int(str(event.details.get("for_ns", 0)))
+            is_over = ends_ns < since_ns and not _is_damage(event)
             return not is_over and not (lanes and since_ns and cast.isdisjoint(lanes))
 
         return _without_repeats(
@@ -183,6 +186,11 @@ def _only(subjects: Iterable[Subject], *kinds: str) -> set[Subject]:
 def _is_of_program(event: StoryEvent, since_ns: int) -> bool:
     is_logged = event.text.startswith("logs:") and event.at_ns > since_ns
     return is_logged or (event.kind is K.OPERATION and "is asked to" not in event.text)
+
+
+def _is_damage(event: StoryEvent) -> bool:
+    """Return whether a fault has destroyed data, which outlasts the fault."""
+    return event.details.get("fault") in (*DAMAGE_OF_FILES, *DAMAGE_OF_LOGS)
 
 
 def _is_news(event: StoryEvent) -> bool:

@@ -18,14 +18,13 @@ from quorker_core.raft.messages import LEVEL, NORMAL, Entry
 from quorker_sim.cases.case import DRAW_MAX, Case
 from quorker_sim.cases.sizes import resized
 from quorker_sim.oracles.bookkeeping import check_deadline, check_size
-from quorker_sim.oracles.checks import Violation
 from quorker_sim.oracles.expiry import check_nothing_is_overdue, expire_all
 from quorker_sim.oracles.general.changes import WatchedStore
 from quorker_sim.oracles.general.checks import GeneralChecks
 from quorker_sim.oracles.general.copies import copy_miscounts
 from quorker_sim.oracles.queries import Survey
 from quorker_sim.oracles.schedules import ScheduleChecks
-from quorker_sim.oracles.store_invariants import WALL_FOLLOWS
+from quorker_sim.oracles.store_invariants import WALL_FOLLOWS, require_applied
 from quorker_sim.selftest.model.reference_model import ReferenceModel
 from quorker_sim.selftest.model.state import CLOCK_ERROR_MS
 from quorker_sim.selftest.store.caps import OF_RULES, lowered
@@ -115,12 +114,7 @@ class StoreRun:
         finally:
             if self.trace.story is not None:
                 self._tell_entry(batch, store.outcome)
-        if outcome.faults:
-            raise Violation(
-                "entries make sense",
-                f"the store cannot apply entry {store.applied_index}: {record_words(outcome.faults)}",
-                entry=store.applied_index,
-            )
+        require_applied(store.applied_index, outcome)
         self._counts.on_applied(store)
         due = store.due(store.lt, store.wt)
         if self._model is not None:

@@ -9,8 +9,10 @@ from pathlib import Path
 import pytest
 
 from quorker.cli import main
+from quorker.cli.sim.fuzz import _size_of
 from quorker_core.errors import EXIT_INTERRUPTED, EXIT_OK, EXIT_REFUSED, EXIT_USAGE
 from quorker_core.raft.state import RaftState
+from quorker_sim.cases.case import Case, Fault, FaultKind
 from quorker_sim.cases.scenario import load
 from quorker_sim.guarantees.fuzz import Chunk
 from quorker_sim.guarantees.schedule import Schedule
@@ -73,6 +75,12 @@ def test_failure_is_shrunk_and_told_and_its_command_repeats_it(verify):
     assert main(command[:3]) == EXIT_OK
 
 
+def test_size_of_a_shrunk_case_counts_many_faults():
+    plan = tuple(Fault(at, FaultKind.CRASH, 1, node=1) for at in range(4))
+    assert _size_of(Case(plan=plan)) == "4 faults and no operations"
+    assert _size_of(Case(plan=plan[:3])).count("crash of") == 3
+
+
 def test_broken_guarantee_gets_a_row_although_it_was_not_asked_for(verify):
     code, document = verify(f"D3 --shrink-time 0 -o json --mutant {BUG}")
     assert (code, verdicts(document)["D1"]) == (EXIT_REFUSED, "broken")
@@ -122,6 +130,11 @@ def test_one_job_keeps_the_patches_and_breakpoints_of_its_program(tmp_path):
     ran = verify_with("breakpoint()", tmp_path, program=program, typed="p run.case.seed\nc\n")
     assert "(Pdb) 2\n" in ran.stdout
     assert "5 runs in" in ran.stdout
+
+
+def test_run_that_crashes_in_c_prints_its_stack(tmp_path):
+    ran = verify_with("os.kill(os.getpid(), 11)", tmp_path, jobs=2)
+    assert re.search(r'buggy.py", line \d+ in report_of', ran.stderr)
 
 
 def test_profiler_sees_the_runs_of_one_job(tmp_path):

@@ -117,7 +117,7 @@ class Replica:
     _postponed: deque[Entry] = field(default_factory=deque[Entry])  # committed, not applied yet
     _maintenance_context: int = 0
     _maintenance_at_ms: int = 0
-    _groups_go_first: bool = False
+    _groups_first_at_ms: int = -1
     _agreement: DivergenceDetector = field(default_factory=lambda: DivergenceDetector(NOBODY))
     _claimed_index: int = 0
     _reclaimer: SpaceReclaimer = field(default_factory=SpaceReclaimer)
@@ -386,7 +386,7 @@ class Replica:
         Only a leader calls this. Return False if too many proposals are in flight."""
         if len(self._rounds) >= self.config.rounds_in_flight_max:
             return False
-        self._groups_go_first = False
+        self._groups_first_at_ms = -1
         self._propose_batch(self._take_batch() + self._claim())
         assert not self_checks.ON or self._groups_bytes == sum(len(each.bytes) for each in self._groups), (
             "the waiting commands are counted"
@@ -423,8 +423,9 @@ class Replica:
         return context
 
     def postpone_maintenance(self) -> None:
-        """Let one entry of waiting commands go before the next maintenance."""
-        self._groups_go_first = bool(self._groups)
+        """Let one entry of waiting commands go before the maintenance, but only at this instant.
+        A longer wait would end expired sessions too late."""
+        self._groups_first_at_ms = self.now_ms
 
     def _maintain(self) -> bool:
         """Propose the maintenance commands that are due, and return whether any were proposed.
@@ -432,7 +433,7 @@ class Replica:
         Only a leader that has applied an entry of its own term does so, with one proposal in flight
         at a time. Do not call this method before `_maintenance_at_ms`.
         """
-        if not self._can_maintain() or (self._groups_go_first and self._groups):
+        if not self._can_maintain() or (self._groups and self._groups_first_at_ms == self.now_ms):
             return False
         lt, wt = self.clock.stamp(self.now_ms, self.wall_ms, self.store.at_level)
         commands = self.store.due(lt, wt, has_space=self.has_space)

@@ -31,6 +31,7 @@ from quorker_core.member.state_machine import CHANGE_MARK
 from quorker_core.raft.effects import Persist
 from quorker_core.session import ClientSession, SessionConfig
 from quorker_core.wire.requests import ProposeRefused
+from quorker_sim.oracles.lease_times import is_maintenance
 from tests.core.member.conftest import ELECTION_MS
 from tests.support.lone_store import LoneStore
 
@@ -320,13 +321,16 @@ def tick_without_drain(cluster, ms):
         replica.tick(cluster.now_ms, cluster.wall_ms[node])
 
 
-def test_dead_member_gets_no_job_that_is_due_when_the_leader_notices_its_death(workers):
+def test_worker_that_leaves_does_not_delay_the_maintenance(workers):
+    """Otherwise, expired sessions would end late, or never while workers keep leaving."""
     delay_ten_jobs(workers)
     workers.cut = {3}
     tick_without_drain(workers, ELECTION_MS * 4 // 5)
+    log = workers.replicas[1].raft.log
+    before = log.last_index
     workers.members[1].peer_unreachable(3)
     workers.settle()
-    assert leases_of_all_and_of_member_3(workers) == (13, 1)
+    assert [is_maintenance(log.entry(before + each)) for each in (1, 2)] == [True, False]
 
 
 @pytest.mark.parametrize("has_client_left", [False, True])

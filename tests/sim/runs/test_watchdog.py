@@ -2,6 +2,7 @@
 
 import asyncio
 import signal
+import sys
 import threading
 import time
 from itertools import count
@@ -107,6 +108,19 @@ def test_only_time_that_the_process_could_use_counts(monkeypatch, cpu_s, preempt
 
     monkeypatch.setattr(real_process, "_usage", zip(count(0, cpu_s), count(0, preemptions)).__next__)
     assert isinstance(watchdog.guarded_report(run, Case(), Trace()).violation, Hang) == hangs
+
+
+def test_slow_imports_are_no_hang(monkeypatch):
+    """A starved process that reads many files waits for the CPU without being preempted."""
+
+    def run(_):
+        for number in range(1000):
+            monkeypatch.setitem(sys.modules, f"imported_{number}", sys)
+            signal.raise_signal(signal.SIGALRM)
+        return RunReport(Case(), "", None, 0, 0, 0)
+
+    monkeypatch.setattr(real_process, "_usage", lambda: (0, 0))
+    assert watchdog.guarded_report(run, Case(), Trace()).violation is None
 
 
 @pytest.mark.timeout(method="signal")

@@ -93,6 +93,9 @@ MISTAKES = {
     "lender-outlives-a-pause": [
         instead("quorker.client.lending._Wait", "watching_lease", always(nullcontext()))
     ],
+    "lender-loses-its-lease-before-a-jump": [
+        instead("quorker_sim.real.loop", "_has_pending_callbacks", always(False))
+    ],
     "lender-outlives-its-worker": [instead("quorker.worker.backlog.GrantedJob", "lose_lease", always(None))],
     "disk-lost-before-the-first-election": [instead(Roster, "met", ())],
     "slow-disk-is-not-stuck": [instead("quorker_sim.disks.disk", "WRITE_MAX_NS", 3_600_000 * MS)],

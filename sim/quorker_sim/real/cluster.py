@@ -10,7 +10,7 @@ import trio
 from quorker_sim.cases.fault_rules import length_of
 from quorker_sim.oracles.checks import Violation
 from quorker_sim.real.commands import CommandWorkload
-from quorker_sim.real.loop import JumpingClock, has_pending_callbacks
+from quorker_sim.real.loop import JumpingClock
 from quorker_sim.real.stack import RealStack
 from quorker_sim.world.kernel import SECOND
 
@@ -53,8 +53,6 @@ class RealCluster(RealStack):
             self.deployment.log.tell(leader.replica.raft)
 
     def _check_bounds(self, until: float) -> None:
-        if has_pending_callbacks():  # One of them may be about to stop a holder.
-            return
         try:
             self.deployment.leases.check_bounds(self.deployment.leader, until)
         except Violation as violation:

@@ -43,16 +43,16 @@ class JumpingClock(trio.abc.Clock):
     def deadline_to_sleep_time(self, deadline: float) -> float:
         if deadline == math.inf:
             return deadline
-        if deadline > self._now:
+        if deadline > self._now and not _has_pending_callbacks():
             for act in self.before_jump:
                 act(deadline)
             self._now = deadline
         return 0
 
 
-def has_pending_callbacks() -> bool:
-    """Return whether a call of `run_sync_soon` waits. trio learns of it through a socket, and so
-    only after the next jump of the clock."""
+def _has_pending_callbacks() -> bool:
+    """Return whether a call of `run_sync_soon` waits. trio learns of it through a socket, which it
+    reads only after it has asked the clock how long to sleep."""
     return trio.lowlevel.current_statistics().run_sync_soon_queue_size > 0
 
 

@@ -272,7 +272,8 @@ REAL_STACK: Final = (
     bug("real-late-fetch-is-kept", "A job that is fetched after its caller has given up stays hidden.",
         _keep_late_grants(FetchNext), oracles=LEFT_BEHIND, budget=30, case=outage_trial, known="quorker 0.8.0"),
     bug("real-requeue-is-given-up", "The requeue at the end of a block is dropped if an outage outlasts its timeout.",
-        instead(f"{TRANSACTION}.LeasedJob", "dispose", _requeue_once), oracles=LEFT_BEHIND, case=outage_trial, known="quorker 0.8.0"),
+        instead(f"{TRANSACTION}.LeasedJob", "dispose", _requeue_once), case=outage_trial, known="quorker 0.8.0",
+        oracles=(*LEFT_BEHIND, "the API does what is asked")),  # Its wait also delays a cancellation.
     bug("real-storage-lock-is-never-lost", "The holder of a lock of the storage API is not told of its deadline.",
         instead(TRANSACTION, "why_lost", always("")), oracles=LATE_HOLDER, case=outage_trial),
     bug("real-timeout-hides-a-stale-fetch", "An abandoned fetch is not taken back while a job with a timeout runs.",

@@ -46,10 +46,12 @@ NARROW_CASES = {
     "app-result-loses-its-type": lambda seed: using("burst", seed=seed),
     "backup-loses-a-recalled-job": lambda seed: using("burst", *5 * ["read"], "back-up", seed=seed),
     "commands-ignore-the-history": lambda seed: using("burst", *5 * ["read"], "recall", seed=seed),
+    "debounced-calls-overtake": store_alone("tenants"),
     "follower-commits-unverified": diverging,
     "removal-leaves-no-majority": lambda seed: using(*3 * ["hand-over"], voters=3, seed=seed),
     "stale-tokens-write-steps": lambda seed: Case(seed, voters=1, jobs=JobsKnobs(durable_jobs=8)),
     "unique-keys-are-not-looked-up": store_alone("tenants"),
+    "weights-are-ignored": store_alone("tenants"),
 }
 # Several oracles can report these bugs, so the search goes on until this one does.
 SHARED = {
@@ -77,8 +79,10 @@ def one_bug_for_each_oracle():
 @cache
 def failed_run(name, oracle):
     bug = replace(MUTANTS[name], case=NARROW_CASES.get(name, MUTANTS[name].case))
-    searches = (hunt(bug, first_seed=seed) for seed in range(bug.budget))
-    search = next(each for each in searches if not oracle or each.violation.oracle == oracle)
+    search, seed = hunt(bug), 0
+    while oracle and search.violation.oracle != oracle and (seed := seed + search.runs) < bug.budget:
+        search = hunt(bug, first_seed=seed)
+    assert oracle in ("", search.violation.oracle)
     assert search.is_right, search.violation
     return search.report
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from dataclasses import replace
 from pkgutil import resolve_name
 from typing import TYPE_CHECKING, Final
@@ -130,8 +131,13 @@ def _keep_late_grants(kind: type) -> Change:
 
 
 async def _requeue_once(fetched: Argument) -> None:
-    with resolve_name("trio").CancelScope(shield=True), suppress(OperationError):
-        await fetched._connection.submit(RequeueFetched(fetched.token))
+    """Submit in another task, because a shielded wait would be a second bug: a late cancellation."""
+
+    async def submit() -> None:
+        with suppress(OperationError):
+            await fetched._connection.submit(RequeueFetched(fetched.token))
+
+    resolve_name("trio.lowlevel.spawn_system_task")(submit, context=copy_context())
 
 
 def _first_timeout_or_fetch(kernel: Argument) -> object:
@@ -272,8 +278,7 @@ REAL_STACK: Final = (
     bug("real-late-fetch-is-kept", "A job that is fetched after its caller has given up stays hidden.",
         _keep_late_grants(FetchNext), oracles=LEFT_BEHIND, budget=30, case=outage_trial, known="quorker 0.8.0"),
     bug("real-requeue-is-given-up", "The requeue at the end of a block is dropped if an outage outlasts its timeout.",
-        instead(f"{TRANSACTION}.LeasedJob", "dispose", _requeue_once), case=outage_trial, known="quorker 0.8.0",
-        oracles=(*LEFT_BEHIND, "the API does what is asked")),  # Its wait also delays a cancellation.
+        instead(f"{TRANSACTION}.LeasedJob", "dispose", _requeue_once), oracles=LEFT_BEHIND, case=outage_trial, known="quorker 0.8.0"),
     bug("real-storage-lock-is-never-lost", "The holder of a lock of the storage API is not told of its deadline.",
         instead(TRANSACTION, "why_lost", always("")), oracles=LATE_HOLDER, case=outage_trial),
     bug("real-timeout-hides-a-stale-fetch", "An abandoned fetch is not taken back while a job with a timeout runs.",

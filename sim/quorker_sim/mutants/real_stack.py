@@ -131,7 +131,7 @@ def _keep_late_grants(kind: type) -> Change:
 
 
 async def _requeue_once(fetched: Argument) -> None:
-    """Submit in another task, because a shielded wait would be a second bug: a late cancellation."""
+    """Submit in another task. A shielded wait would be a second bug: a late cancellation."""
 
     async def submit() -> None:
         with suppress(OperationError):
